@@ -49,6 +49,7 @@ pub fn list(
     options: &Options,
 ) -> Result<Vec<ListedPlay>, Failure> {
     let limit = options.limit.as_deref();
+    let library = &library.for_run(fleet, &options.plays.config);
     inspect_run(library, playbook, fleet, options)?;
     let limited: BTreeSet<String> = limited_hosts(fleet, limit, true)?.into_iter().collect();
     let engine = Engine::new();

@@ -2,8 +2,8 @@
 //! expanded when a host reaches them.
 //!
 //! A task's `later` field holds the include that it expands to, and the include's `ahead` field
-//! holds the tasks that were parsed in advance. `once` lists the dependency roles that a play runs
-//! only once, and `place` is the location of a task's file, with the chain of files that led to it.
+//! holds the tasks that were parsed in advance. `place` is the location of a task's file, with the
+//! chain of files that led to it.
 
 use std::sync::Arc;
 
@@ -12,12 +12,13 @@ use serde_json::{Map, Value as Json};
 
 use super::inherited::Inherited;
 use super::location::{TaskLocation, join};
-use super::role::RoleReference;
+use super::role_reference::RoleReference;
 use super::source::{PlaybookSource, SourceFile};
 use super::task::TaskParser;
 use super::types::{Block, DynamicInclude, IncludeSource, IncludedTasks, Task, TaskItem};
 use super::value::has_template;
 use super::{invocation, keys};
+use crate::template::plain_text;
 
 /// The maximum nesting depth of imports.
 const DEPTH_MAX: usize = 16;
@@ -27,24 +28,28 @@ const INCLUDES_MAX: usize = 100;
 
 impl TaskParser<'_> {
     /// Parses the file that `import_tasks` names into a block with the import's keywords.
-    pub(super) fn import_tasks(&mut self, mut task: Task) -> Option<TaskItem> {
+    pub(super) fn import_tasks(&mut self, task: Task) -> Option<Block> {
         self.reject_import_loop(&task);
-        let path = string_arg(&task.args, "file");
-        if has_template(&path) {
-            // Load the file when it is reached, regardless of tags, because its tasks may have
-            // their own.
-            let always = Inherited { tags: vec!["always".to_owned()], ..Inherited::default() };
-            let inherited = std::mem::replace(&mut task.inherited, always);
-            self.include_tasks(&mut task);
-            let block = Block::with_body(
-                task.mark.clone(),
-                inherited,
-                vec![TaskItem::Task(Box::new(task))],
-            );
-            return Some(TaskItem::Block(Box::new(block)));
-        }
+        let path = self.render_statically(&string_arg(&task.args, "file"));
+        let Some(path) = path.ok().filter(|_| task.more_args.is_none()) else {
+            return Some(self.deferred_import(task, Self::include_tasks));
+        };
         let items = self.parse_tasks_file(&path, "import", &task.mark)?;
-        Some(TaskItem::Block(Box::new(Block::with_body(task.mark, task.inherited, items))))
+        Some(Block::with_body(task.mark, task.inherited, items))
+    }
+
+    /// Turns an import that needs the variables of a host into an `include`, inside a block with
+    /// the import's keywords.
+    pub(super) fn deferred_import(
+        &mut self,
+        mut task: Task,
+        include: fn(&mut Self, &mut Task),
+    ) -> Block {
+        // Load the file regardless of tags, because its tasks may have their own.
+        let always = Inherited { tags: vec!["always".to_owned()], ..Inherited::default() };
+        let inherited = std::mem::replace(&mut task.inherited, always);
+        include(self, &mut task);
+        Block::with_body(task.mark.clone(), inherited, vec![TaskItem::Task(Box::new(task))])
     }
 
     /// Reports `loop` or `register` on an import, which has no items and no result.
@@ -100,28 +105,54 @@ impl TaskParser<'_> {
 
     /// Prepares an `include_tasks` task, which is expanded when it is reached.
     pub(super) fn include_tasks(&mut self, task: &mut Task) {
-        let apply = self.take_apply_keywords(task);
         let path = string_arg(&task.args, "file");
         let directories = self.location.task_search_paths();
         let is_resolvable = !has_template(&path) && !self.is_being_parsed(&directories, &path);
         let mark = task.mark.clone();
-        let preloaded = self.parse_ahead(task, is_resolvable, |parser| {
+        self.prepare_include(task, IncludeSource::Tasks, is_resolvable, |parser| {
             parser.parse_tasks_file(&path, "include", &mark)
         });
-        task.later = Some(self.dynamic_include_with(IncludeSource::Tasks, preloaded, apply));
     }
 
     /// `include_role`: like [`Self::include_tasks`].
     pub(super) fn include_role(&mut self, task: &mut Task) {
-        let apply = self.take_apply_keywords(task);
-        let reference = RoleReference::from_args(&task.args);
-        let is_resolvable =
-            reference.is_literal() && !self.file_stack.contains(&reference.to_string());
+        if self.scope.in_handlers {
+            let diagnostic = task.mark.finding("a role cannot be used as a handler");
+            self.diagnostics.add(diagnostic.hint("use `include_tasks`"));
+        }
+        let reference = RoleReference::from_task(task, &task.args).ok();
+        let reference =
+            reference.filter(|reference| !self.file_stack.contains(&reference.to_string()));
         let mark = task.mark.clone();
-        let preloaded = self.parse_ahead(task, is_resolvable, |parser| {
-            parser.role(&reference, &mark).map(|item| vec![item])
+        self.prepare_include(task, IncludeSource::Role, reference.is_some(), |parser| {
+            parser.included_role(&reference?, &mark)
         });
-        task.later = Some(self.dynamic_include_with(IncludeSource::Role, preloaded, apply));
+    }
+
+    /// Makes `task` a dynamic include. Its argument `apply` becomes keywords for the included tasks.
+    fn prepare_include(
+        &mut self,
+        task: &mut Task,
+        from: IncludeSource,
+        is_resolvable: bool,
+        read: impl FnOnce(&mut Self) -> Option<Vec<TaskItem>>,
+    ) {
+        let apply = node(&task.args.remove("apply").unwrap_or_default(), &task.mark);
+        self.within(&apply, |parser| {
+            let known_keys = [keys::INHERITED, &["name", "notify"]].concat();
+            let mut keywords = Inherited::default();
+            for entry in parser.diagnostics.map(&apply, "`apply`") {
+                if known_keys.contains(&&*entry.key) {
+                    parser.parse_inherited_keyword(&mut keywords, entry);
+                } else {
+                    parser.reject_key(entry, "keyword of apply", &entry.key, &known_keys);
+                }
+            }
+            let mut include = parser.unparsed_include(from);
+            include.apply = keywords;
+            include.ahead = parser.parse_ahead(task, is_resolvable, read);
+            task.later = Some(Arc::new(include));
+        });
     }
 
     /// Parses an included file in advance if its name has no template and does not recurse
@@ -133,11 +164,11 @@ impl TaskParser<'_> {
         is_resolvable: bool,
         read: impl FnOnce(&mut Self) -> Option<Vec<TaskItem>>,
     ) -> Option<Result<IncludedTasks, String>> {
-        if !is_resolvable || self.file_stack.len() >= DEPTH_MAX {
+        if !is_resolvable || task.more_args.is_some() || self.file_stack.len() >= DEPTH_MAX {
             return None;
         }
         let is_always_reached =
-            !self.is_conditional && task.inherited.when.is_empty() && task.loop_.is_none();
+            !self.is_conditional && !self.files_may_change && task.loop_.is_none();
         let diagnostics = std::mem::take(&mut self.diagnostics.diagnostics);
         let was_conditional = std::mem::replace(&mut self.is_conditional, !is_always_reached);
         let included = self.collect_included(read);
@@ -156,59 +187,36 @@ impl TaskParser<'_> {
         &mut self,
         read: impl FnOnce(&mut Self) -> Option<Vec<TaskItem>>,
     ) -> IncludedTasks {
-        let (handlers, roles, roles_run_count) =
-            (self.handlers.len(), self.roles.len(), self.roles_run.len());
+        let (first_handler, first_role) = (self.handlers.len(), self.roles.len());
         let items = read(self).unwrap_or_default();
-        IncludedTasks {
-            items,
-            handlers: self.handlers.split_off(handlers),
-            roles: self.roles.split_off(roles),
-            once: self.roles_run.split_off(roles_run_count),
-        }
+        let handlers = self.handlers.drain(first_handler..).map(|role| role.item).collect();
+        let roles = self.roles.split_off(first_role);
+        let dependencies = roles.iter().flat_map(|role| &role.dependencies);
+        let once = dependencies.filter(|role| !role.allows_duplicates);
+        let once = once.map(|role| role.key.clone()).collect();
+        IncludedTasks { items, handlers, roles, once, warnings: Vec::new() }
     }
 
     fn is_being_parsed(&self, directories: &[String], path: &str) -> bool {
         directories.iter().any(|directory| self.file_stack.contains(&join(directory, path)))
     }
 
-    pub(super) fn dynamic_include(
-        &self,
-        from: IncludeSource,
-        preloaded: Option<Result<IncludedTasks, String>>,
-    ) -> Arc<DynamicInclude> {
-        self.dynamic_include_with(from, preloaded, Inherited::default())
-    }
-
-    fn dynamic_include_with(
-        &self,
-        from: IncludeSource,
-        preloaded: Option<Result<IncludedTasks, String>>,
-        apply: Inherited,
-    ) -> Arc<DynamicInclude> {
-        let module_defaults = self.module_defaults.clone();
-        let collections = self.collections.clone();
-        Arc::new(DynamicInclude { from, apply, ahead: preloaded, module_defaults, collections })
-    }
-
-    /// Removes `apply` from the arguments and parses it into the keywords for the included tasks.
-    fn take_apply_keywords(&mut self, task: &mut Task) -> Inherited {
-        let mut apply = Inherited::default();
-        let Some(Json::Object(keywords)) = task.args.remove("apply") else { return apply };
-        for (key, value) in keywords {
-            let value = node(&value, &task.mark);
-            let entry = Entry { key: key.as_str().into(), key_mark: task.mark.clone(), value };
-            if keys::INHERITED.contains(&&*key) {
-                self.parse_inherited_keyword(&mut apply, &entry);
-            } else {
-                self.reject_key(&entry, "keyword of apply", &key, keys::INHERITED);
-            }
+    /// Returns an include at the current position whose tasks are not parsed yet.
+    pub(super) fn unparsed_include(&self, from: IncludeSource) -> DynamicInclude {
+        DynamicInclude {
+            from,
+            apply: Inherited::default(),
+            ahead: None,
+            module_defaults: self.module_defaults.clone(),
+            collections: self.collections.clone(),
+            scope: self.scope.clone(),
+            files_may_change: self.files_may_change,
         }
-        apply
     }
 }
 
-/// Expands the include `task` with its rendered `args`. Roles in `roles_run` are not run again as
-/// dependencies.
+/// Expands the include `task` with its rendered `args`. The dependencies whose keys are in
+/// `roles_run` are left out.
 ///
 /// # Errors
 /// Returns a report of all errors in the included content.
@@ -219,10 +227,11 @@ pub fn expand_include(
     roles_run: &[String],
 ) -> Result<IncludedTasks, String> {
     let Some(include) = &task.later else { return Ok(IncludedTasks::default()) };
-    match &include.ahead {
-        Some(Err(reason)) => return Err(reason.clone()),
-        Some(Ok(included)) if included.once.is_empty() => return Ok(included.clone()),
-        _ => {}
+    if let Some(Ok(included)) = &include.ahead
+        && !include.files_may_change
+        && !included.once.iter().any(|key| roles_run.contains(key))
+    {
+        return Ok(included.clone());
     }
     if task.place.chain().count() > INCLUDES_MAX {
         return Err(format!("task files include each other more than {INCLUDES_MAX} deep"));
@@ -230,23 +239,32 @@ pub fn expand_include(
     let mut parser = TaskParser::new(source, Arc::clone(&task.place));
     parser.module_defaults.clone_from(&include.module_defaults);
     parser.collections.clone_from(&include.collections);
-    parser.roles_run = roles_run.to_vec();
+    parser.scope.clone_from(&include.scope);
+    (parser.roles_run, parser.files_may_change) = (roles_run, include.files_may_change);
     // Nested includes are parsed when a host reaches them.
     parser.is_conditional = true;
     let included = parser.collect_included(|parser| match &include.from {
         IncludeSource::Tasks => {
             parser.parse_tasks_file(&string_arg(args, "file"), "include", &task.mark)
         }
-        IncludeSource::Role => {
-            parser.role(&RoleReference::from_args(args), &task.mark).map(|item| vec![item])
-        }
+        IncludeSource::Role => match RoleReference::from_task(task, args) {
+            Ok(reference) => parser.included_role(&reference, &task.mark),
+            Err(reason) => {
+                parser.diagnostics.add(task.mark.finding(reason));
+                None
+            }
+        },
         IncludeSource::Module(node) => {
             let name = string_arg(args, "file");
             parser.item(&invocation::with_module_name(node, &name)).map(|item| vec![item])
         }
     });
-    let diagnostics = parser.diagnostics.diagnostics;
-    if diagnostics.is_empty() { Ok(included) } else { Err(report(&diagnostics)) }
+    let (diagnostics, warnings) = (parser.diagnostics.diagnostics, parser.warnings);
+    if diagnostics.is_empty() {
+        Ok(IncludedTasks { warnings, ..included })
+    } else {
+        Err(report(&diagnostics))
+    }
 }
 
 /// Finds the first file named `name` in `directories`, falling back to the built-in playbook files.
@@ -264,11 +282,11 @@ fn find_file(
 }
 
 fn string_arg(args: &Map<String, Json>, key: &str) -> String {
-    args.get(key).and_then(Json::as_str).unwrap_or_default().to_owned()
+    args.get(key).filter(|value| !value.is_null()).map(plain_text).unwrap_or_default()
 }
 
 /// Converts `value` to a YAML node positioned at `mark`.
-fn node(value: &Json, mark: &SourcePosition) -> Node {
+pub(super) fn node(value: &Json, mark: &SourcePosition) -> Node {
     let value = match value {
         Json::Null => Value::Null,
         Json::Bool(value) => Value::Bool(*value),

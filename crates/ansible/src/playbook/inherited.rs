@@ -50,6 +50,8 @@ pub struct Inherited {
     pub throttle: Option<Setting<u32>>,
     /// Whether a failure on one host ends the run for all hosts.
     pub any_errors_fatal: Option<Setting<bool>>,
+    /// The handlers to run if a task changed something.
+    pub notify: Option<Vec<String>>,
 }
 
 /// Overrides each listed field with the value from `inner`, if that is set.
@@ -89,6 +91,7 @@ impl Inherited {
             delegate_facts,
             throttle,
             any_errors_fatal,
+            notify,
         );
         merged
     }

@@ -50,6 +50,7 @@ pub(super) const INHERITED: &[&str] = &[
     "any_errors_fatal",
     "module_defaults",
     "collections",
+    "debugger",
 ];
 
 /// Keywords specific to blocks.
@@ -74,6 +75,33 @@ pub(super) const TASK: &[&str] = &[
     "action",
     "local_action",
 ];
+
+/// The keywords that an include takes besides a loop. Those for its tasks go into `apply`.
+pub(super) const INCLUDE: &[&str] = &[
+    "name",
+    "action",
+    "args",
+    "collections",
+    "debugger",
+    "ignore_errors",
+    "listen",
+    "loop_control",
+    "no_log",
+    "register",
+    "run_once",
+    "tags",
+    "timeout",
+    "vars",
+    "when",
+];
+
+/// The task keywords that the tasks of an import do not inherit.
+pub(super) const NOT_INHERITED: &[&str] =
+    &["listen", "retries", "delay", "until", "changed_when", "failed_when", "async", "poll"];
+
+/// Keywords of an entry of `vars_prompt`.
+pub(super) const PROMPT: &[&str] =
+    &["name", "prompt", "default", "private", "confirm", "encrypt", "salt", "salt_size", "unsafe"];
 
 /// Keywords of `loop_control`.
 pub(super) const LOOP_CONTROL: &[&str] =

@@ -32,6 +32,24 @@ pub struct PlaybookRole {
     pub defaults: Arc<VarLayer>,
     /// The variables of the role and its dependencies. They override play variables.
     pub vars: Arc<VarLayer>,
+    /// The defaults in the role's own files.
+    pub own_defaults: Arc<VarLayer>,
+    /// The variables in the role's own files.
+    pub own_vars: Arc<VarLayer>,
+    /// The `vars` of the entry that lists the role. The rest of the play does not see them.
+    pub entry_vars: Arc<VarLayer>,
+    /// The direct and indirect dependencies, in the order in which they run.
+    pub dependencies: Vec<Arc<PlaybookRole>>,
+    /// The collection that contains the role.
+    pub collection: Option<String>,
+    /// Identifies the role with its parameters. A host runs each key once in a play.
+    pub key: String,
+    /// Whether the role runs even if the host has already run its key.
+    pub allows_duplicates: bool,
+    /// Whether the role's variables are visible to the whole play.
+    pub is_public: bool,
+    /// Whether the role runs because another role depends on it.
+    pub is_dependency: bool,
 }
 
 impl TaskLocation {
@@ -87,6 +105,11 @@ pub(super) fn join(directory: &str, name: &str) -> String {
     } else {
         format!("{}/{name}", directory.trim_end_matches('/'))
     }
+}
+
+/// Returns `path` as an absolute path.
+pub(super) fn absolute(path: &str) -> std::path::PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.into())
 }
 
 /// Returns the directory of the file `path`.

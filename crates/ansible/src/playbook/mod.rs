@@ -9,6 +9,7 @@
 
 mod arguments;
 mod deferred;
+mod handlers;
 mod include;
 mod inherited;
 pub(crate) mod inline_args;
@@ -20,6 +21,8 @@ mod play;
 pub mod program;
 mod role;
 mod role_files;
+mod role_reference;
+mod scope;
 mod source;
 mod task;
 mod types;
@@ -31,11 +34,13 @@ pub use include::expand_include;
 pub use inherited::Inherited;
 pub use location::{PlaybookRole, TaskLocation, VarLayer};
 pub use parse::{parse, parse_deferring};
-pub use role_files::{layer, read_vars};
+pub use play::is_free_strategy;
+pub use role_files::{layer, load_vars, read_vars};
+pub use scope::ParseSettings;
 pub use source::{PlaybookSource, SourceFile};
 pub use types::{
-    Block, DynamicInclude, HostOrder, IncludeSource, IncludedTasks, Loop, Play, Playbook, Setting,
-    SpannedText, Task, TaskItem, VarsPrompt, WaveSize,
+    Block, DynamicInclude, HostOrder, IncludeSource, IncludedTasks, Loop, Play, PlayKeywords,
+    Playbook, Setting, SpannedText, Task, TaskItem, VarsPrompt, WaveSize,
 };
 pub(crate) use value::is_variable_name;
 

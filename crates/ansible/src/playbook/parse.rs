@@ -9,10 +9,11 @@ use super::deferred::DeferredError;
 use super::inherited::Inherited;
 use super::location::{TaskLocation, join};
 use super::play::play;
+use super::role_files::layer;
+use super::scope::ParseScope;
 use super::source::{PlaybookSource, SourceFile};
 use super::task::TaskParser;
 use super::types::{Play, Playbook};
-use super::value::has_template;
 
 /// The maximum nesting depth of playbook imports.
 const IMPORT_DEPTH_MAX: usize = 16;
@@ -38,8 +39,15 @@ pub fn parse_deferring(
     file: &SourceFile,
     source: &dyn PlaybookSource,
 ) -> Result<(Playbook, Vec<DeferredError>), Vec<SourceDiagnostic>> {
-    let mut parser =
-        PlaybookParser { source, diagnostics: Vec::new(), deferred: Vec::new(), depth: 0 };
+    let mut parser = PlaybookParser {
+        source,
+        diagnostics: Vec::new(),
+        deferred: Vec::new(),
+        depth: 0,
+        scope: ParseScope { settings: source.settings(), ..ParseScope::default() },
+        is_conditional: false,
+        files_may_change: false,
+    };
     let plays = parser.parse_plays(file);
     if parser.diagnostics.is_empty() {
         return Ok((Playbook { file: file.name.clone(), plays }, parser.deferred));
@@ -54,9 +62,24 @@ struct PlaybookParser<'a> {
     diagnostics: Vec<SourceDiagnostic>,
     deferred: Vec<DeferredError>,
     depth: usize,
+    /// The settings, and the variables of the enclosing imports.
+    scope: ParseScope,
+    /// Whether an enclosing import may be skipped.
+    is_conditional: bool,
+    /// Whether an earlier play may change files on the control node.
+    files_may_change: bool,
 }
 
-impl PlaybookParser<'_> {
+impl<'a> PlaybookParser<'a> {
+    fn task_parser(&self, location: &Arc<TaskLocation>) -> TaskParser<'a> {
+        TaskParser {
+            scope: self.scope.clone(),
+            is_conditional: self.is_conditional,
+            files_may_change: self.files_may_change,
+            ..TaskParser::new(self.source, Arc::clone(location))
+        }
+    }
+
     fn parse_plays(&mut self, file: &SourceFile) -> Vec<Play> {
         let (document, diagnostics) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
         self.diagnostics.extend(diagnostics);
@@ -90,15 +113,19 @@ impl PlaybookParser<'_> {
 
     fn parse_entry(&mut self, node: &Node, location: &Arc<TaskLocation>) -> Vec<Play> {
         let entries = node.as_map().unwrap_or_default();
-        let import = entries
-            .iter()
-            .find(|entry| entry.key.trim_start_matches("ansible.builtin.") == "import_playbook");
+        let import =
+            entries.iter().find(|entry| entry.key.rsplit('.').next() == Some("import_playbook"));
         if let Some(import) = import {
             return self.import(import, entries, location);
         }
-        let mut parser = TaskParser::new(self.source, Arc::clone(location));
+        let mut parser = self.task_parser(location);
         let play = play(&mut parser, node);
-        self.diagnostics.extend(parser.diagnostics.diagnostics);
+        self.files_may_change = parser.files_may_change;
+        // A play is not parsed in the order of its keys, and a role may be parsed several times.
+        let mut diagnostics = parser.diagnostics.diagnostics;
+        diagnostics.sort();
+        diagnostics.dedup();
+        self.diagnostics.extend(diagnostics);
         self.deferred.extend(parser.diagnostics.deferred);
         vec![play]
     }
@@ -110,7 +137,7 @@ impl PlaybookParser<'_> {
         entries: &[Entry],
         location: &Arc<TaskLocation>,
     ) -> Vec<Play> {
-        let mut parser = TaskParser::new(self.source, Arc::clone(location));
+        let mut parser = self.task_parser(location);
         let mut keywords = Inherited::default();
         for entry in entries.iter().filter(|entry| entry.key != import.key) {
             match &*entry.key {
@@ -123,16 +150,15 @@ impl PlaybookParser<'_> {
             }
         }
         let name = parser.diagnostics.text("import_playbook", &import.value).text;
-        let name = name.replace("{{ playbook_dir }}", ".").replace("{{playbook_dir}}", ".");
-        self.diagnostics.extend(parser.diagnostics.diagnostics);
-        self.deferred.extend(parser.diagnostics.deferred);
-        let file = if has_template(&name) {
-            Err("the name of an imported playbook must not be a template".to_owned())
-        } else if self.depth >= IMPORT_DEPTH_MAX {
+        parser.scope.play_vars.push(Arc::new(layer(&keywords.vars)));
+        let file = if self.depth >= IMPORT_DEPTH_MAX {
             Err(format!("playbooks import each other more than {IMPORT_DEPTH_MAX} deep"))
         } else {
-            self.find(&name, location).map_err(|reason| format!("cannot import `{name}`: {reason}"))
+            let file = parser.render_statically(&name).and_then(|name| self.find(&name, location));
+            file.map_err(|reason| format!("cannot import `{name}`: {reason}"))
         };
+        self.diagnostics.extend(parser.diagnostics.diagnostics);
+        self.deferred.extend(parser.diagnostics.deferred);
         let file = match file {
             Ok(file) => file,
             Err(reason) => {
@@ -140,9 +166,15 @@ impl PlaybookParser<'_> {
                 return Vec::new();
             }
         };
+        let outer = (std::mem::replace(&mut self.scope, parser.scope), self.is_conditional);
+        self.is_conditional |= !keywords.when.is_empty() || !keywords.tags.is_empty();
         self.depth += 1;
         let mut plays = self.parse_plays(&file);
         self.depth -= 1;
+        (self.scope, self.is_conditional) = outer;
+        if let Some(first) = plays.first_mut() {
+            first.warnings.extend(parser.warnings);
+        }
         for play in &mut plays {
             play.vars.extend(keywords.vars.clone());
             let import_keywords = Inherited { vars: Map::new(), ..keywords.clone() };
@@ -159,7 +191,8 @@ impl PlaybookParser<'_> {
         {
             let relative_path =
                 format!("ansible_collections/{namespace}/{collection}/playbooks/{playbook}");
-            for location in self.source.collections() {
+            let beside_playbook = join(&location.directory, "collections");
+            for location in std::iter::once(beside_playbook).chain(self.source.collections()) {
                 candidates.extend(
                     ["", ".yml", ".yaml"]
                         .map(|extension| join(&location, &format!("{relative_path}{extension}"))),

@@ -7,20 +7,34 @@
 use std::sync::Arc;
 
 use k3sup_rs_core::yaml::{Entry, Node, Value};
-use serde_json::{Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
 
+use super::include::node as json_node;
 use super::inherited::Inherited;
 use super::keys;
-use super::program::PlayProgram;
+use super::location::join;
+use super::role_files::{layer, load_vars};
 use super::task::TaskParser;
-use super::types::{HostOrder, Play, Setting, SpannedText, VarsPrompt, WaveSize};
+use super::types::{
+    HostOrder, Play, PlayKeywords, Setting, SpannedText, TaskItem, VarsPrompt, WaveSize,
+};
 use super::value::{DiagnosticCollector, has_template};
+
+/// The keywords that are arguments of the `setup` module.
+const SETUP_KEYS: [&str; 3] = ["gather_subset", "gather_timeout", "fact_path"];
+
+/// The keywords whose values are lists of tasks or roles.
+const TASK_LISTS: [&str; 5] = ["pre_tasks", "roles", "tasks", "post_tasks", "handlers"];
 
 /// Inheritable keywords that are not allowed on a play.
 const NOT_ALLOWED_ON_PLAYS: [&str; 3] = ["when", "delegate_to", "delegate_facts"];
 
 /// Parses one play.
 pub(super) fn play(parser: &mut TaskParser<'_>, node: &Node) -> Play {
+    parser.within(node, |parser| parse_play(parser, node))
+}
+
+fn parse_play(parser: &mut TaskParser<'_>, node: &Node) -> Play {
     let mut play = Play {
         mark: node.mark.clone(),
         name: String::new(),
@@ -39,79 +53,82 @@ pub(super) fn play(parser: &mut TaskParser<'_>, node: &Node) -> Play {
         handlers: Vec::new(),
         roles: Vec::new(),
         place: Arc::clone(&parser.location),
+        keywords: PlayKeywords::default(),
+        setup: None,
+        warnings: Vec::new(),
     };
-    parser.enter_defaults(node);
-    if let Some(collections) = node.entry("collections") {
-        parser.collections = parser.diagnostics.names(collections);
-    }
-    // Roles run before tasks, regardless of the key order.
-    let roles = node.entry("roles").map(|entry| {
-        let nodes = parser.diagnostics.seq(&entry.value, "`roles`");
-        parser.roles(nodes)
-    });
-    for entry in parser.diagnostics.map(node, "a play") {
+    // The play's variables rank below those of its roles, unlike those of a block.
+    parser.scope.vars.clear();
+    let is_task_list = |entry: &&Entry| TASK_LISTS.contains(&&*entry.key);
+    for entry in parser.diagnostics.map(node, "a play").iter().filter(|it| !is_task_list(it)) {
         parse_play_keyword(parser, &mut play, entry);
     }
-    if let Some(mut roles) = roles {
-        roles.append(&mut play.sections[1]);
-        play.sections[1] = roles;
-    }
+    load_static_vars(parser, &play);
+    parser.scope.may_be_local |=
+        ["localhost", "127.0.0.1"].iter().any(|name| play.hosts.text.contains(name));
+    play.setup = setup_task(parser, node);
+    parse_task_lists(parser, &mut play, node);
     if play.hosts.text.trim().is_empty() {
         parser.diagnostics.add(node.finding("the play has no `hosts`"));
     }
-    let mut handlers = std::mem::take(&mut parser.handlers);
-    handlers.append(&mut play.handlers);
-    play.handlers = handlers;
     play.roles = std::mem::take(&mut parser.roles);
-    check_notifications(&mut parser.diagnostics, &play);
+    parser.check_notifications(&play);
+    play.warnings = std::mem::take(&mut parser.warnings);
+    play.warnings.sort();
+    play.warnings.dedup();
     if play.name.is_empty() {
         play.name.clone_from(&play.hosts.text);
     }
     play
 }
 
-/// Reports notifications that match no handler, which would otherwise be lost silently. Skips the
-/// check if some handlers are known only at run time, because an include (`later`) could not be
-/// parsed in advance (`ahead`).
-fn check_notifications(diagnostics: &mut DiagnosticCollector, play: &Play) {
-    let program = PlayProgram::ahead(play);
-    let included = program.tasks().filter_map(|step| step.task.later.as_ref());
-    let mut items = play.handlers.clone();
-    for include in included {
-        match &include.ahead {
-            Some(Ok(included)) => items.extend(included.handlers.iter().cloned()),
-            _ => return,
-        }
-    }
-    let handlers = PlayProgram::handlers(play, &items);
-    let names = || {
-        let tasks = handlers.tasks().map(|step| &step.task);
-        tasks.flat_map(|task| std::iter::once(&task.name).chain(&task.listen)).map(String::as_str)
+/// Parses the roles, tasks and handlers in the order in which they run, regardless of the order of
+/// the keys.
+fn parse_task_lists(parser: &mut TaskParser<'_>, play: &mut Play, node: &Node) {
+    let items = |parser: &mut TaskParser<'_>, key: &str| {
+        node.get(key).map(|value| parser.items(value, key)).unwrap_or_default()
     };
-    if names().any(has_template) {
-        return;
+    let pre_tasks = items(parser, "pre_tasks");
+    let roles = node.get("roles").map(|value| parser.diagnostics.seq(value, "`roles`"));
+    let mut tasks = parser.listed_roles(roles.unwrap_or_default());
+    tasks.extend(items(parser, "tasks"));
+    play.sections = [pre_tasks, tasks, items(parser, "post_tasks")];
+    let own_handlers = parser.as_handlers(|parser| items(parser, "handlers"));
+    play.handlers = parser.take_handlers(own_handlers);
+}
+
+/// Gives the parser the variables of `play`, for templates in the names of imports and roles. The
+/// runner reports the `vars_files` that cannot be loaded.
+fn load_static_vars(parser: &mut TaskParser<'_>, play: &Play) {
+    parser.scope.play_vars.insert(0, Arc::new(layer(&play.vars)));
+    for alternatives in &play.vars_files {
+        let names = alternatives.iter().map_while(|file| parser.render_statically(&file.text).ok());
+        let directories = [join(&play.place.directory, "vars"), play.place.directory.clone()];
+        let mut paths = names.flat_map(|name| directories.each_ref().map(|it| join(it, &name)));
+        let file = paths.find_map(|path| parser.source.read(&path).ok().flatten());
+        let outside = parser.scope.settings.outside.as_ref();
+        let vars = file.and_then(|file| load_vars(&file, outside).ok());
+        parser.scope.play_vars.extend(vars.map(Arc::new));
     }
-    for step in program.tasks().chain(handlers.tasks()) {
-        let task = &step.task;
-        let is_missing = |name: &&str| {
-            !has_template(name)
-                && !handlers.tasks().any(|handler| handler.handles_notification(name))
-        };
-        for name in task.notify.iter().flat_map(|name| handlers.names_in(name)).filter(is_missing) {
-            let diagnostic = task.mark.finding(format!("the play has no handler named `{name}`"));
-            diagnostics.add(match k3sup_rs_core::yaml::did_you_mean(name, names()) {
-                Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
-                None => diagnostic,
-            });
-        }
+}
+
+/// Returns the `setup` task for a play that has options for gathering facts.
+fn setup_task(parser: &mut TaskParser<'_>, play: &Node) -> Option<TaskItem> {
+    let arg =
+        |key: &str| Some((key.to_owned(), play.get(key).filter(|it| !it.is_null())?.to_json()));
+    let args: Map<String, Json> = SETUP_KEYS.into_iter().filter_map(arg).collect();
+    if args.is_empty() {
+        return None;
     }
+    let task = json!({ "name": "Gathering Facts", "setup": args, "run_once": false });
+    parser.item(&json_node(&task, &play.mark))
 }
 
 fn parse_play_keyword(parser: &mut TaskParser<'_>, play: &mut Play, entry: &Entry) {
     let value = &entry.value;
     let diagnostics = &mut parser.diagnostics;
     match &*entry.key {
-        "name" if value.is_null() => {}
+        key if value.is_null() && keys::PLAY.contains(&key) => {}
         "name" => play.name = diagnostics.text("name", value).text,
         "hosts" => {
             let texts = diagnostics.texts(entry);
@@ -120,21 +137,25 @@ fn parse_play_keyword(parser: &mut TaskParser<'_>, play: &mut Play, entry: &Entr
             play.hosts = SpannedText { text: joined, mark };
         }
         "serial" => play.serial = parse_serial(diagnostics, entry),
-        "order" => play.order = parse_order(diagnostics, value),
+        "order" => {
+            let (text, order) = parse_choice(diagnostics, entry, HostOrder::read);
+            (play.keywords.order, play.order) = (Some(text), order);
+        }
         "gather_facts" => play.gather_facts = Some(diagnostics.flag(entry)),
-        "force_handlers" => play.force_handlers = diagnostics.flag(entry).known() == Some(true),
+        "force_handlers" => {
+            let setting = play.keywords.force_handlers.insert(diagnostics.flag(entry));
+            play.force_handlers = setting.known() == Some(true);
+        }
         "max_fail_percentage" => play.max_fail_percentage = parse_percentage(diagnostics, entry),
         "vars" => play.vars = diagnostics.vars(entry),
         "vars_files" => play.vars_files = vars_files(diagnostics, entry),
         "vars_prompt" => play.prompts = prompts(diagnostics, entry),
-        "strategy" => play.free = is_free_strategy(diagnostics, value),
-        "pre_tasks" => play.sections[0] = parser.items(value, "pre_tasks"),
-        "tasks" => play.sections[1] = parser.items(value, "tasks"),
-        "post_tasks" => play.sections[2] = parser.items(value, "post_tasks"),
-        "handlers" => play.handlers = parser.items(value, "handlers"),
+        "strategy" => {
+            let (text, is_free) = parse_choice(diagnostics, entry, is_free_strategy);
+            (play.keywords.strategy, play.free) = (Some(text), is_free);
+        }
         "user" => play.inherited.remote_user = Some(diagnostics.text("user", value)),
-        // These are parsed earlier, or have no effect without Python on the hosts.
-        "roles" | "collections" | "gather_subset" | "gather_timeout" | "fact_path" => {}
+        key if SETUP_KEYS.contains(&key) => {}
         key if keys::INHERITED.contains(&key) && !NOT_ALLOWED_ON_PLAYS.contains(&key) => {
             parser.parse_inherited_keyword(&mut play.inherited, entry);
         }
@@ -165,7 +186,16 @@ fn prompts(diagnostics: &mut DiagnosticCollector, entry: &Entry) -> Vec<VarsProm
             diagnostics.add(node.finding("a prompt needs the `name` of its variable"));
             continue;
         };
-        let text = |key: &str| node.get(key).and_then(Node::as_str).map(str::to_owned);
+        for entry in node.as_map().unwrap_or_default() {
+            if !keys::PROMPT.contains(&&*entry.key) {
+                diagnostics.unknown_key(entry, "keyword of a prompt", keys::PROMPT.iter().copied());
+            }
+        }
+        let salt_size = node.entry("salt_size").map(|entry| diagnostics.count(entry));
+        let text = |key: &str| {
+            let value = node.get(key).filter(|value| !value.is_null())?;
+            Some(crate::template::plain_text(&value.to_json()))
+        };
         let mut flag = |key: &str, default: bool| {
             let setting = node.entry(key).map(|entry| diagnostics.flag(entry));
             setting.and_then(|setting| setting.known()).unwrap_or(default)
@@ -179,42 +209,52 @@ fn prompts(diagnostics: &mut DiagnosticCollector, entry: &Entry) -> Vec<VarsProm
             confirm: flag("confirm", false),
             encrypt: text("encrypt").map(|method| (method, text("salt"))),
             is_unsafe: flag("unsafe", false),
+            salt_size,
         });
     }
     prompts
 }
 
-/// Parses `strategy` and returns whether hosts proceed independently.
-fn is_free_strategy(diagnostics: &mut DiagnosticCollector, value: &Node) -> bool {
-    let name = value.as_str().unwrap_or_default().trim_start_matches("ansible.builtin.");
-    match name {
-        "linear" | "debug" => false,
-        "free" | "host_pinned" => true,
-        // Mitogen only speeds up Ansible, so use the equivalent plain strategy.
-        name if name.starts_with("mitogen_") => name != "mitogen_linear",
-        _ => {
-            diagnostics.add(value.finding(
-                "unknown `strategy`: the strategies are `linear`, `free` and `host_pinned`",
-            ));
-            false
-        }
+/// Parses a keyword whose value is one of several names. A template yields the default for now.
+fn parse_choice<T: Default>(
+    diagnostics: &mut DiagnosticCollector,
+    entry: &Entry,
+    read: fn(&str) -> Result<T, &'static str>,
+) -> (SpannedText, T) {
+    let text = diagnostics.text(&entry.key, &entry.value);
+    let value = if has_template(&text.text) { Ok(T::default()) } else { read(&text.text) };
+    let value = value.map_err(|reason| diagnostics.add(entry.value.finding(reason)));
+    (text, value.unwrap_or_default())
+}
+
+/// Returns whether hosts proceed independently under the strategy `name`.
+///
+/// # Errors
+/// Returns a message that lists the strategies if there is none of this name.
+pub fn is_free_strategy(name: &str) -> Result<bool, &'static str> {
+    // Mitogen only speeds up Ansible, so its strategies are the plain ones.
+    match name.rsplit('.').next().unwrap_or_default().trim_start_matches("mitogen_") {
+        "linear" | "debug" | "mitogen" => Ok(false),
+        "free" | "host_pinned" => Ok(true),
+        _ => Err("unknown `strategy`: the strategies are `linear`, `free` and `host_pinned`"),
     }
 }
 
-fn parse_order(diagnostics: &mut DiagnosticCollector, value: &Node) -> HostOrder {
-    match value.as_str() {
-        Some("inventory") => HostOrder::Inventory,
-        Some("reverse_inventory") => HostOrder::ReverseInventory,
-        Some("sorted") => HostOrder::Sorted,
-        Some("reverse_sorted") => HostOrder::ReverseSorted,
-        Some("shuffle") => HostOrder::Shuffle,
-        Some("rolling") => HostOrder::Rolling,
-        _ => {
-            diagnostics.add(value.finding(
-                "`order` must be `inventory`, `reverse_inventory`, `sorted`, \
-                     `reverse_sorted`, `shuffle`, or `rolling` for one server at a time",
-            ));
-            HostOrder::Inventory
+impl HostOrder {
+    /// Parses the value of `order`.
+    ///
+    /// # Errors
+    /// Returns a message that lists the orders if there is none of this name.
+    pub fn read(name: &str) -> Result<Self, &'static str> {
+        match name {
+            "inventory" => Ok(Self::Inventory),
+            "reverse_inventory" => Ok(Self::ReverseInventory),
+            "sorted" => Ok(Self::Sorted),
+            "reverse_sorted" => Ok(Self::ReverseSorted),
+            "shuffle" => Ok(Self::Shuffle),
+            "rolling" => Ok(Self::Rolling),
+            _ => Err("`order` must be `inventory`, `reverse_inventory`, `sorted`, \
+                 `reverse_sorted`, `shuffle`, or `rolling` for one server at a time"),
         }
     }
 }

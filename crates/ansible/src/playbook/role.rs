@@ -6,107 +6,59 @@ use std::sync::Arc;
 use k3sup_rs_core::yaml::{Entry, Node, SourcePosition};
 use serde_json::{Map, Value as Json, json};
 
+use super::handlers::RoleHandlers;
 use super::inherited::Inherited;
 use super::keys;
-use super::location::{PlaybookRole, TaskLocation, VarLayer, join};
-use super::role_files::layer;
+use super::location::{PlaybookRole, TaskLocation, VarLayer, absolute, join};
+use super::role_files::{RoleDirectory, RoleMeta, layer};
+use super::role_reference::{RoleReference, RoleUse};
 use super::task::TaskParser;
 use super::types::{Block, Task, TaskItem};
-use super::value::{has_template, is_variable_name};
-
-/// A reference to a role and the files to load from it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct RoleReference {
-    name: String,
-    tasks: Option<String>,
-    vars: Option<String>,
-    defaults: Option<String>,
-    handlers: Option<String>,
-    /// Whether the role's variables are visible to the whole play.
-    public: bool,
-    /// Whether to skip argument validation.
-    skip_validation: bool,
-}
-
-impl RoleReference {
-    /// Builds the reference from the arguments of `import_role` or `include_role`.
-    pub(super) fn from_args(args: &Map<String, Json>) -> Self {
-        let text = |key: &str| args.get(key).and_then(Json::as_str).map(str::to_owned);
-        let flag = |key: &str| match args.get(key) {
-            Some(Json::Bool(value)) => Some(*value),
-            Some(Json::String(text)) => Some(matches!(text.as_str(), "yes" | "true" | "True")),
-            _ => None,
-        };
-        Self {
-            name: text("name").or_else(|| text("role")).unwrap_or_default(),
-            tasks: text("tasks_from"),
-            vars: text("vars_from"),
-            defaults: text("defaults_from"),
-            handlers: text("handlers_from"),
-            public: flag("public").unwrap_or(false),
-            skip_validation: flag("rolespec_validate") == Some(false),
-        }
-    }
-
-    /// Returns whether no part of the reference is a template.
-    pub(super) fn is_literal(&self) -> bool {
-        let files = [&self.tasks, &self.vars, &self.defaults, &self.handlers];
-        !has_template(&self.name) && !files.into_iter().flatten().any(|name| has_template(name))
-    }
-}
-
-impl std::fmt::Display for RoleReference {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "role {} {}", self.name, self.tasks.as_deref().unwrap_or("main"))
-    }
-}
+use super::value::is_variable_name;
+use crate::template::tagged_unsafe;
 
 impl TaskParser<'_> {
-    /// Parses the roles of a play or the dependencies of a role.
-    pub(super) fn roles(&mut self, nodes: &[Node]) -> Vec<TaskItem> {
-        nodes.iter().filter_map(|node| self.role_entry(node)).collect()
+    /// Parses the `roles` of a play.
+    pub(super) fn listed_roles(&mut self, nodes: &[Node]) -> Vec<TaskItem> {
+        let mut items = Vec::new();
+        for node in nodes {
+            let Some(block) = self.role_entry(node, RoleUse::Listed) else { continue };
+            // Listed roles precede the roles that they import.
+            if let Some(role) = &block.role {
+                self.roles.insert(items.len(), Arc::clone(role));
+                items.push(TaskItem::Block(Box::new(block)));
+            }
+        }
+        items
     }
 
     /// Parses a role entry: `- name`, or a mapping with keywords and parameters.
-    fn role_entry(&mut self, node: &Node) -> Option<TaskItem> {
-        let mut reference = RoleReference { public: true, ..RoleReference::default() };
-        let (mut inherited, mut params) = (Inherited::default(), Map::new());
-        match node.as_str() {
-            Some(name) => name.trim().clone_into(&mut reference.name),
-            None => {
-                for entry in self.diagnostics.map(node, "a role") {
-                    self.role_keyword(entry, &mut reference, &mut inherited, &mut params);
+    fn role_entry(&mut self, node: &Node, usage: RoleUse) -> Option<Block> {
+        self.within(node, |parser| {
+            let mut reference = RoleReference { usage, ..RoleReference::default() };
+            let mut inherited = Inherited::default();
+            match node.as_str() {
+                Some(name) => name.trim().clone_into(&mut reference.name),
+                None => {
+                    for entry in parser.diagnostics.map(node, "a role") {
+                        parser.role_keyword(entry, &mut reference, &mut inherited);
+                    }
                 }
             }
-        }
-        if reference.name.is_empty() {
-            self.diagnostics.add(node.finding("the role has no name"));
-            return None;
-        }
-        // The entry's variables are role variables that override those in the role's files.
-        let vars = std::mem::take(&mut inherited.vars);
-        let run_key =
-            format!("{reference} {params:?} {vars:?} {:?} {:?}", inherited.when, inherited.tags);
-        if self.roles_run.contains(&run_key) && !self.allows_duplicates(&reference) {
-            return None;
-        }
-        self.roles_run.push(run_key);
-        let was_conditional = self.is_conditional;
-        self.is_conditional |= !inherited.when.is_empty();
-        let item = self.role(&reference, &node.mark);
-        self.is_conditional = was_conditional;
-        let TaskItem::Block(mut block) = item? else { return None };
-        block.inherited = inherited;
-        block.params = params;
-        if !vars.is_empty()
-            && let Some(role) = &block.role
-        {
-            let mut merged = (*role.vars).clone();
-            merged.extend(layer(&vars));
-            let role = PlaybookRole { vars: Arc::new(merged), ..(**role).clone() };
-            block.role = Some(Arc::new(role));
-        }
-        Some(TaskItem::Block(block))
+            reference.name = match parser.render_statically(&reference.name) {
+                Ok(name) => name,
+                Err(reason) => {
+                    let diagnostic = node.finding(format!("bad name of a role: {reason}"));
+                    let hint = "use `include_role` for a name that depends on the host";
+                    parser.diagnostics.add(diagnostic.hint(hint));
+                    return None;
+                }
+            };
+            reference.entry_vars = std::mem::take(&mut inherited.vars);
+            let conditions = inherited.when.iter().map(|condition| &condition.text);
+            reference.selectors = conditions.chain(&inherited.tags).cloned().collect();
+            parser.role(&reference, inherited, &node.mark)
+        })
     }
 
     fn role_keyword(
@@ -114,123 +66,181 @@ impl TaskParser<'_> {
         entry: &Entry,
         reference: &mut RoleReference,
         inherited: &mut Inherited,
-        params: &mut Map<String, Json>,
     ) {
         match &*entry.key {
             "role" => reference.name = self.diagnostics.text("role", &entry.value).text,
-            "name" if reference.name.is_empty() => {
-                reference.name = self.diagnostics.text("name", &entry.value).text;
-            }
             // The download source is irrelevant, because the role is already installed.
-            "src" if reference.name.is_empty() => {
-                reference.name = self.diagnostics.text("src", &entry.value).text;
+            "name" | "src" if reference.name.is_empty() => {
+                reference.name = self.diagnostics.text(&entry.key, &entry.value).text;
             }
-            "name" | "src" | "scm" | "version" => {}
+            "name" => {}
             key if keys::INHERITED.contains(&key) => self.parse_inherited_keyword(inherited, entry),
             key if is_variable_name(key) => {
+                if keys::TASK.contains(&key) && !matches!(key, "listen" | "args" | "action")
+                    || keys::is_loop(key)
+                {
+                    let message = format!("`{key}` is only a variable here, not a keyword");
+                    let hint = "use `import_role` or `include_role` to apply it to the role";
+                    self.warnings.push(entry.key_mark.finding(message).hint(hint));
+                }
                 self.diagnostics.check_templates(&entry.value);
-                params.insert(key.to_owned(), entry.value.to_json());
+                reference.params.insert(key.to_owned(), entry.value.to_json());
             }
             _ => self.reject_key(entry, "keyword of a role", &entry.key, keys::INHERITED),
         }
     }
 
     /// Expands `import_role` to the role's tasks with the import's keywords.
-    pub(super) fn import_role(&mut self, task: Task) -> Option<TaskItem> {
+    pub(super) fn import_role(&mut self, task: Task) -> Option<Block> {
         self.reject_import_loop(&task);
-        let reference = RoleReference { public: true, ..RoleReference::from_args(&task.args) };
-        let TaskItem::Block(mut block) = self.role(&reference, &task.mark)? else { return None };
-        block.inherited = task.inherited;
-        Some(TaskItem::Block(block))
+        if task.args.contains_key("apply") {
+            let diagnostic = task.mark.finding("`import_role` does not take `apply`");
+            self.diagnostics.add(diagnostic.hint("set the keywords on the task itself"));
+        }
+        let args = self.evaluate_statically(&Json::Object(task.args.clone()));
+        let args = match args {
+            Ok(Json::Object(args)) if task.more_args.is_none() && !self.scope.in_handlers => args,
+            _ => return Some(self.deferred_import(task, Self::include_role)),
+        };
+        let reference = RoleReference::from_task(&task, &args)
+            .map_err(|reason| self.diagnostics.add(task.mark.finding(reason)))
+            .ok()?;
+        let items = self.included_role(&reference, &task.mark)?;
+        Some(Block::with_body(task.mark, task.inherited, items))
     }
 
-    /// Loads the tasks of a role as a block, and records its handlers and variables.
-    pub(super) fn role(
+    /// Loads the role that a task imports or includes.
+    pub(super) fn included_role(
         &mut self,
         reference: &RoleReference,
         mark: &SourcePosition,
-    ) -> Option<TaskItem> {
-        if !reference.is_literal() {
-            let message = "the name of a role must not be a template here";
-            self.diagnostics
-                .add(mark.finding(message).hint("use `include_role` for a templated role name"));
+    ) -> Option<Vec<TaskItem>> {
+        let first_handler = self.handlers.len();
+        let block = self.role(reference, Inherited::default(), mark)?;
+        for handlers in self.handlers.iter_mut().skip(first_handler) {
+            handlers.is_imported = true;
+        }
+        self.roles.extend(block.role.clone());
+        Some(vec![TaskItem::Block(Box::new(block))])
+    }
+
+    /// Loads the tasks of a role as a block with the keywords `inherited`, and records its handlers.
+    fn role(
+        &mut self,
+        reference: &RoleReference,
+        inherited: Inherited,
+        mark: &SourcePosition,
+    ) -> Option<Block> {
+        let name = &reference.name;
+        if name.is_empty() {
+            self.diagnostics.add(mark.finding("the role has no name"));
             return None;
         }
-        let Some(path) = self.role_path(&reference.name) else {
-            let message = format!("there is no role `{}`", reference.name);
+        let Some(directory) = self.role_directory(name) else {
             let hint = "roles are searched for in roles/ next to the playbook and in roles_path";
-            self.diagnostics.add(mark.finding(message).hint(hint));
+            self.diagnostics.add(mark.finding(format!("there is no role `{name}`")).hint(hint));
             return None;
         };
+        if self.roles_run.contains(&reference.key(&directory.path)) {
+            return None;
+        }
         if self.file_stack.contains(&reference.to_string()) {
-            self.diagnostics
-                .add(mark.finding(format!("the role `{}` depends on itself", reference.name)));
+            self.diagnostics.add(mark.finding(format!("the role `{name}` depends on itself")));
             return None;
         }
         self.file_stack.push(reference.to_string());
-        let outer = Arc::clone(&self.location);
-        let block = self.load_role_from_path(reference, &path, mark);
-        self.location = outer;
+        let outer = (Arc::clone(&self.location), self.scope.clone(), self.collections.clone());
+        let first_handler = self.handlers.len();
+        let (role, body) = self.load_role(reference, directory, mark);
+        (self.location, self.scope, self.collections) = outer;
         self.file_stack.pop();
-        Some(TaskItem::Block(Box::new(block)))
+        let block = Block {
+            role: Some(role),
+            params: reference.params.clone(),
+            ..Block::with_body(mark.clone(), inherited, body)
+        };
+        self.enclose_handlers(first_handler, &block);
+        Some(block)
     }
 
-    fn load_role_from_path(
+    /// Returns a role and its tasks, preceded by those of its dependencies.
+    fn load_role(
         &mut self,
         reference: &RoleReference,
-        path: &str,
+        directory: RoleDirectory,
         mark: &SourcePosition,
-    ) -> Block {
-        let file_or_main =
-            |name: &Option<String>| name.clone().unwrap_or_else(|| "main".to_owned());
-        let mut defaults =
-            self.read_role_vars(path, "defaults", &file_or_main(&reference.defaults), mark);
-        let mut vars = self.read_role_vars(path, "vars", "main", mark);
-        if let Some(name) = reference.vars.as_ref().filter(|name| *name != "main") {
-            vars = self.read_role_vars(path, "vars", name, mark);
-        }
-        let mut role = PlaybookRole {
-            name: path.rsplit('/').next().unwrap_or_default().to_owned(),
-            full_name: reference.name.clone(),
-            path: path.to_owned(),
-            defaults: Arc::new(defaults.clone()),
-            vars: Arc::new(vars.clone()),
-        };
-        let meta = self.read_role_meta(path);
+    ) -> (Arc<PlaybookRole>, Vec<TaskItem>) {
+        let meta = self.read_role_meta(&directory.path);
+        let mut role = self.read_role(reference, directory, &meta, mark);
         let outer = Arc::clone(&self.location);
-        self.location = role_location(&outer, &role);
-        let first_dependency = self.roles.len();
-        let mut body = self.roles(&meta.dependencies);
-        // A role sees the variables of its dependencies, but its own take precedence.
-        for dependency in self.roles.get(first_dependency..).unwrap_or_default() {
-            let merge_under = |role_layer: &mut VarLayer, dependency_layer: &VarLayer| {
-                let mut merged = dependency_layer.clone();
-                merged.append(role_layer);
-                *role_layer = merged;
-            };
-            merge_under(&mut defaults, &dependency.defaults);
-            merge_under(&mut vars, &dependency.vars);
+        self.location = role_location(&outer, Arc::new(role.clone()));
+        self.scope.defaults.push(Arc::clone(&role.own_defaults));
+        self.scope.vars.extend([&role.own_vars, &role.entry_vars].map(Arc::clone));
+        self.scope.vars.push(Arc::new(layer(&reference.params)));
+        let collections = role.collection.iter().chain(&meta.collections).cloned();
+        self.collections.splice(..0, collections);
+        let mut body = Vec::new();
+        for node in &meta.dependencies {
+            let Some(block) = self.role_entry(node, RoleUse::Dependency) else { continue };
+            if let Some(dependency) = &block.role {
+                role.dependencies
+                    .extend(dependency.dependencies.iter().chain([dependency]).cloned());
+            }
+            body.push(TaskItem::Block(Box::new(block)));
         }
-        (role.defaults, role.vars) = (Arc::new(defaults), Arc::new(vars));
-        if !reference.public {
-            self.roles.truncate(first_dependency);
-        }
+        // Later dependencies override earlier ones, and the role overrides them all.
+        let dependencies = role.dependencies.iter();
+        role.defaults = merged(dependencies.clone().map(|it| &it.defaults), &role.own_defaults);
+        role.vars = merged(dependencies.map(|it| &it.vars), &role.own_vars);
         let role = Arc::new(role);
-        self.location = role_location(&outer, &role);
-        if reference.public {
-            self.roles.push(Arc::clone(&role));
-        }
-        let handlers = self.parse_role_tasks(path, "handlers", reference.handlers.as_deref(), mark);
+        self.location = role_location(&outer, Arc::clone(&role));
+        let handlers = self.as_handlers(|parser| {
+            parser.parse_role_tasks(&role.path, "handlers", reference.handlers.as_deref(), mark)
+        });
         if !handlers.is_empty() {
             let block = Block::with_body(mark.clone(), Inherited::default(), handlers);
-            let block = Block { role: Some(Arc::clone(&role)), ..block };
-            self.handlers.push(TaskItem::Block(Box::new(block)));
+            let item = TaskItem::Block(Box::new(block));
+            self.handlers.push(RoleHandlers { item, is_imported: false });
         }
         if !reference.skip_validation {
-            body.extend(self.argument_validation_task(reference, meta.specs.as_ref(), mark));
+            body.extend(self.argument_validation_task(reference, &role, meta.specs.as_ref(), mark));
         }
-        body.extend(self.parse_role_tasks(path, "tasks", reference.tasks.as_deref(), mark));
-        Block { role: Some(role), ..Block::with_body(mark.clone(), Inherited::default(), body) }
+        body.extend(self.parse_role_tasks(&role.path, "tasks", reference.tasks.as_deref(), mark));
+        (role, body)
+    }
+
+    /// Returns a role with its own variables, but without its dependencies.
+    fn read_role(
+        &mut self,
+        reference: &RoleReference,
+        RoleDirectory { path, collection }: RoleDirectory,
+        meta: &RoleMeta,
+        mark: &SourcePosition,
+    ) -> PlaybookRole {
+        let defaults = self.read_role_vars(&path, "defaults", reference.defaults.as_deref(), mark);
+        let vars = self.read_role_vars(&path, "vars", reference.vars.as_deref(), mark);
+        let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default().to_owned();
+        let is_private = self.scope.settings.private_role_vars;
+        let is_private = is_private.unwrap_or(reference.usage == RoleUse::Included);
+        PlaybookRole {
+            full_name: match &collection {
+                Some(collection) if !reference.name.starts_with(&format!("{collection}.")) => {
+                    format!("{collection}.{}", reference.name)
+                }
+                _ => reference.name.clone(),
+            },
+            name,
+            own_defaults: Arc::new(defaults),
+            own_vars: Arc::new(vars),
+            entry_vars: Arc::new(layer(&reference.entry_vars)),
+            collection,
+            key: reference.key(&path),
+            path,
+            allows_duplicates: reference.allow_duplicates.unwrap_or(meta.allow_duplicates),
+            is_public: reference.public.unwrap_or(!is_private),
+            is_dependency: reference.usage == RoleUse::Dependency,
+            ..PlaybookRole::default()
+        }
     }
 
     /// Parses the tasks in the file `name` of the role at `path`. `kind` is the subdirectory,
@@ -243,6 +253,9 @@ impl TaskParser<'_> {
         mark: &SourcePosition,
     ) -> Vec<TaskItem> {
         let location = join(path, kind);
+        if name.is_some_and(|name| !self.check_inside_role(&location, name, mark)) {
+            return Vec::new();
+        }
         if let Some(file) = self.role_file(&location, name.unwrap_or("main")) {
             return self.parse_file_items(&file);
         }
@@ -252,16 +265,11 @@ impl TaskParser<'_> {
         Vec::new()
     }
 
-    /// Returns whether the role sets `allow_duplicates`.
-    fn allows_duplicates(&mut self, reference: &RoleReference) -> bool {
-        self.role_path(&reference.name)
-            .is_some_and(|path| self.read_role_meta(&path).allow_duplicates)
-    }
-
     /// Returns a task that validates the role's arguments, if the role has an argument spec.
     fn argument_validation_task(
         &mut self,
         reference: &RoleReference,
+        role: &PlaybookRole,
         specs: Option<&Node>,
         mark: &SourcePosition,
     ) -> Option<TaskItem> {
@@ -269,17 +277,17 @@ impl TaskParser<'_> {
         let entry = entry.trim_end_matches(".yml").trim_end_matches(".yaml");
         let spec = specs?.get(entry)?.to_json();
         let options = spec.get("options").cloned().unwrap_or_else(|| json!({}));
-        let provided =
-            |name: &String| (name.clone(), json!(format!("{{{{ {name} | default(omit) }}}}")));
-        let provided: Map<String, Json> =
-            options.as_object().into_iter().flat_map(Map::keys).map(provided).collect();
         let description = spec.get("short_description").and_then(Json::as_str);
         let description = description.map(|text| format!(" - {text}")).unwrap_or_default();
         let name = format!("Validating arguments against arg spec '{entry}'{description}");
         let module = crate::modules::find("validate_argument_spec")?;
+        let path = absolute(&role.path);
+        let context =
+            json!({ "type": "role", "name": role.name, "argument_spec_name": entry, "path": path });
         let args = Map::from_iter([
-            ("argument_spec".to_owned(), options),
-            ("provided_arguments".to_owned(), Json::Object(provided)),
+            ("argument_spec".to_owned(), tagged_unsafe(options)),
+            ("provided_arguments".to_owned(), Json::Object(reference.params.clone())),
+            ("validate_args_context".to_owned(), context),
         ]);
         let tags = vec!["always".to_owned()];
         let inherited = Inherited { tags, ..Inherited::default() };
@@ -295,11 +303,23 @@ impl TaskParser<'_> {
     }
 }
 
+/// Merges `layers` and then `top` into one layer.
+fn merged<'a>(
+    layers: impl Iterator<Item = &'a Arc<VarLayer>>,
+    top: &'a Arc<VarLayer>,
+) -> Arc<VarLayer> {
+    let mut merged = VarLayer::new();
+    for layer in layers.chain([top]) {
+        merged.extend((**layer).clone());
+    }
+    Arc::new(merged)
+}
+
 /// Returns the location of the tasks of `role`, which is referenced from `outer`.
-fn role_location(outer: &Arc<TaskLocation>, role: &PlaybookRole) -> Arc<TaskLocation> {
+fn role_location(outer: &Arc<TaskLocation>, role: Arc<PlaybookRole>) -> Arc<TaskLocation> {
     Arc::new(TaskLocation {
         directory: join(&role.path, "tasks"),
-        role: Some(Arc::new(role.clone())),
+        role: Some(role),
         from: Some(Arc::clone(outer)),
     })
 }

@@ -1,15 +1,33 @@
 //! Locates the directory of a role and reads its files.
 
-use k3sup_rs_core::yaml::{Node, SourcePosition};
-use serde_json::{Map, Value as Json, json};
+use std::path::{Component, Path};
+use std::sync::Arc;
 
-use super::location::{VarLayer, directory, join};
+use k3sup_rs_core::yaml::{Node, SourceDiagnostic, SourcePosition};
+use serde_json::{Map, Value as Json};
+
+use super::location::{VarLayer, absolute, directory, join};
 use super::source::SourceFile;
 use super::task::TaskParser;
-use crate::template::Var;
+use crate::inventory::{secret_variable, vars_text};
+use crate::template::{LookupContext, Var};
 
 /// The extensions of role files, in lookup order.
-const EXTENSIONS: [&str; 4] = ["", ".yml", ".yaml", ".json"];
+const EXTENSIONS: [&str; 4] = [".yml", ".yaml", ".json", ""];
+
+/// The maximum depth of subdirectories with variable files.
+const DEPTH_MAX: usize = 16;
+
+/// The keys of a role's `meta/main.yml`.
+const META_KEYS: [&str; 5] =
+    ["dependencies", "allow_duplicates", "argument_specs", "collections", "galaxy_info"];
+
+/// The place where a role was found.
+pub(super) struct RoleDirectory {
+    pub(super) path: String,
+    /// The collection that contains the role.
+    pub(super) collection: Option<String>,
+}
 
 /// The metadata of a role.
 #[derive(Default)]
@@ -20,38 +38,65 @@ pub(super) struct RoleMeta {
     pub(super) allow_duplicates: bool,
     /// The role's `argument_specs`.
     pub(super) specs: Option<Node>,
+    /// The collections whose roles and modules the role uses without a prefix.
+    pub(super) collections: Vec<String>,
 }
 
 impl TaskParser<'_> {
     /// Finds the directory of the role `name`.
-    pub(super) fn role_path(&self, name: &str) -> Option<String> {
+    pub(super) fn role_directory(&self, name: &str) -> Option<RoleDirectory> {
         let playbook = self.location.chain().last().map(|location| location.directory.clone());
         let playbook = playbook.unwrap_or_default();
+        let mut roots = vec![join(&playbook, "collections")];
+        roots.extend(self.source.collections());
+        let mut in_collections: Vec<(String, &str)> =
+            self.collections.iter().map(|collection| (collection.clone(), name)).collect();
+        if let [namespace, collection, role] = name.splitn(3, '.').collect::<Vec<_>>()[..] {
+            in_collections.insert(0, (format!("{namespace}.{collection}"), role));
+        }
         let mut candidates = Vec::new();
-        let collections = self.source.collections();
-        let collection_dirs = |collection: &str, role: &str| -> Vec<String> {
-            let relative_path =
-                format!("ansible_collections/{}/roles/{role}", collection.replace('.', "/"));
-            collections.iter().map(|location| join(location, &relative_path)).collect()
+        for (collection, role) in in_collections.into_iter().filter(|_| !name.contains('/')) {
+            let path = format!("ansible_collections.{collection}.roles.{role}").replace('.', "/");
+            candidates.extend(roots.iter().map(|root| RoleDirectory {
+                path: join(root, &path),
+                collection: Some(collection.clone()),
+            }));
+        }
+        let mut parents = vec![join(&playbook, "roles")];
+        parents.extend(self.source.roles());
+        parents.extend(self.location.roles().iter().map(|role| directory(&role.path)));
+        // The last candidate is relative to the working directory.
+        parents.extend([playbook, String::new()]);
+        let plain = |parent: &String| RoleDirectory { path: join(parent, name), collection: None };
+        candidates.extend(parents.iter().map(plain));
+        candidates.into_iter().find(|candidate| self.source.list(&candidate.path).is_some())
+    }
+
+    /// Returns whether the file `name` is below `directory`, and reports it otherwise.
+    pub(super) fn check_inside_role(
+        &mut self,
+        directory: &str,
+        name: &str,
+        mark: &SourcePosition,
+    ) -> bool {
+        let normalize = |path: &Path| {
+            let mut parts = Vec::new();
+            for part in path.components() {
+                match part {
+                    Component::ParentDir => drop(parts.pop()),
+                    part => parts.push(part.as_os_str().to_owned()),
+                }
+            }
+            parts
         };
-        let parts: Vec<&str> = name.splitn(3, '.').collect();
-        if let [namespace, collection, role] = parts.as_slice()
-            && !name.contains('/')
-        {
-            candidates.extend(collection_dirs(
-                &format!("{namespace}.{collection}"),
-                &role.replace('.', "/"),
-            ));
+        let root = absolute(directory);
+        let is_inside = normalize(&root.join(name)).starts_with(&normalize(&root));
+        if !is_inside {
+            self.diagnostics.add(mark.finding(format!(
+                "cannot load `{name}` as it is not inside the expected role path: {directory}"
+            )));
         }
-        for collection in &self.collections {
-            candidates.extend(collection_dirs(collection, name));
-        }
-        candidates.push(join(&join(&playbook, "roles"), name));
-        candidates.extend(self.source.roles().iter().map(|location| join(location, name)));
-        let enclosing_roles = self.location.roles();
-        candidates.extend(enclosing_roles.iter().map(|role| join(&directory(&role.path), name)));
-        candidates.push(join(&playbook, name));
-        candidates.into_iter().find(|location| self.source.list(location).is_some())
+        is_inside
     }
 
     /// Reads the file `name` in `directory`, trying each extension.
@@ -68,69 +113,111 @@ impl TaskParser<'_> {
         None
     }
 
-    /// Reads the variables in a role's file, or in all files of a directory of that name. `kind` is
-    /// the subdirectory, `defaults` or `vars`.
+    /// Reads the variables in a role's file, or in all files below a directory of that name. `kind`
+    /// is the subdirectory, `defaults` or `vars`. Without a `name`, reads `main`, which may be
+    /// missing.
     pub(super) fn read_role_vars(
         &mut self,
         path: &str,
         kind: &str,
-        name: &str,
+        name: Option<&str>,
         mark: &SourcePosition,
     ) -> VarLayer {
         let location = join(path, kind);
-        let vars_dir = join(&location, name);
-        let mut files: Vec<SourceFile> = Vec::new();
-        for file_name in self.source.list(&vars_dir).unwrap_or_default() {
-            files.extend(self.source.read(&join(&vars_dir, &file_name)).ok().flatten());
-        }
-        if files.is_empty() {
-            files.extend(self.role_file(&location, name));
-        }
-        if files.is_empty() && name != "main" {
-            self.diagnostics.add(mark.finding(format!("the role has no file `{kind}/{name}`")));
-        }
         let mut vars = VarLayer::new();
+        if name.is_some_and(|name| !self.check_inside_role(&location, name, mark)) {
+            return vars;
+        }
+        let stem = name.unwrap_or("main");
+        let mut files = Vec::from_iter(self.role_file(&location, stem));
+        if files.is_empty() {
+            self.collect_vars_files(&join(&location, stem), 0, &mut files);
+        }
+        if files.is_empty() && stem != "main" {
+            self.diagnostics.add(mark.finding(format!("the role has no file `{kind}/{stem}`")));
+        }
         for file in files {
-            match read_vars(&file) {
-                Ok(map) => vars.extend(layer(&map)),
+            match load_vars(&file, self.scope.settings.outside.as_ref()) {
+                Ok(file_vars) => vars.extend(file_vars),
                 Err(diagnostics) => self.diagnostics.diagnostics.extend(diagnostics),
             }
         }
         vars
     }
 
+    /// Collects the variable files below `directory` in name order, except backups and notes.
+    fn collect_vars_files(&mut self, directory: &str, depth: usize, files: &mut Vec<SourceFile>) {
+        for name in self.source.list(directory).filter(|_| depth < DEPTH_MAX).unwrap_or_default() {
+            let extension = name.rfind('.').and_then(|dot| name.get(dot..)).unwrap_or_default();
+            if name.ends_with('~') || !EXTENSIONS.contains(&extension) {
+                continue;
+            }
+            let path = join(directory, &name);
+            match self.source.read(&path) {
+                Ok(Some(file)) => files.push(file),
+                Ok(None) => self.collect_vars_files(&path, depth + 1, files),
+                Err(reason) => {
+                    self.diagnostics.add(SourcePosition::new(path, 1, 1).finding(reason));
+                }
+            }
+        }
+    }
+
     /// Reads the metadata of the role at `path`.
     pub(super) fn read_role_meta(&mut self, path: &str) -> RoleMeta {
         let mut meta = RoleMeta::default();
-        let location = join(path, "meta");
-        if let Some(file) = self.role_file(&location, "main") {
-            let (document, diagnostics) =
-                k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
-            self.diagnostics.diagnostics.extend(diagnostics);
-            let root = document.as_ref().map(k3sup_rs_core::yaml::Document::root);
-            let get = |key: &str| root.and_then(|root| root.get(key));
-            if let Some(dependencies) = get("dependencies").and_then(Node::as_seq) {
-                meta.dependencies = dependencies.to_vec();
+        let main = self.read_meta_file(path, "main");
+        for entry in main.iter().flat_map(|root| root.as_map().unwrap_or_default()) {
+            match &*entry.key {
+                _ if entry.value.is_null() => {}
+                "dependencies" => {
+                    meta.dependencies =
+                        self.diagnostics.seq(&entry.value, "`dependencies`").to_vec();
+                }
+                "allow_duplicates" => {
+                    meta.allow_duplicates = self.diagnostics.flag(entry).known() != Some(false);
+                }
+                "argument_specs" => meta.specs = Some(entry.value.clone()),
+                "collections" => meta.collections = self.diagnostics.names(entry),
+                // Ansible Galaxy reads this.
+                "galaxy_info" => {}
+                key => self.warnings.push(
+                    (entry.key_mark.finding(format!("`{key}` has no effect in a role's metadata")))
+                        .hint(format!("valid keys: {}", META_KEYS.join(", "))),
+                ),
             }
-            meta.allow_duplicates =
-                get("allow_duplicates").is_some_and(|node| node.to_json() == json!(true));
-            meta.specs = get("argument_specs").cloned();
         }
-        if let Some(file) = self.role_file(&location, "argument_specs") {
-            let (document, diagnostics) =
-                k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
-            self.diagnostics.diagnostics.extend(diagnostics);
-            let document = document.as_ref();
-            meta.specs = document.and_then(|it| it.root().get("argument_specs")).cloned();
+        if let Some(root) = self.read_meta_file(path, "argument_specs") {
+            meta.specs = root.get("argument_specs").cloned();
         }
         meta
     }
+
+    fn read_meta_file(&mut self, path: &str, name: &str) -> Option<Node> {
+        let file = self.role_file(&join(path, "meta"), name)?;
+        let (document, diagnostics) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
+        self.diagnostics.diagnostics.extend(diagnostics);
+        document.map(|document| document.root().clone())
+    }
+}
+
+/// Parses the variables in a file that may be encrypted, in which case all of them are secret.
+///
+/// # Errors
+/// Returns the syntax errors, or the reason why the file cannot be decrypted.
+pub fn load_vars(
+    file: &SourceFile,
+    outside: Option<&Arc<dyn LookupContext>>,
+) -> Result<VarLayer, Vec<SourceDiagnostic>> {
+    let (text, is_secret) = vars_text(&file.name, file.text.as_bytes(), outside)
+        .map_err(|diagnostic| vec![diagnostic])?;
+    let vars = read_vars(&SourceFile { name: file.name.clone(), text, directory: String::new() })?;
+    let var = if is_secret { secret_variable } else { Var::Template };
+    Ok(vars.into_iter().map(|(name, value)| (name, var(value))).collect())
 }
 
 /// Parses the variables in a file.
-pub fn read_vars(
-    file: &SourceFile,
-) -> Result<Map<String, Json>, Vec<k3sup_rs_core::yaml::SourceDiagnostic>> {
+pub fn read_vars(file: &SourceFile) -> Result<Map<String, Json>, Vec<SourceDiagnostic>> {
     // As in Ansible, the last value of a duplicate key wins, because users cannot fix third-party
     // roles.
     let (document, mut diagnostics) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);

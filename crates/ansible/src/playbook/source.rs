@@ -1,6 +1,7 @@
 //! The source of the files that a playbook references.
 
 use super::location::TaskLocation;
+use super::scope::ParseSettings;
 
 /// A file that a playbook references.
 #[derive(Clone, Debug, Default)]
@@ -39,6 +40,11 @@ pub trait PlaybookSource {
     /// Returns the directories that contain `ansible_collections`.
     fn collections(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Returns the settings of the run that the playbook is parsed for.
+    fn settings(&self) -> ParseSettings {
+        ParseSettings::default()
     }
 
     /// Returns the source code of the external module `name` for tasks at `location`. The error

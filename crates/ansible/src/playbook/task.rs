@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_core::yaml::{Entry, Node};
+use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic};
 use serde_json::Map;
 
+use super::handlers::RoleHandlers;
 use super::inherited::Inherited;
 use super::invocation::{ModuleDefaults, ModuleInvocation};
 use super::keys;
 use super::location::{PlaybookRole, TaskLocation};
+use super::scope::ParseScope;
 use super::source::PlaybookSource;
 use super::types::{Block, IncludeSource, Setting, Task, TaskItem};
 use super::value::{DiagnosticCollector, has_template};
@@ -34,13 +36,18 @@ pub(super) struct TaskParser<'a> {
     /// The collections whose roles can be referenced without a prefix.
     pub(super) collections: Vec<String>,
     /// The handlers of the roles loaded so far.
-    pub(super) handlers: Vec<TaskItem>,
-    /// The roles whose variables are visible to the whole play.
+    pub(super) handlers: Vec<RoleHandlers>,
+    /// The roles listed or imported so far, without their dependencies.
     pub(super) roles: Vec<Arc<PlaybookRole>>,
-    /// The roles that the play has already run, with their parameters.
-    pub(super) roles_run: Vec<String>,
-    /// Whether the current tasks are conditional and may never be reached.
+    /// The keys of the dependencies to leave out.
+    pub(super) roles_run: &'a [String],
+    /// Whether the current tasks may never be reached, or their failures may be handled.
     pub(super) is_conditional: bool,
+    /// Whether an earlier task may change files on the control node.
+    pub(super) files_may_change: bool,
+    pub(super) scope: ParseScope,
+    /// The input that is valid but has no effect.
+    pub(super) warnings: Vec<SourceDiagnostic>,
 }
 
 impl<'a> TaskParser<'a> {
@@ -54,8 +61,11 @@ impl<'a> TaskParser<'a> {
             collections: Vec::new(),
             handlers: Vec::new(),
             roles: Vec::new(),
-            roles_run: Vec::new(),
+            roles_run: &[],
             is_conditional: false,
+            files_may_change: false,
+            scope: ParseScope::default(),
+            warnings: Vec::new(),
         }
     }
 
@@ -87,21 +97,24 @@ impl<'a> TaskParser<'a> {
             self.diagnostics.add(node.finding(format!("a task must be a mapping, found {kind}")));
             return None;
         }
-        if node.get("block").is_some() {
-            return Some(TaskItem::Block(Box::new(self.block(node))));
-        }
-        let task = self.task(node)?;
-        match task.module.name {
-            "import_tasks" => self.import_tasks(task),
-            "import_role" => self.import_role(task),
-            _ => Some(TaskItem::Task(Box::new(task))),
-        }
+        self.within(node, |parser| {
+            let first_handler = parser.handlers.len();
+            let block = if node.get("block").is_some() {
+                parser.block(node)
+            } else {
+                let task = parser.task(node)?;
+                match task.module.name {
+                    "import_tasks" => parser.import_tasks(task)?,
+                    "import_role" => parser.import_role(task)?,
+                    _ => return Some(TaskItem::Task(Box::new(task))),
+                }
+            };
+            parser.enclose_handlers(first_handler, &block);
+            Some(TaskItem::Block(Box::new(block)))
+        })
     }
 
     fn block(&mut self, node: &Node) -> Block {
-        let was_conditional = self.is_conditional;
-        self.is_conditional |= node.get("when").is_some();
-        let defaults = self.enter_defaults(node);
         let mut block = Block::with_body(node.mark.clone(), Inherited::default(), Vec::new());
         for entry in self.diagnostics.map(node, "a block") {
             match &*entry.key {
@@ -110,12 +123,17 @@ impl<'a> TaskParser<'a> {
                     self.diagnostics.text("name", &entry.value);
                 }
                 "block" => block.body = self.items(&entry.value, "block"),
+                "rescue" | "always" if self.scope.in_handlers => {
+                    let message = format!("handlers cannot have `{}`", entry.key);
+                    let hint = "put the block around `meta: flush_handlers` instead";
+                    self.diagnostics.add(entry.key_mark.finding(message).hint(hint));
+                }
                 "rescue" | "always" => {
                     let items = self.items(&entry.value, &entry.key);
                     let rescue = &*entry.key == "rescue";
                     *(if rescue { &mut block.rescue } else { &mut block.always }) = items;
                 }
-                "notify" => drop(self.diagnostics.names(entry)),
+                "notify" => self.parse_inherited_keyword(&mut block.inherited, entry),
                 key if keys::INHERITED.contains(&key) => {
                     self.parse_inherited_keyword(&mut block.inherited, entry);
                 }
@@ -125,28 +143,68 @@ impl<'a> TaskParser<'a> {
                 }
             }
         }
-        self.module_defaults.truncate(defaults);
-        self.is_conditional = was_conditional;
         block
-    }
-
-    /// Pushes the `module_defaults` of `node` and returns the previous stack length.
-    pub(super) fn enter_defaults(&mut self, node: &Node) -> usize {
-        let previous_len = self.module_defaults.len();
-        if let Some(defaults) = node.entry("module_defaults") {
-            let defaults = ModuleDefaults::read(&mut self.diagnostics, defaults);
-            self.module_defaults.push(defaults);
-        }
-        previous_len
     }
 
     fn task(&mut self, node: &Node) -> Option<Task> {
         let entries = self.diagnostics.map(node, "a task");
         let invocation = self.invocation(node, entries)?;
-        let defaults = self.enter_defaults(node);
-        let task = self.build_task(node, entries, &invocation);
-        self.module_defaults.truncate(defaults);
-        task
+        let task = self.build_task(node, entries, &invocation)?;
+        if !has_template(&invocation.name) {
+            for entry in entries.iter().filter(|entry| *entry.key != *invocation.key) {
+                self.check_keyword_applies(&task, entry);
+            }
+        }
+        if task.module.name == "meta" {
+            self.check_meta_action(&task);
+        }
+        self.record_local_writes(task.module.name);
+        Some(task)
+    }
+
+    /// Reports a task keyword that has no effect with the task's module.
+    fn check_keyword_applies(&mut self, task: &Task, entry: &Entry) {
+        let (module, key) = (task.module.name, &*entry.key);
+        let no_effect = || entry.key_mark.finding(format!("`{key}` has no effect on `{module}`"));
+        let is_keyword = keys::TASK.contains(&key) || keys::INHERITED.contains(&key);
+        match module {
+            _ if entry.value.is_null() => {}
+            _ if key == "listen" && !self.scope.in_handlers => {
+                let diagnostic = entry.key_mark.finding("only a handler can have `listen`");
+                self.diagnostics.add(diagnostic.hint("move the task to `handlers`"));
+            }
+            "include_tasks" | "include_role"
+                if is_keyword && !keys::is_loop(key) && !keys::INCLUDE.contains(&key) =>
+            {
+                let hint = "put it under the argument `apply`, or put the include in a block";
+                self.diagnostics.add(no_effect().hint(hint));
+            }
+            "import_tasks" | "import_role" if keys::NOT_INHERITED.contains(&key) => {
+                self.warnings.push(no_effect().hint("set it on the imported tasks"));
+            }
+            "meta"
+                if keys::is_loop(key)
+                    || matches!(key, "register" | "notify")
+                    || (key != "listen" && keys::NOT_INHERITED.contains(&key)) =>
+            {
+                self.warnings.push(no_effect());
+            }
+            _ => {}
+        }
+    }
+
+    /// Reports a `meta` action that cannot be used where `task` is.
+    fn check_meta_action(&mut self, task: &Task) {
+        let action = task.args.get("action").and_then(|action| action.as_str());
+        let message = match action.unwrap_or_default() {
+            "end_role" if self.scope.in_handlers => "cannot execute `end_role` from a handler",
+            "end_role" if self.location.role.is_none() => {
+                "cannot execute `end_role` from outside of a role"
+            }
+            action if has_template(action) => "the action of `meta` must not be a template",
+            _ => return,
+        };
+        self.diagnostics.add(task.mark.finding(message));
     }
 
     fn build_task(
@@ -176,8 +234,8 @@ impl<'a> TaskParser<'a> {
         }
         if has_template(&invocation.name) {
             task.args.insert("file".to_owned(), invocation.name.clone().into());
-            task.later =
-                Some(self.dynamic_include(IncludeSource::Module(Box::new(node.clone())), None));
+            let from = IncludeSource::Module(Box::new(node.clone()));
+            task.later = Some(Arc::new(self.unparsed_include(from)));
             return Some(task);
         }
         self.args(&mut task, invocation, node.entry("args"));
@@ -203,7 +261,10 @@ impl<'a> TaskParser<'a> {
             // These are parsed with the module, the loop and `async`. Without a loop,
             // `loop_control` has no effect.
             "loop_control" | "args" | "poll" => {}
-            "notify" => task.notify = self.diagnostics.unsplit_names(entry),
+            "notify" => {
+                self.parse_inherited_keyword(&mut task.inherited, entry);
+                task.notify = task.inherited.notify.clone().unwrap_or_default();
+            }
             "listen" => task.listen = self.diagnostics.names(entry),
             "retries" => task.retries = Some(self.diagnostics.count(entry)),
             "delay" => task.delay = self.diagnostics.count(entry),
@@ -233,6 +294,14 @@ impl<'a> TaskParser<'a> {
 
     /// Parses a keyword that plays, blocks and tasks share.
     pub(super) fn parse_inherited_keyword(&mut self, into: &mut Inherited, entry: &Entry) {
+        match &*entry.key {
+            _ if entry.value.is_null() => return,
+            "tags" => into.tags = self.tags(entry),
+            "debugger" if entry.value.as_str() != Some("never") => {
+                return self.reject_key(entry, "keyword", "debugger", &[]);
+            }
+            _ => {}
+        }
         let diagnostics = &mut self.diagnostics;
         let text = |diagnostics: &mut DiagnosticCollector| {
             Some(diagnostics.text(&entry.key, &entry.value))
@@ -241,7 +310,7 @@ impl<'a> TaskParser<'a> {
             "when" => into.when = diagnostics.expressions(entry),
             "vars" => into.vars = diagnostics.vars(entry),
             "environment" => into.environment = diagnostics.environment(entry),
-            "tags" => into.tags = diagnostics.names(entry),
+            "notify" => into.notify = Some(diagnostics.unsplit_names(entry)),
             "become" => into.become_ = Some(diagnostics.flag(entry)),
             "become_user" => into.become_user = text(diagnostics),
             "remote_user" => into.remote_user = text(diagnostics),

@@ -165,10 +165,16 @@ fn files_that_import_each_other_are_refused() {
     assert!(error.contains("more than 16 deep"), "{error}");
 }
 
-/// Returns the names of all tasks of the first play, with their roles.
+/// Returns the names of the tasks that a host runs in the first play, with their roles.
 fn names(playbook: &Playbook) -> Vec<String> {
     let program = PlayProgram::ahead(&playbook.plays[0]);
-    program.tasks().map(|step| step.full_name(&step.task.name)).collect()
+    let mut flow = HostFlow::default();
+    let steps = program.tasks().filter(|step| {
+        let runs = flow.runs(step);
+        flow.record_task_run(step);
+        runs
+    });
+    steps.map(|step| step.full_name(&step.task.name)).collect()
 }
 
 #[test]

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_core::yaml::{Node, SourcePosition};
+use k3sup_rs_core::yaml::{Node, SourceDiagnostic, SourcePosition};
 use serde_json::{Map, Value as Json};
 
 use super::inherited::Inherited;
 use super::invocation::ModuleDefaults;
 use super::location::{PlaybookRole, TaskLocation};
+use super::scope::ParseScope;
 use crate::modules::ModuleSpec;
 
 /// The delay between retries, in seconds (Ansible's default).
@@ -85,10 +86,28 @@ pub struct Play {
     pub sections: [Vec<TaskItem>; 3],
     /// The handlers, starting with those of roles.
     pub handlers: Vec<TaskItem>,
-    /// The roles whose variables are visible to the whole play.
+    /// The roles that the play lists or imports, without their dependencies.
     pub roles: Vec<Arc<PlaybookRole>>,
     /// The location of the playbook.
     pub place: Arc<TaskLocation>,
+    /// The keywords that are resolved when the play starts.
+    pub keywords: PlayKeywords,
+    /// The task that gathers facts with `gather_subset`, `gather_timeout` or `fact_path`.
+    pub setup: Option<TaskItem>,
+    /// The input that is valid but has no effect.
+    pub warnings: Vec<SourceDiagnostic>,
+}
+
+/// The keywords of a play as written. Each may be a template, and the configuration applies to
+/// those that are unset.
+#[derive(Clone, Debug, Default)]
+pub struct PlayKeywords {
+    /// `strategy`.
+    pub strategy: Option<SpannedText>,
+    /// `order`.
+    pub order: Option<SpannedText>,
+    /// `force_handlers`.
+    pub force_handlers: Option<Setting<bool>>,
 }
 
 /// A variable of `vars_prompt`.
@@ -110,6 +129,8 @@ pub struct VarsPrompt {
     pub encrypt: Option<(String, Option<String>)>,
     /// Whether the value is never treated as a template.
     pub is_unsafe: bool,
+    /// The length of the random salt, if no salt is given.
+    pub salt_size: Option<Setting<u32>>,
 }
 
 /// The order of a play's hosts.
@@ -276,6 +297,10 @@ pub struct DynamicInclude {
     pub(super) module_defaults: Vec<ModuleDefaults>,
     /// The collections whose roles can be referenced without a prefix.
     pub(super) collections: Vec<String>,
+    /// The rest of the parser's state at the include.
+    pub(super) scope: ParseScope,
+    /// Whether an earlier task may have changed the files since they were parsed in advance.
+    pub(super) files_may_change: bool,
 }
 
 /// The source of the tasks of a dynamic include.
@@ -296,10 +321,12 @@ pub struct IncludedTasks {
     pub items: Vec<TaskItem>,
     /// The handlers that come with the tasks.
     pub handlers: Vec<TaskItem>,
-    /// The roles whose variables become visible to the play.
+    /// The included and imported roles, without their dependencies.
     pub roles: Vec<Arc<PlaybookRole>>,
-    /// The dependency roles that a play runs only once, with their parameters.
+    /// The keys of the dependencies that a host runs only once in a play.
     pub once: Vec<String>,
+    /// The input that is valid but has no effect.
+    pub warnings: Vec<SourceDiagnostic>,
 }
 
 /// The loop of a task.

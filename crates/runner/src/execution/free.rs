@@ -9,12 +9,14 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use k3sup_rs_ansible::playbook::Setting;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, ProgramStep, TaskStep};
 use k3sup_rs_core::error::Failure;
 
 use super::job::Job;
+use super::meta::affects_all_hosts;
 use super::perform::{execute_job, plan_job};
-use super::play::PlayState;
+use super::play::{HOST_VARIABLE_MODULES, PlayState};
 use super::task::RUN_ONCE_MODULES;
 use crate::Run;
 use crate::context::RunContext;
@@ -27,8 +29,6 @@ struct HostProgress {
     /// The program, including what this host has included.
     program: PlayProgram,
     next_step: usize,
-    /// The role dependencies that this host has already run.
-    completed_roles: Vec<String>,
 }
 
 /// A host that is executing a task.
@@ -65,7 +65,6 @@ impl Run<'_> {
             host_index: index,
             program: program.clone(),
             next_step: 0,
-            completed_roles: Vec::new(),
         };
         let mut idle: VecDeque<HostProgress> = wave.iter().map(progress).collect();
         let mut running = FuturesUnordered::new();
@@ -81,7 +80,13 @@ impl Run<'_> {
             let position = idle.iter().position(can_proceed).filter(|_| can_continue);
             let Some(mut progress) = position.and_then(|position| idle.remove(position)) else {
                 let Some(running_task) = running.next().await else { return result };
-                idle.push_back(self.finish_task(running_task));
+                let (progress, step) = self.finish_task(running_task);
+                let checked = self.check_notifications(play_state, &step, &[progress.host_index]);
+                result = result.and(checked);
+                if self.is_out(progress.host_index) {
+                    self.update_remaining_hosts(play_state);
+                }
+                idle.push_back(progress);
                 continue;
             };
             let Some(step) = progress.program.steps.get(progress.next_step).cloned() else {
@@ -92,6 +97,9 @@ impl Run<'_> {
                 continue;
             }
             progress.next_step += 1;
+            if let ProgramStep::Task(step) = &step {
+                self.warn_about_lockstep_keywords(play_state, step);
+            }
             let single_host = [progress.host_index];
             match &step {
                 ProgramStep::Task(task)
@@ -102,7 +110,6 @@ impl Run<'_> {
                     running.extend(running_task.map(|running_task| running_task.run(&context)));
                 }
                 _ => {
-                    play_state.completed_roles = std::mem::take(&mut progress.completed_roles);
                     result = self
                         .run_step(
                             play_state,
@@ -113,10 +120,27 @@ impl Run<'_> {
                             false,
                         )
                         .await;
-                    progress.completed_roles = std::mem::take(&mut play_state.completed_roles);
                     idle.push_back(progress);
                 }
             }
+        }
+    }
+
+    /// Warns about the keywords of `step` that need hosts to run in lockstep.
+    fn warn_about_lockstep_keywords(&self, play_state: &mut PlayState<'_>, step: &TaskStep) {
+        let is_set =
+            |flag: &Option<Setting<bool>>| !matches!(flag, None | Some(Setting::Is(false)));
+        let keywords = [
+            ("run_once", is_set(&step.inherited.run_once)),
+            ("any_errors_fatal", is_set(&step.inherited.any_errors_fatal)),
+            ("max_fail_percentage", play_state.play.max_fail_percentage.is_some()),
+        ];
+        for (keyword, _) in keywords.into_iter().filter(|(_, is_set)| *is_set) {
+            let warning = format!(
+                "{}: `{keyword}` has no effect on the tasks of a play with the free strategy",
+                play_state.play.mark
+            );
+            self.warn_once(play_state, warning);
         }
     }
 
@@ -142,12 +166,13 @@ impl Run<'_> {
         let mut placeholder = HostRun::new(host.fleet.clone(), host.distribution, false);
         (placeholder.registered_vars, placeholder.fact_vars) =
             (Arc::clone(&host.registered_vars), host.fact_vars.clone());
+        placeholder.included_vars = Arc::clone(&host.included_vars);
         placeholder.module_facts = Arc::clone(&host.module_facts);
         let host = std::mem::replace(host, placeholder);
         Some(RunningTask { progress, host, step: Arc::clone(step), name, jobs })
     }
 
-    fn finish_task(&mut self, running_task: RunningTask) -> HostProgress {
+    fn finish_task(&mut self, running_task: RunningTask) -> (HostProgress, Arc<TaskStep>) {
         let RunningTask { progress, mut host, step, name, jobs } = running_task;
         // The host missed the changes that other hosts made in the meantime.
         host.invalidate_files();
@@ -165,7 +190,7 @@ impl Run<'_> {
             jobs,
             &[progress.host_index],
         );
-        progress
+        (progress, step)
     }
 }
 
@@ -178,9 +203,13 @@ fn involves_other_hosts(play_state: &PlayState<'_>, step: &ProgramStep) -> bool 
         is_delegated
             || keywords.throttle.is_some()
             || RUN_ONCE_MODULES.contains(&step.task.module.name)
+            || HOST_VARIABLE_MODULES.contains(&step.task.module.name)
+            || affects_all_hosts(step)
     };
     match step {
-        ProgramStep::Task(step) if step.task.module.name != "meta" => involves_others(step),
+        ProgramStep::Task(step) if step.task.module.name != "meta" || affects_all_hosts(step) => {
+            involves_others(step)
+        }
         _ => play_state
             .handlers
             .tasks()

@@ -1,77 +1,184 @@
-//! Runs handlers. A notified host runs each handler once, in the order of definition.
+//! Runs handlers. At a flush, a notified host runs each handler once, in the order of definition.
+//!
+//! The handlers run as if they stood in place of the flush, so the blocks around it handle their
+//! failures. A handler that a later one notifies runs at the next flush. `wave` holds the indices
+//! of the hosts that run in lockstep.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use k3sup_rs_ansible::playbook::program::{HostFlow, ProgramStep, TaskStep};
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_ansible::playbook::program::{FlushScope, PlayProgram, ProgramStep, TaskStep};
+use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::pending;
 use super::play::PlayState;
 use crate::Run;
+use crate::hosts::host::HostRun;
+use crate::hosts::initial_reads::mark_host_lost;
+
+impl HostRun {
+    /// Returns whether a handler has been notified and has not run yet.
+    pub(crate) fn has_notifications(&self) -> bool {
+        !self.notified.is_empty() || !self.due_handlers.is_empty()
+    }
+
+    /// Forgets the notifications for the rest of the run. Their markers stay on the host.
+    pub(crate) fn postpone_handlers(&mut self) {
+        self.notified.clear();
+        self.due_handlers.clear();
+        self.pending_handlers.clear();
+    }
+}
 
 impl Run<'_> {
-    /// Runs the notified handlers in order on the hosts of `wave`, the indices of the hosts in the
-    /// current `serial` batch.
+    /// Runs the notified handlers at the end of a section, which may be the last one of the play.
+    pub(crate) async fn flush_after_section(
+        &mut self,
+        play_state: &mut PlayState<'_>,
+        program: &mut PlayProgram,
+        wave: &[usize],
+        is_last: bool,
+    ) -> Result<(), Failure> {
+        let flush = program.section_flush_scope();
+        let mut selected = Vec::new();
+        for &host_index in wave {
+            let Some(host) = self.hosts.get_mut(host_index) else { continue };
+            let is_forced = play_state.force_handlers && host.has_notifications();
+            if host.is_out || (host.flow.is_dead() && !is_forced) {
+                continue;
+            }
+            if host.flow.is_dead() {
+                host.flow.force_handlers(&flush);
+            }
+            selected.push(host_index);
+        }
+        self.flush_handlers(play_state, program, &flush, &selected, wave).await?;
+        for host_index in selected {
+            let Some(host) = self.hosts.get_mut(host_index) else { continue };
+            if host.flow.is_dead() {
+                host.postpone_handlers();
+            } else if is_last && !host.due_handlers.is_empty() {
+                let due = std::mem::take(&mut host.due_handlers);
+                let handlers = play_state.handlers.tasks().enumerate();
+                for (_, handler) in handlers.filter(|(index, _)| due.contains(index)) {
+                    self.context.warn(format!(
+                        "{}: the handler `{}` did not run, because it was notified after its last \
+                         turn in the play; define it below the handlers that notify it",
+                        host.name(),
+                        handler.task.name
+                    ));
+                }
+                self.clear_markers(host_index).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the notified handlers on the `selected` hosts of `wave`, at the position `flush` of
+    /// `program`.
     pub(crate) async fn flush_handlers(
         &mut self,
         play_state: &mut PlayState<'_>,
+        program: &mut PlayProgram,
+        flush: &FlushScope,
+        selected: &[usize],
         wave: &[usize],
     ) -> Result<(), Failure> {
-        let mut handler_index = 0;
-        while let Some(ProgramStep::Task(step)) =
-            play_state.handlers.steps.get(handler_index).cloned()
-        {
-            self.resolve_notifications(play_state, wave);
-            let force = play_state.play.force_handlers;
-            let is_due = |host_index: &usize| {
-                self.hosts.get(*host_index).is_some_and(|host| {
-                    !host.is_out
-                        && host.due_handlers.contains(&handler_index)
-                        && (force || !host.flow.is_dead())
-                })
-            };
-            let due: Vec<usize> = wave.iter().copied().filter(is_due).collect();
-            handler_index += 1;
-            if due.is_empty() {
-                continue;
-            }
-            // A handler runs outside all blocks.
-            let mut flows = Vec::new();
-            for host in due.iter().filter_map(|host_index| self.hosts.get(*host_index)) {
-                flows.push(host.flow.clone());
-            }
-            for host_index in &due {
-                if let Some(host) = self.hosts.get_mut(*host_index) {
-                    host.due_handlers.remove(&(handler_index - 1));
-                    host.flow = HostFlow::default();
-                }
-            }
-            let mut program = play_state.handlers.only(&step);
-            self.run_steps(play_state, &mut program, &due, true).await?;
-            for (host_index, mut flow) in due.iter().zip(flows) {
-                let Some(host) = self.hosts.get_mut(*host_index) else { continue };
-                if host.flow.is_dead() {
-                    flow.leave();
-                }
-                host.flow = flow;
+        let steps = std::mem::take(&mut program.steps);
+        let failed = self.run_due_handlers(play_state, program, flush, selected, wave).await;
+        program.steps = steps;
+        let failed = failed?;
+        // The failures have been handled as those of the handlers, not of the flush.
+        self.begin_step(wave);
+        for host_index in selected.iter().filter(|host_index| !failed.contains(host_index)) {
+            let is_done = |host: &HostRun| !host.is_out && !host.has_notifications();
+            if self.hosts.get(*host_index).is_some_and(is_done) {
+                self.clear_markers(*host_index).await;
             }
         }
-        self.resolve_notifications(play_state, wave);
-        for &host_index in wave {
-            let Some(host) = self.hosts.get_mut(host_index).filter(|host| !host.is_out) else {
+        Ok(())
+    }
+
+    /// Makes each due handler the only step of `program` and runs it. Returns the hosts on which a
+    /// handler did not finish.
+    async fn run_due_handlers(
+        &mut self,
+        play_state: &mut PlayState<'_>,
+        program: &mut PlayProgram,
+        flush: &FlushScope,
+        selected: &[usize],
+        wave: &[usize],
+    ) -> Result<BTreeSet<usize>, Failure> {
+        let (mut failed, mut next) = (BTreeSet::new(), 0);
+        loop {
+            self.resolve_notifications(play_state, selected);
+            let hosts = selected.iter().filter_map(|host_index| self.hosts.get(*host_index));
+            let due = hosts.filter_map(|host| host.due_handlers.range(next..).next());
+            let Some(index) = due.min().copied() else { return Ok(failed) };
+            next = index + 1;
+            let Some(ProgramStep::Task(handler)) = play_state.handlers.steps.get(index) else {
                 continue;
             };
-            let force = play_state.play.force_handlers;
-            if !host.due_handlers.is_empty() || (host.flow.is_dead() && !force) {
-                continue;
+            let (step, block) = program.place_handler(handler, flush);
+            let mut started = Vec::new();
+            for &host_index in selected {
+                let Some(host) = self.hosts.get_mut(host_index) else { continue };
+                if host.due_handlers.contains(&index) {
+                    host.flow.enter(block);
+                    // After a failure, the handler stays due for the next flush.
+                    if host.flow.runs(&step) {
+                        host.due_handlers.remove(&index);
+                        started.push(host_index);
+                    }
+                }
             }
-            if let Err(error) = pending::clear_markers(&self.context, host).await {
-                crate::hosts::initial_reads::mark_host_lost(
-                    &self.context,
-                    host,
-                    "handlers",
-                    &error,
-                );
+            let step = Arc::new(step);
+            program.steps = vec![ProgramStep::Task(Arc::clone(&step))];
+            self.run_steps(play_state, program, wave, true).await?;
+            failed.extend(started.into_iter().filter(|host_index| {
+                self.hosts.get(*host_index).is_some_and(|host| !host.flow.runs(&step))
+            }));
+        }
+    }
+
+    async fn clear_markers(&mut self, host_index: usize) {
+        let Some(host) = self.hosts.get_mut(host_index) else { return };
+        if let Err(error) = pending::clear_markers(&self.context, host).await {
+            mark_host_lost(&self.context, host, "handlers", &error);
+        }
+    }
+
+    /// Checks that the new notifications of the hosts in `wave` name handlers.
+    ///
+    /// # Errors
+    /// As in Ansible, an unknown handler ends the run unless `error_on_missing_handler` is off.
+    pub(crate) fn check_notifications(
+        &self,
+        play_state: &mut PlayState<'_>,
+        step: &TaskStep,
+        wave: &[usize],
+    ) -> Result<(), Failure> {
+        for &host_index in wave.iter().filter(|_| !step.task.notify.is_empty()) {
+            let Some(host) = self.hosts.get(host_index) else { continue };
+            for notified in &host.notified {
+                if !play_state.checked_notifications.insert(notified.clone()) {
+                    continue;
+                }
+                for name in play_state.handlers.names_in(notified) {
+                    if !self.matching_handlers(play_state, host_index, name).is_empty() {
+                        continue;
+                    }
+                    let message = self.context.masker.mask(&format!(
+                        "{}: the requested handler '{name}' was not found, but {} notified it",
+                        step.task.mark,
+                        host.name()
+                    ));
+                    if !self.context.library.parse_settings().allows_missing_handlers {
+                        let hint = "add a handler with this `name` or `listen` topic to the play";
+                        return Err(Failure::new(ExitCode::BadInput, message).hint(hint));
+                    }
+                    self.context.warn(message);
+                }
             }
         }
         Ok(())
@@ -86,9 +193,6 @@ impl Run<'_> {
             };
             for name in names.iter().flat_map(|name| play_state.handlers.names_in(name)) {
                 let handler_indices = self.matching_handlers(play_state, host_index, name);
-                if handler_indices.is_empty() {
-                    self.context.warn(format!("no handler is named `{name}`"));
-                }
                 if let Some(host) = self.hosts.get_mut(host_index) {
                     host.due_handlers.extend(handler_indices);
                 }

@@ -2,16 +2,17 @@
 //! hosts.
 //!
 //! A task is a dynamic include if its `later` field is set. `wave` holds the indices of the hosts
-//! in the current `serial` batch. `included.once` lists the role dependencies that the include
-//! brings in and that a play runs only once.
+//! that run in lockstep.
 
 use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
-use k3sup_rs_ansible::playbook::{DynamicInclude, IncludeSource, VarLayer, expand_include};
+use k3sup_rs_ansible::playbook::{IncludeSource, IncludedTasks, VarLayer, expand_include};
 use k3sup_rs_ansible::template::Trust;
+use k3sup_rs_core::yaml::report;
 use serde_json::{Map, Value as Json};
 
-use super::job::{ItemOutcome, ItemStage};
+use super::job::{ItemOutcome, ItemStage, Job};
+use super::pending;
 use super::play::PlayState;
 use crate::Run;
 use crate::event::{Event, Status, TaskResult};
@@ -33,126 +34,117 @@ impl Run<'_> {
         program: &mut PlayProgram,
         next: usize,
         step: &TaskStep,
-        dynamic_include: &DynamicInclude,
         wave: &[usize],
+        is_handler: bool,
     ) {
-        let host_indices = self.hosts_reaching(wave, step);
-        if host_indices.is_empty() {
+        if self.hosts_reaching(wave, step).is_empty() {
             return;
         }
-        let is_module = matches!(dynamic_include.from, IncludeSource::Module(_));
-        let include_step = if is_module { without_loop_and_conditions(step) } else { step.clone() };
-        let runs_once = self.is_run_once(&include_step, &play_state.vars, &host_indices);
-        let evaluated_hosts =
-            if runs_once { host_indices.get(..1).unwrap_or_default() } else { &host_indices };
-        let name = self.display_name(step, &play_state.vars, &host_indices);
-        if !is_module {
-            self.context.emit(&Event::Task { name: name.clone(), handler: false });
+        let name = self.display_name(step, &play_state.vars, &self.hosts_reaching(wave, step));
+        if !names_module(step) {
+            self.context.emit(&Event::Task { name: name.clone(), handler: is_handler });
         }
-        let mut groups: Vec<IncludeGroup> = Vec::new();
-        for &host_index in evaluated_hosts {
-            let hosts = if runs_once { host_indices.clone() } else { vec![host_index] };
-            let (includes, mut outcomes) =
-                self.requested_includes(&include_step, play_state, host_index);
-            let has_no_includes = includes.is_empty();
-            if has_no_includes && outcomes.is_empty() {
-                outcomes.push(ItemOutcome::new(Status::Skipped, "the loop has no items"));
-            }
-            for (args, loop_vars) in includes {
-                let is_same_group = |group: &&mut IncludeGroup| {
-                    group.args == args
-                        && group.loop_vars == loop_vars
-                        && group.hosts.last() != hosts.last()
-                };
-                match groups.iter_mut().find(is_same_group) {
-                    Some(group) => group.hosts.extend(hosts.clone()),
-                    None => groups.push(IncludeGroup { args, loop_vars, hosts: hosts.clone() }),
+        let mut index = next;
+        for group in self.include_groups(play_state, program, step, &name, wave) {
+            let included = match expand_include(&self.context.library, &step.task, &group.args, &[])
+            {
+                Ok(included) => included,
+                Err(reason) => {
+                    let result = Map::from_iter([("reason".to_owned(), reason.as_str().into())]);
+                    let outcome = ItemOutcome { result, ..ItemOutcome::failed(reason) };
+                    self.fail_hosts(program, step, &name, &group.hosts, &outcome);
+                    continue;
                 }
-            }
-            for outcome in outcomes {
-                if outcome.status == Status::Failed || has_no_includes {
-                    self.record_include_outcome(program, step, &name, &hosts, &outcome);
-                    break;
+            };
+            self.add_to_play(play_state, step, &included, &group);
+            let length = program.steps.len();
+            let block = program.include(index, step, &included, group.loop_vars);
+            index += program.steps.len() - length;
+            self.update_hosts(&group.hosts, |host| {
+                host.flow.enter(block);
+                if is_written_as_include(step) {
+                    host.flow.record_task_run(step);
+                    host.recap.ok += 1;
                 }
-            }
-        }
-        // Insert in reverse so that the first group runs first, because each goes before those
-        // already inserted.
-        for group in groups.into_iter().rev() {
-            self.insert_include(play_state, program, next, step, group, is_module, &name);
+            });
         }
     }
 
-    /// Returns the includes of the host at `host_index` with their loop variables, and the outcomes
-    /// of the remaining items.
-    #[expect(clippy::type_complexity, reason = "the two lists have a single caller")]
-    fn requested_includes(
-        &self,
-        step: &TaskStep,
+    /// Evaluates the include `step` on the hosts of `wave`, records its result, and returns what
+    /// they include.
+    fn include_groups(
+        &mut self,
         play_state: &PlayState<'_>,
-        host_index: usize,
-    ) -> (Vec<(Map<String, Json>, VarLayer)>, Vec<ItemOutcome>) {
-        let scope = self.scope(&play_state.vars);
-        let jobs = self.task_context(&scope).prepare(host_index, step);
-        let dynamic_include = step.task.later.as_ref();
-        let names_module = dynamic_include.is_some_and(|dynamic_include| {
-            matches!(dynamic_include.from, IncludeSource::Module(_))
-        });
-        let (mut includes, mut outcomes) = (Vec::new(), Vec::new());
-        for item in jobs.into_iter().flat_map(|job| job.items) {
-            match item.stage {
-                ItemStage::Ready(input) if names_module && !is_safe_action(&input) => {
-                    outcomes.push(ItemOutcome::failed(format!(
-                        "{}: the action comes from untrusted data, such as a host's output, and is \
-                         not just a module's name; write the arguments in the task",
-                        step.task.mark
-                    )));
+        program: &PlayProgram,
+        step: &TaskStep,
+        name: &str,
+        wave: &[usize],
+    ) -> Vec<IncludeGroup> {
+        let mut host_indices = self.hosts_reaching(wave, step);
+        let mut sharing = None;
+        if is_written_as_include(step) && self.is_run_once(step, &play_state.vars, &host_indices) {
+            sharing = Some(self.hosts_sharing_result(play_state, step, &host_indices));
+            host_indices.truncate(1);
+        }
+        let resolving = names_module(step).then(|| without_loop_and_conditions(step));
+        let step = resolving.as_ref().unwrap_or(step);
+        let jobs: Vec<Vec<Job>> = {
+            // The hosts share one scope, whose cost grows with their number.
+            let scope = self.scope(&play_state.vars);
+            let task_context = self.task_context(&scope);
+            host_indices.iter().map(|host_index| task_context.prepare(*host_index, step)).collect()
+        };
+        let mut groups: Vec<IncludeGroup> = Vec::new();
+        for (host_index, mut jobs) in host_indices.into_iter().zip(jobs) {
+            let (includes, has_failed) = take_includes(step, &mut jobs);
+            // Each included file counts as a task, instead of the include itself.
+            let is_counted = includes.is_empty() || has_failed;
+            if is_counted || step.task.register.is_some() {
+                let hosts = sharing.clone().unwrap_or_else(|| vec![host_index]);
+                self.record_task_result(program, step, name, host_index, jobs, &hosts);
+                self.update_hosts(&[host_index], |host| host.recap.ok -= u32::from(!is_counted));
+            }
+            // A host's groups keep the order of its items.
+            let mut first = 0;
+            for (args, loop_vars) in includes {
+                let is_same =
+                    |group: &IncludeGroup| group.args == args && group.loop_vars == loop_vars;
+                let found = groups.iter().skip(first).position(is_same);
+                let index = found.map_or(groups.len(), |offset| first + offset);
+                match groups.get_mut(index) {
+                    Some(group) => group.hosts.push(host_index),
+                    None => groups.push(IncludeGroup { args, loop_vars, hosts: vec![host_index] }),
                 }
-                ItemStage::Ready(input) => includes.push((input.args, item.iteration.vars)),
-                ItemStage::Ended(outcome) => outcomes.push(*outcome),
-                ItemStage::Planned(..) => {}
+                first = index + 1;
             }
         }
-        (includes, outcomes)
+        groups
     }
 
-    #[expect(clippy::too_many_arguments, reason = "all arguments describe a single include")]
-    fn insert_include(
+    /// Adds the handlers and roles that `step` has included to the rest of the play.
+    fn add_to_play(
         &mut self,
         play_state: &mut PlayState<'_>,
-        program: &mut PlayProgram,
-        next: usize,
         step: &TaskStep,
-        group: IncludeGroup,
-        is_module: bool,
-        name: &str,
+        included: &IncludedTasks,
+        group: &IncludeGroup,
     ) {
-        match expand_include(
-            &self.context.library,
-            &step.task,
-            &group.args,
-            &play_state.completed_roles,
-        ) {
-            Ok(included) => {
-                play_state.completed_roles.extend(included.once.iter().cloned());
-                play_state.add_included(&included);
-                let block = program.include(next, step, &included, group.loop_vars);
-                for &host_index in &group.hosts {
-                    let Some(host) = self.hosts.get_mut(host_index) else { continue };
-                    host.flow.enter(block);
-                    host.recap.ok +=
-                        u32::from(!is_module && step.task.module.name != "import_tasks");
-                }
-            }
-            Err(reason) => {
-                let outcome = ItemOutcome::failed(reason);
-                self.record_include_outcome(program, step, name, &group.hosts, &outcome);
-            }
+        for warning in &included.warnings {
+            self.warn_once(play_state, report(std::slice::from_ref(warning)));
         }
+        if !included.roles.is_empty() {
+            play_state.vars.add_roles(&included.roles);
+        }
+        let handlers = &mut play_state.handlers;
+        let first = handlers.steps.len();
+        handlers.include_handlers(step, &included.handlers, group.loop_vars.clone());
+        self.update_hosts(&group.hosts, |host| {
+            pending::restore_pending(host, handlers.tasks().skip(first));
+        });
     }
 
-    /// Records that the include was skipped or failed on `hosts`.
-    fn record_include_outcome(
+    /// Records that `step` failed on `hosts` in a way that `ignore_errors` does not cover.
+    pub(crate) fn fail_hosts(
         &mut self,
         program: &PlayProgram,
         step: &TaskStep,
@@ -165,16 +157,57 @@ impl Run<'_> {
             self.context.emit_result(TaskResult {
                 host: host.name().to_owned(),
                 task: name.to_owned(),
-                status: outcome.status,
+                status: Status::Failed,
                 message: outcome.message.clone(),
                 ..TaskResult::default()
             });
-            self.update_recap(host_index, outcome.status, false, false);
-            if outcome.status == Status::Failed {
-                self.record_failure(program, step, &[host_index], outcome);
-            }
+            self.update_recap(host_index, Status::Failed, false, false);
+            self.record_failure(program, step, &[host_index], outcome);
         }
     }
+}
+
+/// Ends the items of `jobs`. Returns the arguments and loop variables of those that include
+/// something, and whether any has failed.
+fn take_includes(step: &TaskStep, jobs: &mut [Job]) -> (Vec<(Map<String, Json>, VarLayer)>, bool) {
+    let (mut includes, mut has_failed) = (Vec::new(), false);
+    for item in jobs.iter_mut().flat_map(|job| &mut job.items) {
+        let outcome = match &item.stage {
+            ItemStage::Ready(input) if names_module(step) && !is_safe_action(input) => {
+                ItemOutcome::failed(format!(
+                    "{}: the action comes from untrusted data, such as a host's output, and is not \
+                     just a module's name; write the arguments in the task",
+                    step.task.mark
+                ))
+            }
+            ItemStage::Ready(input) => {
+                includes.push((input.args.clone(), item.iteration.vars.clone()));
+                let mut args = input.args.clone();
+                let file = args.remove("file").map(|file| ("include".to_owned(), file));
+                let args = ("include_args".to_owned(), Json::Object(args));
+                ItemOutcome {
+                    result: file.into_iter().chain([args]).collect(),
+                    ..ItemOutcome::default()
+                }
+            }
+            ItemStage::Ended(outcome) => (**outcome).clone(),
+            _ => continue,
+        };
+        has_failed |= outcome.status == Status::Failed;
+        item.stage = ItemStage::Ended(Box::new(outcome));
+    }
+    (includes, has_failed)
+}
+
+/// Returns whether `step` is a task whose module name is a template.
+fn names_module(step: &TaskStep) -> bool {
+    step.task.later.as_ref().is_some_and(|it| matches!(it.from, IncludeSource::Module(_)))
+}
+
+/// Returns whether `step` is `include_tasks` or `include_role`, and not an import or a task that
+/// had to wait for the variables of a host.
+fn is_written_as_include(step: &TaskStep) -> bool {
+    !names_module(step) && step.task.module.name.starts_with("include_")
 }
 
 /// Returns whether the rendered text of `action: "{{ … }}"` is safe to parse as a task line,
@@ -193,7 +226,7 @@ fn is_safe_action(input: &ModuleInput) -> bool {
 /// only to the resolved task.
 fn without_loop_and_conditions(step: &TaskStep) -> TaskStep {
     let mut step = step.clone();
-    step.task.loop_ = None;
+    (step.task.loop_, step.task.register) = (None, None);
     step.inherited.when.clear();
     step
 }

@@ -2,8 +2,10 @@
 
 pub(crate) mod dynamic_inventory;
 pub(crate) mod free;
+pub(crate) mod gathering;
 pub(crate) mod handlers;
 pub(crate) mod include;
+pub(crate) mod include_vars;
 pub(crate) mod items;
 pub(crate) mod job;
 pub(crate) mod local_actions;
@@ -11,6 +13,7 @@ pub(crate) mod meta;
 pub(crate) mod pending;
 pub(crate) mod perform;
 pub(crate) mod play;
+pub(crate) mod play_keywords;
 pub(crate) mod play_setup;
 pub(crate) mod result_conditions;
 pub(crate) mod rolling;

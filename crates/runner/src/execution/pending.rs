@@ -1,7 +1,9 @@
 //! Makes pending handlers survive a run that dies. Each one is a marker file on the host, created
 //! in the same request as the change that notified it and removed once the handler has run.
 
-use k3sup_rs_ansible::playbook::program::PlayProgram;
+use std::sync::Arc;
+
+use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_ssh::RemoteError;
 use sha2::{Digest, Sha256};
@@ -88,9 +90,15 @@ fn marker_changes(host: &mut HostRun, names: &[String], recreate: bool) -> Vec<C
     changes
 }
 
-/// Notifies the handlers that an earlier run left pending. Called at the start of a play.
-pub(crate) fn restore_pending(host: &mut HostRun, handlers: &PlayProgram) {
-    let handler_names = handlers.tasks().flat_map(|step| {
+/// Notifies the handlers that an earlier run left pending. Called when a play loads them.
+pub(crate) fn restore_pending<'a>(
+    host: &mut HostRun,
+    handlers: impl Iterator<Item = &'a Arc<TaskStep>>,
+) {
+    if host.run_files.markers.is_empty() {
+        return;
+    }
+    let handler_names = handlers.flat_map(|step| {
         let name = &step.task.name;
         let full_name = step.role().map(|_| step.full_name(name));
         std::iter::once(name.clone()).chain(full_name).chain(step.task.listen.iter().cloned())

@@ -1,20 +1,28 @@
 //! Executes a play: waves of hosts, tasks in lockstep, and handlers at the end. A wave is one
 //! `serial` batch, passed around as host indices.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::future::{FutureExt, LocalBoxFuture};
-use k3sup_rs_ansible::plan::keywords;
-use k3sup_rs_ansible::playbook::program::{HostFlow, PlayProgram, ProgramStep};
-use k3sup_rs_ansible::playbook::{HostOrder, IncludedTasks, Play};
-use k3sup_rs_ansible::template::Vars;
+use k3sup_rs_ansible::playbook::program::{HostFlow, PlayProgram, ProgramStep, TaskStep};
+use k3sup_rs_ansible::playbook::{HostOrder, Play, Setting, VarLayer};
+use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use serde_json::json;
 
+use super::gathering::Gathering;
 use super::pending;
+use super::selection::wave_sizes;
 use crate::Run;
-use crate::event::{Event, Status, TaskResult};
+use crate::event::Event;
+use crate::hosts::host::HostRun;
 use crate::variables::vars::{PlayVars, VarScope};
+use crate::variables::vars_files::has_templated_vars_files;
+
+/// The modules after which the name of a file in `vars_files` may be a different one.
+pub(super) const HOST_VARIABLE_MODULES: [&str; 4] =
+    ["setup", "gather_facts", "group_by", "add_host"];
 
 /// The overall outcome of a play.
 pub(crate) enum PlayEnd {
@@ -30,96 +38,88 @@ pub(crate) struct PlayState<'a> {
     pub(crate) vars: PlayVars,
     /// The play's handlers, followed by those added by includes.
     pub(crate) handlers: PlayProgram,
-    /// The role dependencies that have already run, with their parameters.
-    pub(crate) completed_roles: Vec<String>,
+    /// The notifications that have been matched against the handlers.
+    pub(crate) checked_notifications: BTreeSet<String>,
+    /// Whether handlers also run on failed hosts.
+    pub(crate) force_handlers: bool,
+    max_fail_percentage: f64,
+    /// The hosts of the current wave.
+    pub(crate) batch: Vec<usize>,
+    /// Whether the hosts of the wave proceed without waiting for each other.
+    is_free: bool,
+    /// The hosts that match the play, but failed or were lost before it.
+    pub(crate) failed_earlier: Vec<usize>,
     /// Whether `meta: end_play` has ended the play for the remaining hosts.
     pub(crate) has_ended: bool,
-}
-
-impl PlayState<'_> {
-    /// Adds the handlers and role variables of an include to the rest of the play.
-    pub(crate) fn add_included(&mut self, included: &IncludedTasks) {
-        let included_handlers = PlayProgram::handlers(self.play, &included.handlers);
-        // An include in a loop brings the same handlers each time.
-        let is_duplicate = |step: &ProgramStep| match step {
-            ProgramStep::Task(new) => {
-                self.handlers.tasks().any(|old| old.task.mark == new.task.mark)
-            }
-            ProgramStep::Flush => true,
-        };
-        let new: Vec<ProgramStep> =
-            included_handlers.steps.into_iter().filter(|step| !is_duplicate(step)).collect();
-        self.handlers.steps.extend(new);
-        for role in &included.roles {
-            self.vars.defaults.push(Arc::clone(&role.defaults));
-            self.vars.roles.push(Arc::clone(&role.vars));
-        }
-    }
+    /// The warnings that have been shown.
+    warnings: BTreeSet<String>,
 }
 
 impl Run<'_> {
     /// Runs `play` on those of its hosts that are still in the run.
     pub(crate) async fn run_play(&mut self, play: &Play) -> Result<PlayEnd, Failure> {
-        let mut hosts: Vec<usize> = self.active_hosts(&self.hosts_of(play)?);
+        let is_user_defined = self.context.library.is_user_playbook();
+        let vars = self.play_vars(play, &[])?;
+        let keywords = self.resolve_keywords(play, &vars)?;
+        let pattern = self.host_pattern(play, &vars)?;
+        let names = self.hosts_matching(play, &pattern)?;
+        let mut hosts: Vec<usize> = self.active_hosts(&names);
+        if is_user_defined {
+            self.report_pattern_mismatch(play, &pattern, hosts.is_empty())?;
+        }
         if hosts.is_empty() {
-            if self.context.library.is_user_playbook() {
+            if is_user_defined {
                 self.context.warn(format!(
                     "play {}: no host is left for it: none matches, or all matching hosts \
                      have failed",
-                    play.name
+                    keywords.name
                 ));
             }
             return Ok(PlayEnd::Continue);
         }
-        if self.context.library.is_user_playbook() {
-            self.observe_play_hosts(play, &hosts).await?;
-        }
-        hosts.retain(|host_index| !self.is_out(*host_index));
-        self.sort_hosts(play, &mut hosts);
-        let vars = self.play_vars(play, &hosts)?;
-        let handlers = PlayProgram::handlers(play, &play.handlers);
-        for &host_index in &hosts {
-            let Some(host) = self.hosts.get_mut(host_index) else { continue };
-            host.flow = HostFlow::default();
-            host.ended_play = false;
-            host.stopped = false;
-            host.notified.clear();
-            host.due_handlers.clear();
-            host.play = self
-                .context
-                .library
-                .is_user_playbook()
-                .then(|| format!("{}\0{}", play.place.directory, play.name));
-            pending::restore_pending(host, &handlers);
-        }
-        let mut play_state =
-            PlayState { play, vars, handlers, completed_roles: Vec::new(), has_ended: false };
-        play_state.vars.begin(self.host_names(&hosts));
-        let mut remaining_hosts = hosts.clone();
-        for size in self.wave_sizes(&play_state, hosts.len()) {
-            if play.order == HostOrder::Rolling {
-                let is_first_wave = remaining_hosts.len() == hosts.len();
-                self.sort_rolling(&mut remaining_hosts, is_first_wave).await?;
-            }
-            let wave: Vec<usize> =
-                remaining_hosts.drain(..size.min(remaining_hosts.len())).collect();
-            let names = self.host_names(&wave);
-            play_state.vars.begin_wave(names.clone());
-            let name = match play.order {
-                HostOrder::Rolling => format!("{}: {}", play.name, names.join(", ")),
-                _ => play.name.clone(),
-            };
-            self.context.emit(&Event::Play { name, hosts: names });
-            self.report_fact_gathering(&play_state, &wave);
-            let mut program = PlayProgram::from_play(play);
+        let mut play_state = PlayState {
+            play,
+            vars,
+            handlers: PlayProgram::handlers(play, &play.handlers),
+            checked_notifications: BTreeSet::new(),
+            force_handlers: keywords.force_handlers,
+            max_fail_percentage: keywords.max_fail_percentage,
+            batch: Vec::new(),
             // Changes to servers are checked for all of them together, so servers must run in
             // lockstep.
-            let is_free = play.free && self.start_at.is_none();
-            if is_free && self.server_count == 0 && !self.context.options.check {
-                self.run_free_strategy(&mut play_state, &program, &wave).await?;
-            } else {
-                self.run_steps(&mut play_state, &mut program, &wave, false).await?;
+            is_free: keywords.is_free
+                && self.start_at.is_none()
+                && self.server_count == 0
+                && !self.context.options.check,
+            failed_earlier: self.hosts_that_are_out(&names),
+            has_ended: false,
+            warnings: BTreeSet::new(),
+        };
+        let mut gathering = Gathering::default();
+        if is_user_defined {
+            let gathers = keywords.gather_facts;
+            gathering = self.observe_play_hosts(play, &play_state.vars, gathers, &hosts).await;
+        }
+        if keywords.order == HostOrder::Rolling {
+            hosts.retain(|host_index| !self.is_out(*host_index));
+        }
+        self.begin_play(&mut play_state, names, &hosts)?;
+        self.sort_hosts(keywords.order, &mut hosts);
+        let count = hosts.len();
+        for size in wave_sizes(&keywords.serial, count) {
+            if keywords.order == HostOrder::Rolling {
+                let is_first_wave = hosts.len() == count;
+                self.sort_rolling(&mut hosts, is_first_wave).await?;
             }
+            let wave: Vec<usize> = hosts.drain(..size.min(hosts.len())).collect();
+            let names = self.host_names(&wave);
+            play_state.vars.begin_wave(names.clone());
+            let name = match keywords.order {
+                HostOrder::Rolling => format!("{}: {}", keywords.name, names.join(", ")),
+                _ => keywords.name.clone(),
+            };
+            self.context.emit(&Event::Play { name, hosts: names });
+            self.run_wave(&mut play_state, &gathering, &wave).await?;
             if wave.iter().all(|host_index| self.is_out(*host_index))
                 || self.too_many_failed(&play_state, &wave)
             {
@@ -132,23 +132,113 @@ impl Run<'_> {
         Ok(PlayEnd::Continue)
     }
 
-    /// Reports fact gathering as a task, as Ansible does.
-    fn report_fact_gathering(&mut self, play_state: &PlayState<'_>, wave: &[usize]) {
-        if !self.gathers_facts(play_state.play, &play_state.vars) {
-            return;
+    /// Resets the hosts at `host_indices` for a play that matches the hosts `names`.
+    fn begin_play(
+        &mut self,
+        play_state: &mut PlayState<'_>,
+        names: Vec<String>,
+        host_indices: &[usize],
+    ) -> Result<(), Failure> {
+        let (play, is_user_defined) = (play_state.play, self.context.library.is_user_playbook());
+        self.update_hosts(host_indices, |host| {
+            if !host.is_out {
+                host.flow = HostFlow::default();
+            }
+            (host.ended_play, host.stopped) = (false, false);
+            host.notified.clear();
+            host.due_handlers.clear();
+            host.play = is_user_defined.then(|| format!("{}\0{}", play.place.directory, play.name));
+            pending::restore_pending(host, play_state.handlers.tasks());
+        });
+        let remaining = self.host_names(host_indices);
+        play_state.vars.begin(if is_user_defined { names } else { remaining.clone() }, remaining);
+        self.reload_vars_files(play_state, host_indices)
+    }
+
+    /// Runs the play on the hosts of `wave`.
+    async fn run_wave(
+        &mut self,
+        play_state: &mut PlayState<'_>,
+        gathering: &Gathering,
+        wave: &[usize],
+    ) -> Result<(), Failure> {
+        play_state.batch = wave.to_vec();
+        self.report_gathering(play_state, gathering).await?;
+        if wave.iter().any(|host_index| self.is_out(*host_index)) {
+            let fatal = play_state.play.inherited.any_errors_fatal.as_ref();
+            let fatal = self.play_keyword(fatal, false, &play_state.vars);
+            if fatal.unwrap_or(true) || self.too_many_failed(play_state, wave) {
+                self.update_hosts(wave, |host| {
+                    host.stopped = !host.flow.is_dead();
+                    host.flow.leave();
+                });
+            }
+            self.update_remaining_hosts(play_state);
         }
-        let task = "Gathering Facts".to_owned();
-        self.context.emit(&Event::Task { name: task.clone(), handler: false });
-        for &host_index in wave {
-            self.update_recap(host_index, Status::Ok, false, false);
-            let Some(host) = self.hosts.get(host_index) else { continue };
-            let host = host.name().to_owned();
-            self.context.emit_result(TaskResult {
-                host,
-                task: task.clone(),
-                ..TaskResult::default()
-            });
+        let mut program = PlayProgram::from_play(play_state.play);
+        if play_state.is_free {
+            self.run_free_strategy(play_state, &program, wave).await
+        } else {
+            self.run_steps(play_state, &mut program, wave, false).await
         }
+    }
+
+    /// Loads the play's `vars_files` for the hosts at `host_indices`, if their names are templates.
+    fn reload_vars_files(
+        &self,
+        play_state: &mut PlayState<'_>,
+        host_indices: &[usize],
+    ) -> Result<(), Failure> {
+        if has_templated_vars_files(play_state.play) {
+            let mut host_indices = host_indices.to_vec();
+            host_indices.retain(|host_index| !self.is_out(*host_index));
+            for warning in
+                self.load_vars_files(play_state.play, &mut play_state.vars, &host_indices)?
+            {
+                self.warn_once(play_state, warning);
+            }
+        }
+        Ok(())
+    }
+
+    /// Shows `warning` unless the play has already done so.
+    pub(crate) fn warn_once(&self, play_state: &mut PlayState<'_>, warning: String) {
+        if play_state.warnings.insert(warning.clone()) {
+            self.context.warn(warning);
+        }
+    }
+
+    /// Removes the hosts that have failed or ended the play from its host lists.
+    pub(crate) fn update_remaining_hosts(&self, play_state: &mut PlayState<'_>) {
+        let batch = play_state.batch.iter().filter_map(|host_index| self.hosts.get(*host_index));
+        let gone = batch.filter(|host| host.flow.is_dead() || host.ended_play);
+        let gone: HashSet<&str> = gone.map(HostRun::name).collect();
+        play_state.vars.retain_hosts(|name| !gone.contains(name));
+    }
+
+    /// Forgets which hosts of `wave` failed at the previous step.
+    pub(crate) fn begin_step(&mut self, wave: &[usize]) {
+        self.update_hosts(wave, |host| host.failed_current_step = false);
+    }
+
+    /// Returns the hosts that share the result of a `run_once` task that the hosts `reaching`
+    /// reach. As in Ansible, these are all hosts of the wave, also outside the task's include.
+    pub(crate) fn hosts_sharing_result(
+        &self,
+        play_state: &PlayState<'_>,
+        step: &TaskStep,
+        reaching: &[usize],
+    ) -> Vec<usize> {
+        let is_set = !matches!(step.inherited.run_once, None | Some(Setting::Is(false)));
+        if !is_set || play_state.is_free || !self.context.library.is_user_playbook() {
+            return reaching.to_vec();
+        }
+        let reaching: HashSet<&usize> = reaching.iter().collect();
+        let shares = |host_index: &&usize| {
+            let is_in_play = |host: &HostRun| !host.ended_play && !host.flow.is_dead();
+            reaching.contains(host_index) || self.hosts.get(**host_index).is_some_and(is_in_play)
+        };
+        play_state.batch.iter().filter(shares).copied().collect()
     }
 
     /// Executes `program`, which grows as its tasks include others.
@@ -166,12 +256,7 @@ impl Run<'_> {
                     return Err(self.report_interruption(program, next));
                 }
                 next += 1;
-                for host_index in wave {
-                    self.hosts
-                        .get_mut(*host_index)
-                        .into_iter()
-                        .for_each(|host| host.failed_current_step = false);
-                }
+                self.begin_step(wave);
                 self.run_step(play_state, program, next, &step, wave, is_handler).await?;
                 if let ProgramStep::Task(step) = &step {
                     self.stop_other_hosts(play_state, program, step, wave);
@@ -184,9 +269,7 @@ impl Run<'_> {
                     break;
                 }
                 if failed_count > 0 {
-                    let dead = self.hosts.iter().filter(|host| host.flow.is_dead());
-                    let dead: HashSet<&str> = dead.map(crate::hosts::host::HostRun::name).collect();
-                    play_state.vars.retain_hosts(|name| !dead.contains(name));
+                    self.update_remaining_hosts(play_state);
                 }
             }
             Ok(())
@@ -205,21 +288,27 @@ impl Run<'_> {
         wave: &[usize],
         is_handler: bool,
     ) -> Result<(), Failure> {
-        match step {
-            ProgramStep::Flush => self.flush_handlers(play_state, wave).await?,
-            ProgramStep::Task(step)
-                if !is_handler && (!self.is_tagged(step) || self.is_before_start(step)) => {}
-            ProgramStep::Task(step) => match &step.task.later {
-                Some(dynamic_include) => {
-                    self.include(play_state, program, next, step, dynamic_include, wave);
-                }
-                None if step.task.module.name == "meta" => {
-                    self.run_meta_task(play_state, program, step, wave).await?;
-                }
-                None => self.run_task(play_state, program, step, wave, is_handler).await?,
-            },
+        let ProgramStep::Task(step) = step else {
+            let is_last = next == program.steps.len();
+            return self.flush_after_section(play_state, program, wave, is_last).await;
+        };
+        if !is_handler && (!self.is_tagged(step) || self.is_before_start(step)) {
+            return Ok(());
         }
-        Ok(())
+        if step.task.later.is_some() {
+            self.include(play_state, program, next, step, wave, is_handler);
+            return Ok(());
+        }
+        if step.task.module.name == "meta" {
+            return self.run_meta_task(play_state, program, step, wave, is_handler).await;
+        }
+        self.run_task(play_state, program, step, wave, is_handler).await?;
+        if HOST_VARIABLE_MODULES.contains(&step.task.module.name) {
+            self.resolve_inventory_changes()?;
+            let hosts = self.active_hosts(play_state.vars.remaining_hosts());
+            self.reload_vars_files(play_state, &hosts)?;
+        }
+        self.check_notifications(play_state, step, wave)
     }
 
     /// Returns whether failed hosts still have work to do: an `always` section or forced handlers.
@@ -235,23 +324,19 @@ impl Run<'_> {
             .filter_map(|host_index| self.hosts.get(*host_index))
             .filter(|it| !it.is_out)
             .collect();
-        let force = play_state.play.force_handlers;
+        let force = play_state.force_handlers;
         program.steps.iter().skip(next).any(|step| match step {
             ProgramStep::Task(step) => hosts.iter().any(|host| host.flow.runs(step)),
-            ProgramStep::Flush => force && hosts.iter().any(|host| !host.notified.is_empty()),
+            ProgramStep::Flush => force && hosts.iter().any(|host| host.has_notifications()),
         })
     }
 
     /// Returns whether so many hosts of `wave` failed that the whole run ends.
     pub(crate) fn too_many_failed(&self, play_state: &PlayState<'_>, wave: &[usize]) -> bool {
-        let Some(max_percentage) = &play_state.play.max_fail_percentage else { return false };
         let failed_count = wave.iter().filter(|host_index| self.is_out(**host_index)).count();
         #[expect(clippy::cast_precision_loss, reason = "numbers of hosts are small")]
         let percent = failed_count as f64 * 100.0 / wave.len().max(1) as f64;
-        let vars = self.vars_of_play(&play_state.vars);
-        percent
-            > keywords::eval_keyword(&self.context.engine, Some(max_percentage), 100.0, &vars)
-                .unwrap_or(100.0)
+        percent > play_state.max_fail_percentage
     }
 
     /// Reports the steps left undone by an interruption before step `next`, and returns the
@@ -281,11 +366,19 @@ impl Run<'_> {
         host_indices
     }
 
-    /// Sorts the hosts of `play` according to its `order`.
-    fn sort_hosts(&self, play: &Play, hosts: &mut [usize]) {
+    /// Returns the indices of the hosts in `names` that are no longer in the run.
+    fn hosts_that_are_out(&self, names: &[String]) -> Vec<usize> {
+        let names: HashSet<&str> = names.iter().map(String::as_str).collect();
+        let hosts = self.hosts.iter().enumerate();
+        let out = hosts.filter(|(_, host)| host.is_out && names.contains(host.name()));
+        out.map(|(host_index, _)| host_index).collect()
+    }
+
+    /// Sorts the hosts of a play according to its `order`.
+    fn sort_hosts(&self, order: HostOrder, hosts: &mut [usize]) {
         let name =
             |host_index: &usize| self.hosts.get(*host_index).map(|host| host.name().to_owned());
-        match play.order {
+        match order {
             HostOrder::Inventory | HostOrder::Rolling => {}
             HostOrder::ReverseInventory => hosts.reverse(),
             HostOrder::Sorted => hosts.sort_by_cached_key(name),
@@ -325,10 +418,7 @@ impl Run<'_> {
 
     /// Returns the variables of a play that do not depend on a host.
     pub(crate) fn vars_of_play(&self, play: &PlayVars) -> Vars {
-        let mut vars = Vars::new();
-        for layer in play.defaults.iter().chain(&play.vars).chain(&play.roles) {
-            vars.push(Arc::clone(layer));
-        }
-        vars.with(Arc::clone(&self.fleet.extra)).with(Arc::clone(&self.special_vars))
+        let groups = VarLayer::from([("groups".to_owned(), Var::Plain(json!(self.fleet.groups)))]);
+        self.scope(play).without_host().with(groups).with_outside(self.fleet.outside.clone())
     }
 }

@@ -1,10 +1,9 @@
 //! Selects which tasks run, and how many hosts each wave (`serial` batch) has.
 
+use k3sup_rs_ansible::playbook::WaveSize;
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::playbook::{Setting, WaveSize};
 use serde_json::Value as Json;
 
-use super::play::PlayState;
 use crate::{Options, Run};
 
 impl Run<'_> {
@@ -38,43 +37,33 @@ impl Run<'_> {
         self.start_at.take_if(|start| is_named(step, start));
         self.start_at.is_some()
     }
+}
 
-    /// Returns the size of each wave for a play on `count` hosts.
-    pub(crate) fn wave_sizes(&self, play_state: &PlayState<'_>, count: usize) -> Vec<usize> {
-        let resolve_size = |setting: &Setting<WaveSize>| match setting {
-            Setting::Is(size) => Some(*size),
-            Setting::Asked(text) => {
-                let vars = self.vars_of_play(&play_state.vars);
-                let value = self.context.engine.evaluate(&Json::String(text.text.clone()), &vars);
-                value.ok().and_then(|evaluated| WaveSize::read(&evaluated.value))
-            }
+/// Returns the size of each wave for a play on `count` hosts with these `serial` sizes, of which the
+/// last one repeats.
+pub(crate) fn wave_sizes(serial: &[Option<WaveSize>], count: usize) -> Vec<usize> {
+    let mut sizes = serial.iter().copied();
+    let mut size = None;
+    let mut remaining = count;
+    let mut waves = Vec::new();
+    while remaining > 0 {
+        size = sizes.next().unwrap_or(size);
+        let wave = match size {
+            None => remaining,
+            Some(WaveSize::Hosts(hosts)) => hosts,
+            #[expect(
+                clippy::cast_possible_truncation,
+                clippy::cast_sign_loss,
+                clippy::cast_precision_loss,
+                reason = "the result is between 0 and the number of hosts"
+            )]
+            Some(WaveSize::Percent(percent)) => (count as f64 * percent / 100.0) as usize,
         };
-        // An invalid size, such as 0, means all remaining hosts.
-        let sizes: Vec<Option<WaveSize>> =
-            play_state.play.serial.iter().map(resolve_size).collect();
-        let mut sizes = sizes.into_iter();
-        let mut size = None;
-        let mut remaining = count;
-        let mut waves = Vec::new();
-        while remaining > 0 {
-            size = sizes.next().unwrap_or(size);
-            let wave = match size {
-                None => remaining,
-                Some(WaveSize::Hosts(hosts)) => hosts,
-                #[expect(
-                    clippy::cast_possible_truncation,
-                    clippy::cast_sign_loss,
-                    clippy::cast_precision_loss,
-                    reason = "the result is between 0 and the number of hosts"
-                )]
-                Some(WaveSize::Percent(percent)) => (count as f64 * percent / 100.0) as usize,
-            };
-            let wave = wave.clamp(1, remaining);
-            waves.push(wave);
-            remaining -= wave;
-        }
-        waves
+        let wave = wave.clamp(1, remaining);
+        waves.push(wave);
+        remaining -= wave;
     }
+    waves
 }
 
 impl Options {

@@ -4,15 +4,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::playbook::{
-    PlaybookSource as _, SourceFile, TaskLocation, VarLayer, layer, read_vars,
-};
+use k3sup_rs_ansible::config::Config;
+use k3sup_rs_ansible::playbook::{ParseSettings, SourceFile, TaskLocation};
 use k3sup_rs_ansible::template::is_safe_name;
 
 use super::local_files::{LocalContent, LocalFiles};
 use super::python::Python;
 use super::source_files::{display_path, expand_home, read, source_file};
 use crate::distribution::{embedded_files, playbook_names};
+use crate::hosts::fleet::Fleet;
+use crate::inspect::is_local_host;
 
 /// A source of playbooks and templates.
 #[derive(Clone, Debug)]
@@ -29,6 +30,7 @@ pub struct Library {
     files: LocalFiles,
     /// The external (Python) modules.
     python: Python,
+    parse_settings: ParseSettings,
 }
 
 /// Directories that several playbooks share.
@@ -97,6 +99,7 @@ impl Library {
             shared: Arc::default(),
             files: LocalFiles::default(),
             python: Python::default(),
+            parse_settings: ParseSettings::default(),
         }
     }
 
@@ -117,6 +120,24 @@ impl Library {
     #[must_use]
     pub fn with_shared(self, shared: SharedSearchPaths) -> Self {
         Self { python: Python::new(shared.modules.clone()), shared: Arc::new(shared), ..self }
+    }
+
+    /// Returns this library with the parse settings of a run on `fleet` with `config`.
+    pub(crate) fn for_run(&self, fleet: &Fleet, config: &Config) -> Self {
+        let private = "DEFAULT_PRIVATE_ROLE_VARS";
+        let is_configured = config.origin(private).is_some_and(|origin| origin != "default");
+        let parse_settings = ParseSettings {
+            extra: Arc::clone(&fleet.extra),
+            outside: fleet.outside.clone(),
+            has_local_host: fleet.hosts.iter().any(|host| is_local_host(&host.vars)),
+            private_role_vars: is_configured.then(|| config.flag(private)),
+            allows_missing_handlers: !config.flag("ERROR_ON_MISSING_HANDLER"),
+        };
+        Self { parse_settings, ..self.clone() }
+    }
+
+    pub(crate) fn parse_settings(&self) -> &ParseSettings {
+        &self.parse_settings
     }
 
     /// Returns whether the playbook is user-defined (see [`Self::user_defined`]).
@@ -205,27 +226,6 @@ impl Library {
             [directory.join(kind).join(&name), directory.join(&name)]
         };
         location.search_paths().iter().flat_map(candidates).find(|path| path.exists())
-    }
-
-    /// Returns the variables of a group that a playbook created, from `group_vars` next to the
-    /// playbook and in the inventory's directory.
-    pub(crate) fn group_vars(&self, inventory: &str, group: &str) -> VarLayer {
-        let playbook_dirs = self.directories.iter().map(|directory| directory.path.clone());
-        let mut directories = vec![PathBuf::from(inventory)];
-        directories.extend(playbook_dirs);
-        let mut vars = VarLayer::new();
-        for location in directories {
-            let location = location.join("group_vars");
-            let suffix = |suffix: &str| location.join(format!("{group}{suffix}"));
-            let mut files: Vec<PathBuf> = ["", ".yml", ".yaml", ".json"].map(suffix).to_vec();
-            let names = self.list(&location.join(group).to_string_lossy()).unwrap_or_default();
-            files.extend(names.iter().map(|name| location.join(group).join(name)));
-            let files = files.iter().filter(|path| self.is_user_defined && path.is_file());
-            for file in files.filter_map(|path| source_file(path).ok()) {
-                vars.extend(read_vars(&file).map(|map| layer(&map)).unwrap_or_default());
-            }
-        }
-        vars
     }
 
     /// Returns the external (Python) modules.

@@ -53,7 +53,9 @@ pub(crate) struct HostVarsCache {
 #[derive(Debug)]
 struct CachedHostVars {
     fact_vars: Option<Arc<VarLayer>>,
+    included_vars: Arc<VarLayer>,
     registered_vars: Arc<VarLayer>,
+    extra: Arc<VarLayer>,
     /// The host's variables, excluding those set by tasks.
     base: Vars,
 }
@@ -86,10 +88,14 @@ impl HostVarsCache {
                 (Some(latest), Some(previous)) => Arc::ptr_eq(latest, previous),
                 (latest, previous) => latest.is_none() && previous.is_none(),
             };
-            if same_facts && Arc::ptr_eq(&host.registered_vars, &cached.registered_vars) {
+            if same_facts
+                && Arc::ptr_eq(&host.included_vars, &cached.included_vars)
+                && Arc::ptr_eq(&host.registered_vars, &cached.registered_vars)
+            {
                 continue;
             }
             if same_facts {
+                cached.included_vars = Arc::clone(&host.included_vars);
                 cached.registered_vars = Arc::clone(&host.registered_vars);
             } else {
                 *cached = common.host(host);
@@ -104,7 +110,8 @@ impl HostVarsCache {
 
 impl CachedHostVars {
     fn vars(&self) -> Vars {
-        self.base.clone().with(Arc::clone(&self.registered_vars))
+        let layers = [&self.included_vars, &self.registered_vars, &self.extra];
+        layers.into_iter().fold(self.base.clone(), |vars, layer| vars.with(Arc::clone(layer)))
     }
 }
 
@@ -167,7 +174,9 @@ impl SharedHostInputs {
     fn host(&self, host: &HostRun) -> CachedHostVars {
         CachedHostVars {
             fact_vars: host.fact_vars.clone(),
+            included_vars: Arc::clone(&host.included_vars),
             registered_vars: Arc::clone(&host.registered_vars),
+            extra: Arc::clone(&self.fleet.extra),
             base: self.vars_of(&host.fleet, Some(host)),
         }
     }
@@ -198,9 +207,10 @@ impl SharedHostInputs {
             vars.push(cluster_vars);
         }
         vars = vars.with(fact_vars.cloned().unwrap_or_default());
-        // Inventory variables override facts, but not the host's identity variables.
+        // Inventory variables override the facts that no play has asked for.
         vars.push_all(&host.vars);
         if let Some(run) = run {
+            vars.push(fact_vars.filter(|_| run.has_adopted_facts()).cloned().unwrap_or_default());
             vars.push(Arc::clone(&run.module_facts));
         }
         if !self.is_user_defined {

@@ -3,6 +3,8 @@
 pub(crate) mod host_facts;
 pub(crate) mod hostvars_cache;
 pub(crate) mod mask;
+pub(crate) mod precedence;
 pub(crate) mod prompts;
 pub(crate) mod template_vars;
 pub(crate) mod vars;
+pub(crate) mod vars_files;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use k3sup_rs_ansible::plan::keywords;
 use k3sup_rs_ansible::playbook::{Play, Playbook, VarLayer, VarsPrompt, layer};
 use k3sup_rs_ansible::template::{Var, Vars, plain_text};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -12,6 +13,12 @@ use crate::Run;
 
 /// The value that Ansible uses for an unanswered prompt without a default.
 const NO_ANSWER: &str = "None";
+
+/// Returns a salt of `size` random letters and digits.
+fn random_salt(size: u32) -> String {
+    use rand::distr::{Alphanumeric, SampleString as _};
+    Alphanumeric.sample_string(&mut rand::rng(), usize::try_from(size.min(64)).unwrap_or_default())
+}
 
 impl Run<'_> {
     /// Prompts for the variables that the plays of `playbook` request and the command line does not
@@ -68,6 +75,9 @@ impl Run<'_> {
         let answer = input.filter(|_| is_typed || default.is_none());
         let answer = answer.or(default).unwrap_or_else(|| NO_ANSWER.to_owned());
         if let Some((method, salt)) = &prompt.encrypt {
+            let size = keywords::eval_keyword(engine, prompt.salt_size.as_ref(), 0, play_vars);
+            let size = size.map_err(|error| bad_input(error.to_string()))?;
+            let salt = salt.clone().or_else(|| (size > 0).then(|| random_salt(size)));
             let vars = Vars::new()
                 .with_outside(self.fleet.outside.clone())
                 .with(layer(&Map::from_iter([

@@ -1,12 +1,13 @@
-//! Builds the variables of a task on a host, following Ansible's precedence rules.
+//! Builds the variables of a play, and of a task on a host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::playbook::{VarLayer, layer};
+use k3sup_rs_ansible::playbook::program::{TaskStep, TaskVarLayers};
+use k3sup_rs_ansible::playbook::{PlaybookRole, VarLayer, layer};
 use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
 use serde_json::{Map, Value as Json, json};
+use sha2::{Digest as _, Sha256};
 
 use crate::hosts::host::HostRun;
 
@@ -22,36 +23,67 @@ pub(crate) struct VarScope<'a> {
 /// The variables that a play provides to its tasks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PlayVars {
-    /// The defaults of the play's roles, which have the lowest precedence.
-    pub(crate) defaults: Vec<Arc<VarLayer>>,
-    /// The play's own variables and those of its `vars_files`.
-    pub(crate) vars: Vec<Arc<VarLayer>>,
-    /// The variables from files that differ per host.
-    pub(crate) files: BTreeMap<String, Arc<VarLayer>>,
-    /// The variables of the play's roles.
-    pub(crate) roles: Vec<Arc<VarLayer>>,
-    /// The variables that give the play's name and roles.
-    pub(crate) names: Arc<VarLayer>,
+    /// The defaults of the play's public roles.
+    pub(super) defaults: Vec<Arc<VarLayer>>,
+    /// The play's own variables.
+    pub(super) vars: Arc<VarLayer>,
+    /// The answers to `vars_prompt`.
+    pub(super) answers: Option<Arc<VarLayer>>,
+    /// The variables of `vars_files`, as far as they are known without a host.
+    pub(super) files: Vec<Arc<VarLayer>>,
+    /// The variables of `vars_files` for each host, if a name is a template.
+    pub(super) host_files: BTreeMap<String, Vec<Arc<VarLayer>>>,
+    /// The variables of the play's public roles.
+    pub(super) roles: Vec<Arc<VarLayer>>,
+    /// The variables that describe the play, such as its name and its roles.
+    pub(super) names: Arc<VarLayer>,
+    /// The roles that have been listed, imported or included.
+    loaded_roles: Vec<Arc<PlaybookRole>>,
     /// The play's hosts: all of them, those that remain, and those of the current wave (`serial`
     /// batch).
     hosts: [Vec<String>; 3],
     /// The host lists as variables.
-    host_list_vars: Arc<VarLayer>,
+    pub(super) host_lists: Arc<VarLayer>,
 }
 
 impl PlayVars {
     /// Creates the variables of a play that has not started yet.
-    pub(crate) fn new(
-        names: VarLayer,
-        defaults: Vec<Arc<VarLayer>>,
-        vars: Vec<Arc<VarLayer>>,
-    ) -> Self {
-        Self { names: Arc::new(names), defaults, vars, ..Self::default() }
+    pub(crate) fn new(vars: VarLayer, answers: Option<Arc<VarLayer>>) -> Self {
+        Self { vars: Arc::new(vars), answers, ..Self::default() }
     }
 
-    /// Records that the play starts on `hosts`.
-    pub(crate) fn begin(&mut self, hosts: Vec<String>) {
-        self.hosts = [hosts.clone(), hosts, Vec::new()];
+    /// Sets a variable that describes the play.
+    pub(crate) fn describe(&mut self, name: &str, value: Json) {
+        Arc::make_mut(&mut self.names).insert(name.to_owned(), Var::Plain(value));
+    }
+
+    /// Adds `roles` to those of the play, and exposes the variables of the public ones.
+    pub(crate) fn add_roles(&mut self, roles: &[Arc<PlaybookRole>]) {
+        for role in roles {
+            // An include in a loop brings the same role each time.
+            self.loaded_roles.retain(|old| old.key != role.key || old.is_public != role.is_public);
+            self.loaded_roles.push(Arc::clone(role));
+        }
+        let public = self.loaded_roles.iter().filter(|role| role.is_public);
+        (self.defaults, self.roles) =
+            public.map(|role| (Arc::clone(&role.defaults), Arc::clone(&role.vars))).unzip();
+        let own: Vec<&String> = self.loaded_roles.iter().map(|role| &role.full_name).collect();
+        let dependencies = self.loaded_roles.iter().flat_map(|role| &role.dependencies);
+        let dependencies: BTreeSet<&String> = dependencies.map(|role| &role.full_name).collect();
+        let all: BTreeSet<&String> = own.iter().chain(&dependencies).copied().collect();
+        for (name, value) in [
+            ("role_names", json!(own)),
+            ("ansible_play_role_names", json!(own)),
+            ("ansible_dependent_role_names", json!(dependencies)),
+            ("ansible_role_names", json!(all)),
+        ] {
+            self.describe(name, value);
+        }
+    }
+
+    /// Records that the play matches `all` these hosts, and starts on the `remaining` ones.
+    pub(crate) fn begin(&mut self, all: Vec<String>, remaining: Vec<String>) {
+        self.hosts = [all, remaining, Vec::new()];
         self.rebuild_host_list_vars();
     }
 
@@ -60,6 +92,12 @@ impl PlayVars {
         let [_, _, batch] = &mut self.hosts;
         *batch = wave;
         self.rebuild_host_list_vars();
+    }
+
+    /// Returns the names of the hosts that are still in the play.
+    pub(crate) fn remaining_hosts(&self) -> &[String] {
+        let [_, remaining, _] = &self.hosts;
+        remaining
     }
 
     /// Removes the hosts that have dropped out of the play.
@@ -82,7 +120,7 @@ impl PlayVars {
             ("ansible_play_batch", batch),
         ];
         let var = |(name, hosts): (&str, &Vec<String>)| (name.to_owned(), Var::Plain(json!(hosts)));
-        self.host_list_vars = Arc::new(host_lists.into_iter().map(var).collect());
+        self.host_lists = Arc::new(host_lists.into_iter().map(var).collect());
     }
 }
 
@@ -94,12 +132,13 @@ impl VarScope<'_> {
         task: &Map<String, Json>,
         item: BTreeMap<String, Var>,
     ) -> Vars {
-        self.base_vars(host, &[])
-            .with(layer(task))
-            .with(Arc::clone(&host.registered_vars))
-            .with(item)
-            .with(Arc::clone(&self.extra))
-            .with(Arc::clone(&self.run))
+        let layers = TaskVarLayers { own: vec![Arc::new(layer(task))], ..TaskVarLayers::default() };
+        self.layered(Some(host), &layers, &item)
+    }
+
+    /// Returns the variables that do not depend on a host.
+    pub(crate) fn without_host(&self) -> Vars {
+        self.layered(None, &TaskVarLayers::default(), &VarLayer::new())
     }
 
     /// Returns the variables of `step` on `host`. `item_facts` holds the facts that earlier loop
@@ -111,39 +150,9 @@ impl VarScope<'_> {
         item_facts: &VarLayer,
         item: VarLayer,
     ) -> Vars {
-        let layers = &step.layers;
-        let mut vars = self.base_vars(host, &layers.defaults);
-        for layer in layers.roles.iter().chain(&layers.own) {
-            vars.push(Arc::clone(layer));
-        }
-        vars.push(Arc::clone(&host.registered_vars));
-        vars.push(item_facts.clone());
-        for layer in &layers.params {
-            vars.push(Arc::clone(layer));
-        }
-        vars.with(Arc::clone(&self.extra))
-            .with(Arc::clone(&self.run))
+        self.layered(Some(host), &step.layers, item_facts)
             .with(Arc::clone(step.names.get_or_init(|| Arc::new(task_location_vars(step)))))
             .with(item)
-    }
-
-    /// Returns a host's variables in this play, layered above `defaults`.
-    fn base_vars(&self, host: &HostRun, defaults: &[Arc<VarLayer>]) -> Vars {
-        let play = &self.play;
-        let mut vars = Vars::for_host(host.name());
-        for layer in play.defaults.iter().chain(defaults) {
-            vars.push(Arc::clone(layer));
-        }
-        if let Some(host_vars) = self.hosts.get(host.name()) {
-            vars = vars.with_outside(host_vars.outside().cloned());
-            vars.push_all(host_vars);
-        }
-        let files = play.files.get(host.name());
-        let play_layers = play.vars.iter().chain(files).chain(&play.roles);
-        for layer in [&play.names, &play.host_list_vars].into_iter().chain(play_layers) {
-            vars.push(Arc::clone(layer));
-        }
-        vars.with_hosts(Arc::clone(&self.hosts)).with_others(Some(Arc::clone(&self.others)))
     }
 }
 
@@ -153,20 +162,30 @@ fn task_location_vars(step: &TaskStep) -> VarLayer {
     let mut names = VarLayer::new();
     let mut set = |name: &str, value: Json| names.insert(name.to_owned(), Var::Plain(value));
     let search = location.search_paths();
+    let absolute = |path: &String| json!(std::path::absolute(path).unwrap_or_else(|_| path.into()));
     if !search.is_empty() {
-        let absolute = |path: &String| std::path::absolute(path).unwrap_or_else(|_| path.into());
-        set("ansible_search_path", search.iter().map(absolute).map(|path| json!(path)).collect());
+        set("ansible_search_path", search.iter().map(absolute).collect());
     }
     let roles = location.roles();
-    if let Some((role, outer)) = roles.split_first() {
+    if let Some(role) = roles.first() {
         set("role_name", role.name.as_str().into());
         set("ansible_role_name", role.full_name.as_str().into());
-        let path = std::path::absolute(&role.path).unwrap_or_else(|_| (&role.path).into());
-        set("role_path", json!(path));
-        if !outer.is_empty() {
-            set("ansible_parent_role_names", outer.iter().map(|role| json!(role.name)).collect());
-            set("ansible_parent_role_paths", outer.iter().map(|role| json!(role.path)).collect());
-        }
+        set("ansible_collection_name", json!(role.collection));
+        set("role_path", absolute(&role.path));
+        set("role_uuid", uuid(&role.key).into());
+    }
+    // The parents are the roles that import or include, not those that have dependencies.
+    let pairs = roles.iter().zip(roles.iter().skip(1));
+    let parents: Vec<_> = pairs.filter(|(role, _)| !role.is_dependency).map(|(_, it)| it).collect();
+    if !parents.is_empty() {
+        set("ansible_parent_role_names", parents.iter().map(|it| json!(it.full_name)).collect());
+        set("ansible_parent_role_paths", parents.iter().map(|it| absolute(&it.path)).collect());
     }
     names
+}
+
+/// Returns a hash of `key` in the format of a UUID.
+fn uuid(key: &str) -> String {
+    let hash = hex::encode(Sha256::digest(key));
+    [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| hash.get(part).unwrap_or_default()).join("-")
 }
