@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{
-    DeferredError, Play, Playbook, SpannedText, Task, UnguardedTask, parse_deferring, read_vars,
+    DeferredError, Play, Playbook, SpannedText, Task, UnguardedTask, load_vars, parse_deferring,
 };
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::layout::Distribution;
@@ -44,6 +44,7 @@ pub fn inspect_run(
     fleet: &Fleet,
     options: &Options,
 ) -> Result<Vec<String>, Failure> {
+    let library = &library.for_run(fleet, &options.plays.config);
     let is_user_defined = library.is_user_playbook();
     limited_hosts(fleet, options.limit.as_deref(), is_user_defined)?;
     let (_, playbook, deferred) = read_deferring(library, fleet.distribution, playbook)?;
@@ -158,7 +159,7 @@ pub(super) fn append_playbooks(
         let path = std::path::absolute(path).map_err(|error| bad_input(error.to_string()))?;
         let import = serde_json::json!([{ "import_playbook": path.to_string_lossy() }]);
         let library = library.clone().with_playbook(name, import.to_string());
-        inspect(&library, name, fleet, None)?;
+        inspect_run(&library, name, fleet, options)?;
         starts.push(playbook.plays.len());
         playbook.plays.extend(read(&library, fleet.distribution, name, options)?.1.plays);
     }
@@ -239,7 +240,8 @@ fn files(library: &Library, play: &Play, writes_locally: bool, findings: &mut Fi
             files.iter().find_map(|file| library.vars_at(&file.text, &play.place).ok());
         match (library_file, files.first()) {
             (Some(library_file), _) => {
-                findings.errors.extend(read_vars(&library_file.file).err().unwrap_or_default());
+                let vars = load_vars(&library_file.file, library.parse_settings().outside.as_ref());
+                findings.errors.extend(vars.err().unwrap_or_default());
             }
             (None, Some(file)) => {
                 let reason = library.vars_at(&file.text, &play.place).err().unwrap_or_default();

@@ -52,6 +52,7 @@ pub use context::{Connector, Options, PlayDefaults};
 use context::{EventSinks, RunContext};
 pub use distribution::k3s_versions;
 use event::{Event, EventSink};
+use execution::dynamic_inventory::InventoryChanges;
 use execution::play_setup::LOCALHOST;
 pub use files::library::{Library, LibraryFile, SharedSearchPaths};
 use futures::future::LocalBoxFuture;
@@ -116,6 +117,7 @@ pub struct Job<'a> {
 struct Run<'a> {
     context: Rc<RunContext<'a>>,
     fleet: CowArc<Fleet>,
+    inventory_changes: InventoryChanges,
     hosts: Vec<HostRun>,
     cluster: CowArc<ClusterState>,
     /// The cache of host variables.
@@ -186,8 +188,9 @@ pub fn execute<'a>(
     Box::pin(run(job, sink))
 }
 
-async fn run(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failure> {
+async fn run(mut job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failure> {
     let started_at = Instant::now();
+    job.library = job.library.for_run(&job.fleet, &job.options.plays.config);
     let (library_file, mut playbook) =
         inspect::read(&job.library, job.fleet.distribution, job.playbook, &job.options)?;
     let starts = inspect::append_playbooks(&mut playbook, &job.library, &job.fleet, &job.options)?;
@@ -274,6 +277,7 @@ impl<'a> Run<'a> {
                 sinks: Mutex::new(EventSinks { report: sink, journal: job.journal }),
             }),
             fleet: CowArc::new(fleet),
+            inventory_changes: InventoryChanges::default(),
             hosts,
             cluster: CowArc::new(cluster),
             hostvars_cache: RefCell::default(),
@@ -291,11 +295,8 @@ impl<'a> Run<'a> {
     /// Runs the plays. Those at the indices `starts` begin a further playbook of the command line.
     async fn run_playbook(&mut self, playbook: &Playbook, starts: &[usize]) -> Result<(), Failure> {
         self.prompt_for_vars(playbook)?;
-        // Detect errors in the plays' hosts and files before contacting any host.
-        for play in &playbook.plays {
-            self.hosts_of(play)?;
-            self.play_vars(play, &[])?;
-        }
+        self.load_localhost_vars()?;
+        self.check_plays(playbook)?;
         self.read_ahead(playbook);
         self.record_root_usage(playbook)?;
         self.installs_k3s = self
@@ -429,7 +430,7 @@ impl<'a> Run<'a> {
                 continue;
             }
             summary.round_trips_max = summary.round_trips_max.max(host.recap.round_trips);
-            if host.recap.unreachable > 0 {
+            if host.recap.unreachable > 0 && host.lost_reason.is_some() {
                 summary.unreachable.push(host.name().to_owned());
             } else if (host.flow.is_dead() || host.is_out) && !host.stopped {
                 summary.failed.push(host.name().to_owned());

@@ -52,6 +52,7 @@ pub fn fleet(inventory: &Inventory, token: Secret) -> Fleet {
         cluster_name: inventory.cluster_name.clone(),
         token,
         outside: inventory.outside.clone(),
+        origin: inventory.origin.clone(),
     }
 }
 

@@ -12,6 +12,7 @@ use k3sup_rs_core::{vault, yaml};
 
 use super::extra::{self, ExtraVars};
 use super::model::Inventory;
+use super::origin::InventoryOrigin;
 use super::resolve::ValidationLevel;
 use super::source::{InventoryDocument, InventorySources, VarsFiles};
 use super::tree::GroupTree;
@@ -91,7 +92,7 @@ impl Inventory {
         extra_documents: &[Document],
     ) -> Result<Self, Vec<SourceDiagnostic>> {
         let InventoryRequest { sources: names, texts, extra, playbook_dir, need, outside, config } =
-            request;
+            request.clone();
         let mut loader = InventoryLoader {
             lookup_context: outside.clone(),
             config,
@@ -147,13 +148,17 @@ impl Inventory {
             playbook_dir.filter(|directory| !known.contains(&canonicalize(directory)))
         {
             sources.beside_playbook = loader.load_vars_directories(&directory, &names);
+            directories.push(directory);
         }
         sources.warnings.append(&mut loader.warnings);
         if loader.incomplete {
             return Err(loader.errors);
         }
         match Self::resolve_with_documents(&sources, need, extra_documents) {
-            Ok(inventory) if loader.errors.is_empty() => Ok(inventory),
+            Ok(inventory) if loader.errors.is_empty() => {
+                let origin = Some(Arc::new(InventoryOrigin { request, sources, directories }));
+                Ok(Self { origin, ..inventory })
+            }
             Ok(_) => Err(loader.errors),
             // Skip follow-up errors at a position that is already reported, such as a duplicate
             // key.
@@ -210,6 +215,30 @@ fn read_extra_vars<S: AsRef<str>>(
         }
     }
     if loader.errors.is_empty() { Ok((vars, documents)) } else { Err(loader.errors) }
+}
+
+/// Adds the variable files of `groups` and `hosts` to `sources`, unless it already has them.
+/// `directories` are those of its `beside_inventory`, followed by that of `beside_playbook`.
+pub(super) fn load_more_vars_files(
+    sources: &mut InventorySources,
+    directories: &[PathBuf],
+    groups: &[String],
+    hosts: &[String],
+) -> Result<(), Vec<SourceDiagnostic>> {
+    let mut loader =
+        InventoryLoader { lookup_context: sources.outside.clone(), ..InventoryLoader::default() };
+    let files = sources.beside_inventory.iter_mut().chain([&mut sources.beside_playbook]);
+    for (files, directory) in files.zip(directories) {
+        let new = |names: &[String], known: &BTreeMap<String, _>| {
+            names.iter().filter(|name| !known.contains_key(*name)).cloned().collect()
+        };
+        let names =
+            InventoryNames { groups: new(groups, &files.groups), hosts: new(hosts, &files.hosts) };
+        let more = loader.load_vars_directories(directory, &names);
+        files.groups.extend(more.groups);
+        files.hosts.extend(more.hosts);
+    }
+    if loader.errors.is_empty() { Ok(()) } else { Err(loader.errors) }
 }
 
 /// Returns the text of a variables file, decrypted if necessary, and whether it was encrypted.

@@ -8,6 +8,7 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition};
 
 use super::connection::{Become, Connection};
+use super::origin::InventoryOrigin;
 use crate::template::{HostVars, LookupContext, Var, Vars};
 
 /// Hosts, groups and cluster-wide settings.
@@ -44,6 +45,8 @@ pub struct Inventory {
     pub warnings: Vec<SourceDiagnostic>,
     /// Access to the control node for templates, also used for hosts that are not in any file.
     pub outside: Option<Arc<dyn LookupContext>>,
+    /// The files that were read, for the hosts and groups that a playbook adds.
+    pub origin: Option<Arc<InventoryOrigin>>,
 }
 
 /// A host.

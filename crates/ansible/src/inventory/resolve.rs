@@ -260,6 +260,7 @@ fn build_inventory(
         built_in: sources.built_in,
         warnings: Vec::new(),
         outside: sources.outside.clone(),
+        origin: None,
     }
 }
 

@@ -100,6 +100,8 @@ pub(crate) struct ItemOutcome {
     pub(crate) diff: Option<String>,
     /// The variables to set on the host.
     pub(crate) facts: BTreeMap<String, Var>,
+    /// Whether these variables also become facts (`cacheable`).
+    pub(crate) is_cacheable: bool,
     /// Whether, in check mode, the result would be known only after applying the change.
     pub(crate) unknown: bool,
     /// Whether a template could not be rendered. As in Ansible, `failed_when` does not apply then.

@@ -39,7 +39,7 @@ impl Run<'_> {
             return Ok(());
         }
         let run_once = self.is_run_once(step, vars, &host_indices);
-        let all_hosts = host_indices.clone();
+        let all_hosts = self.hosts_sharing_result(play_state, step, &host_indices);
         if run_once {
             host_indices.truncate(1);
         }

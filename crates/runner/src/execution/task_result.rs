@@ -19,9 +19,6 @@ use crate::hosts::initial_reads::mark_host_lost;
 /// The modules whose facts become plain variables only.
 const VARIABLE_MODULES: [&str; 2] = ["set_fact", "include_vars"];
 
-/// Modules whose results add hosts and groups to the inventory.
-const INVENTORY_MODULES: [&str; 2] = ["add_host", "group_by"];
-
 /// A finished loop item and its outcome.
 struct FinishedItem {
     item: JobItem,
@@ -65,7 +62,10 @@ impl Run<'_> {
         }
         let mut items: Vec<JobItem> = jobs.into_iter().flat_map(|job| job.items).collect();
         items.sort_by_key(|item| item.index);
-        let finished: Vec<FinishedItem> = items.into_iter().map(finish_item).collect();
+        let mut finished: Vec<FinishedItem> = items.into_iter().map(finish_item).collect();
+        for FinishedItem { item, outcome } in &mut finished {
+            self.apply_inventory_changes(step, owner, &item.vars, outcome);
+        }
         let is_loop = step.task.loop_.is_some();
         let total = overall_status(&finished);
         let ignored = total == Status::Failed
@@ -88,11 +88,8 @@ impl Run<'_> {
             }
             self.store_facts(step, host_index, &finished);
         }
-        // The keys of any other module's result are chosen by the host.
-        if INVENTORY_MODULES.contains(&step.task.module.name) {
-            for finished in &finished {
-                self.apply_inventory_changes(owner, &finished.outcome);
-            }
+        if total != Status::Skipped {
+            self.update_hosts(&[owner], |host| host.flow.record_task_run(step));
         }
         if total == Status::Changed
             && let Some(host) = self.hosts.get_mut(owner)
@@ -154,7 +151,7 @@ impl Run<'_> {
             let Some(host) = self.hosts.get_mut(fact_owner) else { continue };
             let sets_variables = VARIABLE_MODULES.contains(&step.task.module.name);
             if sets_variables {
-                host.set_vars(outcome.facts.clone());
+                host.store_variables(step.task.module.name, outcome);
             }
             if outcome.unknown && step.task.module.name == "set_fact" {
                 for name in step.task.args.keys().filter(|name| *name != "cacheable") {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::playbook::{PlaybookSource, SourceFile, TaskLocation};
+use k3sup_rs_ansible::playbook::{ParseSettings, PlaybookSource, SourceFile, TaskLocation};
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 
 use super::library::Library;
@@ -39,6 +39,10 @@ impl PlaybookSource for Library {
 
     fn collections(&self) -> Vec<String> {
         self.shared.collections.clone()
+    }
+
+    fn settings(&self) -> ParseSettings {
+        self.parse_settings().clone()
     }
 
     fn module(&self, name: &str, location: &TaskLocation) -> Result<String, String> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::{PatternError, select_among};
+use k3sup_rs_ansible::inventory::{InventoryOrigin, PatternError, select_among};
 use k3sup_rs_ansible::template::{LookupContext, Var, Vars};
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::secret::Secret;
@@ -28,6 +28,8 @@ pub struct Fleet {
     /// The control node access for templates, which also serves hosts that are not in the
     /// inventory.
     pub outside: Option<Arc<dyn LookupContext>>,
+    /// The inventory's files, for the hosts and groups that a playbook adds.
+    pub origin: Option<Arc<InventoryOrigin>>,
 }
 
 /// One host.

@@ -39,6 +39,8 @@ pub(crate) struct HostRun {
     pub(crate) host_state: HostState,
     /// The reads whose results are stale. The next request repeats them.
     stale: BTreeSet<StaleRead>,
+    /// The variables from `include_vars`.
+    pub(crate) included_vars: Arc<VarLayer>,
     /// The variables from `register` and `set_fact`.
     pub(crate) registered_vars: Arc<VarLayer>,
     pub(crate) flow: HostFlow,
@@ -126,6 +128,7 @@ impl HostRun {
             disconnects: 0,
             host_state: HostState::default(),
             stale: BTreeSet::new(),
+            included_vars: Arc::default(),
             registered_vars: Arc::default(),
             flow: HostFlow::default(),
             is_out: false,
@@ -460,8 +463,8 @@ impl HostRun {
     pub(crate) fn mark_lost(&mut self) {
         self.flow.leave();
         self.failed_current_step = true;
+        self.recap.unreachable += u32::from(self.lost_reason.is_none());
         self.is_out = true;
-        self.recap.unreachable = 1;
         let trips = self.round_trips();
         self.recap.round_trips += trips;
         self.sessions.clear();
