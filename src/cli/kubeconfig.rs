@@ -1,7 +1,8 @@
 //! `k3sup-rs kubeconfig`: fetches the admin credentials of a K3s cluster and merges them into the
 //! user's kubeconfig.
 
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::Failure;
 
@@ -21,8 +22,8 @@ Examples:
   k3sup-rs kubeconfig -i inventory.yaml --switch   merge and switch to the new context
   k3sup-rs kubeconfig -i inventory.yaml --print    print without merging
 
-The previous file is backed up next to the new one, with a timestamp in its name. Only you can read
-either file.")]
+An existing context gets the new address, CA and credentials. Everything else in the file is kept, as
+are its mode, owner and links. The previous contents are backed up next to it, readable only by you.")]
 pub struct Args {
     /// Cluster options
     #[command(flatten)]
@@ -33,7 +34,7 @@ pub struct Args {
     /// API server URL [default: `api_endpoint` or the load balancer, otherwise the server]
     #[arg(long, value_name = "URL")]
     server: Option<String>,
-    /// File to merge into [default: the first file in $KUBECONFIG, otherwise ~/.kube/config]
+    /// File to merge into [default: the files in $KUBECONFIG, otherwise ~/.kube/config]
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Switch to the new context
@@ -52,9 +53,22 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         return output::write_all(to_yaml(&config.document)?.as_bytes());
     }
     let path = config.merge(args.file, args.switch)?;
-    let name = config.context_name;
+    warn_if_world_readable(&path);
+    let name = shell_words::quote(&config.context_name);
     output::line(&format!(
         "context {name} was saved in {}. To use it:\n  kubectl --context {name} get nodes",
         path.display()
     ))
+}
+
+/// Warns if all users can read the kubeconfig at `path`, whose mode a merge keeps.
+pub(super) fn warn_if_world_readable(path: &Path) {
+    if path.metadata().is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
+        let path = path.to_string_lossy();
+        output::error(&format!(
+            "warning: {path} now has the cluster's administrator key, and all users can read it\n\
+             hint: chmod o-r {}",
+            shell_words::quote(&path)
+        ));
+    }
 }

@@ -1,10 +1,11 @@
 //! Adapts a server's kubeconfig for remote use, and merges it into the user's kubeconfig. Performs
 //! no I/O.
 
+mod merging;
+
 use serde_json::{Map, Value as Json, json};
 
-/// The lists of a kubeconfig whose entries have names.
-const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
+pub use self::merging::{merge, parse, split_among};
 
 /// The fields of a cluster or user that are copied from a server. They contain only inline data.
 const INLINE_FIELDS: [&str; 6] = [
@@ -74,50 +75,6 @@ fn inline_fields(entry: &Map<String, Json>) -> Result<Map<String, Json>, String>
         .iter()
         .filter(|(name, value)| INLINE_FIELDS.contains(&name.as_str()) && value.is_string());
     Ok(inline.map(|(name, value)| (name.clone(), value.clone())).collect())
-}
-
-/// Merges the entries of `new` into `existing`, replacing those with the same names. The current
-/// context is taken from `new` if `switch` is set or none exists.
-///
-/// # Errors
-/// Fails if `existing` is not a kubeconfig.
-pub fn merge(existing: &Json, new: &Json, switch: bool) -> Result<Json, String> {
-    let mut result = match existing {
-        Json::Null => Map::from_iter([
-            ("apiVersion".to_owned(), "v1".into()),
-            ("kind".to_owned(), "Config".into()),
-        ]),
-        Json::Object(map) => map.clone(),
-        _ => return Err("it is not a mapping".to_owned()),
-    };
-    if result.get("kind").and_then(Json::as_str).is_some_and(|kind| kind != "Config") {
-        return Err("the file's `kind` is not `Config`".to_owned());
-    }
-    for list in LISTS {
-        let entries = result.entry(list).or_insert(Json::Null);
-        if entries.is_null() {
-            *entries = Json::Array(Vec::new());
-        }
-        let Some(entries) = entries.as_array_mut() else {
-            return Err(format!("`{list}` is not a list"));
-        };
-        for entry in new.get(list).and_then(Json::as_array).into_iter().flatten() {
-            match entries
-                .iter_mut()
-                .find(|existing_entry| existing_entry.get("name") == entry.get("name"))
-            {
-                Some(existing_entry) => existing_entry.clone_from(entry),
-                None => entries.push(entry.clone()),
-            }
-        }
-    }
-    let current = result.get("current-context").and_then(Json::as_str).unwrap_or_default();
-    if (switch || current.is_empty())
-        && let Some(context) = new.get("current-context")
-    {
-        result.insert("current-context".to_owned(), context.clone());
-    }
-    Ok(Json::Object(result))
 }
 
 #[cfg(test)]

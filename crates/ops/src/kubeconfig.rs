@@ -1,6 +1,8 @@
 //! Fetches the administrator's kubeconfig from a K3s server and merges it into the user's.
 
-use std::path::{Path, PathBuf};
+mod files;
+
+use std::path::PathBuf;
 
 use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
@@ -8,14 +10,15 @@ use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
-use k3sup_rs_core::pki::files;
+use k3sup_rs_core::pki::files::write_private;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings;
-use k3sup_rs_k3s::kubeconfig::{adapt_for_remote_use, merge};
+use k3sup_rs_k3s::kubeconfig::{adapt_for_remote_use, parse};
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
-use crate::{Context, cluster_state, distribution, journal, server};
+pub use self::files::{merge_into, merge_into_list};
+use crate::{Context, cluster_state, distribution, server};
 
 /// Largest kubeconfig, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -40,12 +43,13 @@ pub struct Kubeconfig {
 }
 
 impl Kubeconfig {
-    /// Merges it into `file`, or else into the file that the inventory names or kubectl reads, and
-    /// returns that file. `switch` makes it the current context.
+    /// Merges it into `file`, or else into the file that the inventory names or those that kubectl
+    /// reads, and returns the file with the credentials.
+    /// `switch` makes it the current context.
     pub fn merge(&self, file: Option<PathBuf>, switch: bool) -> Result<PathBuf, Failure> {
-        let path = file.or_else(|| self.inventory_file.clone()).map_or_else(default_file, Ok)?;
-        merge_into(&path, &self.document, switch)?;
-        Ok(path)
+        let named = file.or_else(|| self.inventory_file.clone());
+        let paths = named.map_or_else(files::kubectl_files, |path| Ok(vec![path]))?;
+        merge_into_list(&paths, &self.document, switch)
     }
 }
 
@@ -98,19 +102,10 @@ async fn read(connector: &InventoryConnector, host: &Host) -> Result<Json, Strin
     let path = layout.k3s_node(Role::Server, &host.name).kubeconfig;
     let read = Read::File { path: path.clone(), bytes_max: FILE_BYTES_MAX };
     match session.read(vec![read]).await.map_err(|error| error.to_string())?.pop() {
-        Some(Ok(ReadResult::File(Some(bytes)))) => {
-            parse_kubeconfig(&path, &String::from_utf8_lossy(&bytes))
-        }
+        Some(Ok(ReadResult::File(Some(bytes)))) => parse(&path, &String::from_utf8_lossy(&bytes)),
         Some(Ok(ReadResult::File(None))) => Err(format!("{path} does not exist")),
         Some(Err(error)) => Err(error.to_string()),
         _ => Err("unexpected reply when reading the kubeconfig".to_owned()),
-    }
-}
-
-fn parse_kubeconfig(name: &str, text: &str) -> Result<Json, String> {
-    match yaml::parse(name, text) {
-        Ok(document) => Ok(document.root().to_json()),
-        Err(diagnostics) => Err(yaml::report(&diagnostics)),
     }
 }
 
@@ -158,50 +153,6 @@ fn inventory_kubeconfig_path(inventory: &Inventory) -> Option<PathBuf> {
     })
 }
 
-/// Returns the file that kubectl would use: the first in `KUBECONFIG`, else `~/.kube/config`.
-fn default_file() -> Result<PathBuf, Failure> {
-    let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
-    if let Some(first) = std::env::split_paths(&listed).find(|path| !path.as_os_str().is_empty()) {
-        return Ok(first);
-    }
-    etcetera::home_dir().map(|home| home.join(".kube/config")).map_err(|error| {
-        Failure::new(ExitCode::Error, format!("cannot determine the home directory: {error}"))
-    })
-}
-
-/// Merges `config` into the file at `path`, and saves a backup of the previous contents next to it.
-/// `switch` makes its context the current one.
-pub fn merge_into(path: &Path, config: &Json, switch: bool) -> Result<(), Failure> {
-    let display_path = path.display();
-    let to_failure =
-        |error: std::io::Error| Failure::new(ExitCode::Error, format!("{display_path}: {error}"));
-    let bad_input =
-        |reason: String| Failure::new(ExitCode::BadInput, format!("{display_path}: {reason}"));
-    let old = match std::fs::read_to_string(path) {
-        Ok(text) => Some(text),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        Err(error) => return Err(to_failure(error)),
-    };
-    let existing = match &old {
-        Some(text) if !text.trim().is_empty() => {
-            parse_kubeconfig(&display_path.to_string(), text).map_err(bad_input)?
-        }
-        _ => Json::Null,
-    };
-    let new = merge(&existing, config, switch).map_err(bad_input)?;
-    if new == existing {
-        return Ok(());
-    }
-    if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
-        files::create_private_directory(parent).map_err(to_failure)?;
-    }
-    if let Some(old) = old {
-        let backup = format!("{display_path}.{}~", journal::now_unix_s());
-        files::write_private(Path::new(&backup), old.as_bytes()).map_err(to_failure)?;
-    }
-    files::write_private(path, to_yaml(&new)?.as_bytes()).map_err(to_failure)
-}
-
 /// Serializes a kubeconfig as YAML.
 pub fn to_yaml(config: &Json) -> Result<String, Failure> {
     yaml::to_text(config).map_err(|reason| Failure::new(ExitCode::Error, reason))
@@ -215,7 +166,7 @@ pub async fn save_to_state_dir(
 ) -> Result<PathBuf, Failure> {
     let path = cluster_state::private_directory(&inventory.cluster_name)?.join("kubeconfig");
     let config = fetch(inventory, connector, &inventory.cluster_name, None).await?;
-    files::write_private(&path, to_yaml(&config)?.as_bytes())
+    write_private(&path, to_yaml(&config)?.as_bytes())
         .map_err(|error| cluster_state::io_failure(&path, &error))?;
     if let Some(inventory_file) = inventory_kubeconfig_path(inventory) {
         merge_into(&inventory_file, &config, false)?;
@@ -255,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn merge_keeps_a_backup_and_makes_files_private() {
+    fn merge_keeps_the_mode_and_a_private_backup() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kube/config");
         let config = |name: &str| {
@@ -268,8 +219,9 @@ mod tests {
         merge_into(&path, &config("b"), true).unwrap();
         let names: Vec<_> = std::fs::read_dir(path.parent().unwrap()).unwrap().flatten().collect();
         assert_eq!(names.len(), 2, "one backup: {names:?}");
-        for api_url in &names {
-            assert_eq!(api_url.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        for file in &names {
+            let mode = if file.path() == path { 0o644 } else { 0o600 };
+            assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, mode);
         }
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(text.contains("name: a") && text.contains("current-context: b"), "{text}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::yaml;
+use k3sup_rs_k3s::kubeconfig;
 use serde_json::{Map, Value as Json, json};
 
 use crate::kube_api::{Api, client};
@@ -41,10 +41,8 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
         std::fs::read_to_string(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
     let bad_input =
         |reason: String| Failure::new(ExitCode::BadInput, format!("{}: {reason}", path.display()));
-    let config = yaml::parse(&path.display().to_string(), &text)
-        .map_err(|diagnostics| bad_input(yaml::report(&diagnostics)))?;
-    let (url, config) =
-        extract_context(&config.root().to_json(), &request.context, &path).map_err(bad_input)?;
+    let config = kubeconfig::parse(&path.display().to_string(), &text).map_err(bad_input)?;
+    let (url, config) = extract_context(&config, &request.context, &path).map_err(bad_input)?;
     let api = Api::new(&client(&config).map_err(bad_input)?, &url);
     for attempt in 1..=request.attempts.max(1) {
         let Some(missing) = unmet_condition(&api).await else { break };

@@ -46,6 +46,7 @@ impl KubeconfigSaveArgs {
             std::path::absolute(&self.local_path).unwrap_or_else(|_| self.local_path.clone());
         if self.merge {
             kubeconfig::merge_into(&path, &config, false)?;
+            crate::cli::kubeconfig::warn_if_world_readable(&path);
         } else {
             let text = kubeconfig::to_yaml(&config)?;
             files::write_private(&path, text.as_bytes())

@@ -48,7 +48,7 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     if is_up_to_date(path, content, mode) {
         return Ok(());
     }
-    let parent = path.parent().unwrap_or(Path::new("."));
+    let parent = crate::fs::parent(path);
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = parent.join(format!(".{name}.{}.tmp", std::process::id()));
     // Remove a leftover from a crashed process with the same PID.

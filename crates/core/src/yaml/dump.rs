@@ -1,10 +1,11 @@
-//! Serializes values as YAML byte for byte like Ansible's `to_yaml` and `to_nice_yaml`, using a
-//! port of the same library.
+//! Serializes values as YAML: for other programs to read, or byte for byte like Ansible's `to_yaml`
+//! and `to_nice_yaml`, using a port of the same library.
 
 use std::sync::LazyLock;
 
 use libyaml_safer::{Emitter, Encoding, Event, MappingStyle, ScalarStyle, SequenceStyle};
 use regex::Regex;
+use serde::Serialize;
 use serde_json::Value as Json;
 
 /// The formatting options of the output.
@@ -41,16 +42,33 @@ impl Default for YamlDumpOptions {
     }
 }
 
-/// Serializes `value` as a YAML document.
+/// A function that emits a string.
+type EmitText = fn(&mut Emitter<'_>, &str) -> libyaml_safer::Result<()>;
+
+/// Serializes `value` as a YAML document, as Ansible does.
 pub fn dump(value: &Json, options: YamlDumpOptions) -> Result<String, String> {
+    serialize(value, options, ansible_text)
+}
+
+/// Serializes `value` as YAML with a trailing newline. Strings stay strings for parsers of both
+/// YAML 1.1, such as kubectl's and Ansible's, and YAML 1.2.
+pub fn to_text<T: Serialize>(value: &T) -> Result<String, String> {
+    let value = serde_json::to_value(value).map_err(|error| error.to_string())?;
+    let default = YamlDumpOptions::default();
+    let options = YamlDumpOptions { width: -1, flow: Some(false), sort_keys: false, ..default };
+    serialize(&value, options, portable_text)
+}
+
+fn serialize(value: &Json, options: YamlDumpOptions, text: EmitText) -> Result<String, String> {
     let mut bytes = Vec::new();
-    emit_document(value, options, &mut bytes).map_err(|error| error.to_string())?;
+    emit_document(value, options, text, &mut bytes).map_err(|error| error.to_string())?;
     String::from_utf8(bytes).map_err(|error| error.to_string())
 }
 
 fn emit_document(
     value: &Json,
     options: YamlDumpOptions,
+    text: EmitText,
     bytes: &mut Vec<u8>,
 ) -> libyaml_safer::Result<()> {
     let mut emitter = Emitter::new();
@@ -60,7 +78,7 @@ fn emit_document(
     emitter.set_unicode(options.unicode);
     emitter.emit(Event::stream_start(Encoding::Utf8))?;
     emitter.emit(Event::document_start(None, &[], !options.explicit_start))?;
-    emit_node(&mut emitter, value, options)?;
+    emit_node(&mut emitter, value, options, text)?;
     emitter.emit(Event::document_end(!options.explicit_end))?;
     emitter.emit(Event::stream_end())?;
     emitter.flush()
@@ -71,6 +89,7 @@ fn emit_node(
     emitter: &mut Emitter<'_>,
     value: &Json,
     options: YamlDumpOptions,
+    text: EmitText,
 ) -> libyaml_safer::Result<()> {
     match value {
         Json::Array(items) => {
@@ -78,7 +97,7 @@ fn emit_node(
             let style = if flow { SequenceStyle::Flow } else { SequenceStyle::Block };
             emitter.emit(Event::sequence_start(None, None, true, style))?;
             for item in items {
-                emit_node(emitter, item, options)?;
+                emit_node(emitter, item, options, text)?;
             }
             emitter.emit(Event::sequence_end())
         }
@@ -92,7 +111,7 @@ fn emit_node(
             }
             for (key, item) in entries {
                 text(emitter, key)?;
-                emit_node(emitter, item, options)?;
+                emit_node(emitter, item, options, text)?;
             }
             emitter.emit(Event::mapping_end())
         }
@@ -117,7 +136,17 @@ fn emit_scalar(emitter: &mut Emitter<'_>, text: &str) -> libyaml_safer::Result<(
     emitter.emit(Event::scalar(None, None, text, true, false, ScalarStyle::Any))
 }
 
-fn text(emitter: &mut Emitter<'_>, text: &str) -> libyaml_safer::Result<()> {
+fn portable_text(emitter: &mut Emitter<'_>, text: &str) -> libyaml_safer::Result<()> {
+    let digits = text.trim_start_matches(['-', '+']).replace('_', "").to_ascii_lowercase();
+    let is_ambiguous = needs_quotes(text)
+        || matches!(text, "y" | "Y" | "n" | "N")
+        || digits.parse::<f64>().is_ok()
+        || ["0x", "0o", "0b"].iter().any(|radix| digits.starts_with(radix));
+    let style = if text.contains('\n') { ScalarStyle::Literal } else { ScalarStyle::Any };
+    emitter.emit(Event::scalar(None, None, text, !is_ambiguous, true, style))
+}
+
+fn ansible_text(emitter: &mut Emitter<'_>, text: &str) -> libyaml_safer::Result<()> {
     let plain = !needs_quotes(text);
     emitter.emit(Event::scalar(None, None, text, plain, true, ScalarStyle::Any))
 }
@@ -164,6 +193,17 @@ mod tests {
             let dumped = dump(&json!({"k": text}), YamlDumpOptions::default()).unwrap();
             assert_eq!(dumped, format!("{{k: {text}}}\n"));
         }
+    }
+
+    #[test]
+    fn text_for_other_programs_quotes_what_any_parser_reads_as_another_type() {
+        for text in ["yes", "off", "y", "N", "1_000", "7e10", "08", "0o7", "0X1F", "0640", "~", ""]
+        {
+            assert_eq!(to_text(&json!({text: text})).unwrap(), format!("'{text}': '{text}'\n"));
+        }
+        let value = json!({"b": [{"c": "10.0.0.1", "d": true}], "a": "two\nlines\n"});
+        let expected = "b:\n- c: 10.0.0.1\n  d: true\na: |\n  two\n  lines\n";
+        assert_eq!(to_text(&value).unwrap(), expected);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use k3sup_rs_core::fs;
 use k3sup_rs_core::fs::remove_file;
 use k3sup_rs_core::limits::CLIENT_PORT;
 use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
@@ -53,11 +54,7 @@ pub fn write(
         &data.credentials().join("etcdctl.env"),
         etcdctl_env(config, data).as_bytes(),
     )?;
-    if let Some(parent) = config.bundle_path.parent()
-        && !parent.exists()
-    {
-        files::create_private_directory(parent)?;
-    }
+    fs::create_private_dir(fs::parent(&config.bundle_path))?;
     files::write(
         &config.bundle_path,
         kubeconfig(config, ca_bundle, leaves).as_bytes(),
