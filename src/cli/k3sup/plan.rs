@@ -1,16 +1,15 @@
 //! `k3sup-rs plan`: generates a script that creates a cluster from a list of machines.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use k3sup_rs_cluster::k3s::installed::config_from_arguments;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml;
-use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::InventoryDraft;
+use super::machines::{self, Machine};
 use crate::cli::output;
-use crate::ops::cluster_state;
 use crate::report::checks::count;
 
 /// Arguments of `plan`.
@@ -63,27 +62,19 @@ pub struct Args {
     /// Name of the kubeconfig context
     #[arg(long, default_value = "default", value_name = "NAME")]
     context: String,
-    // Accepted but ignored: the kubeconfig is always merged, and all nodes are always set up in one
-    // run.
+    // These ask for what always happens: the kubeconfig is merged, and the nodes are set up in
+    // parallel.
     #[arg(long, hide = true)]
     merge: bool,
     #[arg(long, hide = true)]
     background: bool,
 }
 
-/// A machine in the input list.
-#[derive(Debug, Deserialize)]
-struct Machine {
-    #[serde(default)]
-    hostname: String,
-    ip: String,
-}
-
 /// Prints the script.
 pub fn run(args: &Args) -> Result<(), Failure> {
     let mut machines = Vec::new();
     for path in &args.files {
-        machines.extend(read_machines(path)?);
+        machines.extend(machines::read(path)?);
     }
     if args.limit > 0 {
         machines.truncate(args.limit);
@@ -91,20 +82,19 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     if machines.is_empty() || args.servers == 0 {
         return Err(Failure::new(ExitCode::BadInput, "a cluster needs at least one server"));
     }
+    machines::check(&machines)?;
+    if machines.len() < args.servers {
+        let servers = count(machines.len(), "server");
+        output::error(&format!(
+            "warning: the plan has only {servers}; --servers is {}",
+            args.servers
+        ));
+    }
     output::line(&script(args, &machines)?)
 }
 
-fn read_machines(path: &Path) -> Result<Vec<Machine>, Failure> {
-    let text =
-        std::fs::read_to_string(path).map_err(|error| cluster_state::io_failure(path, &error))?;
-    serde_json::from_str(&text).map_err(|error| {
-        Failure::new(ExitCode::BadInput, format!("{}: {error}", path.display()))
-            .hint(r#"write a list such as [{"hostname": "node-1", "ip": "192.168.0.101"}]"#)
-    })
-}
-
 fn script(args: &Args, machines: &[Machine]) -> Result<String, Failure> {
-    let mut draft = InventoryDraft::new(&args.context.to_lowercase());
+    let mut draft = InventoryDraft::new(&machines::node_name(&args.context.replace('.', "-")));
     let mut vars = Map::from_iter([("ansible_user".to_owned(), Json::from(args.user.as_str()))]);
     if args.user != "root" {
         vars.insert("ansible_become".to_owned(), true.into());
@@ -118,9 +108,9 @@ fn script(args: &Args, machines: &[Machine]) -> Result<String, Failure> {
     draft.set_vars(vars);
     for (index, machine) in machines.iter().enumerate() {
         let group = if index < args.servers { "servers" } else { "agents" };
-        let name = if machine.hostname.is_empty() { &machine.ip } else { &machine.hostname };
-        let vars = Map::from_iter([("ansible_host".to_owned(), machine.ip.as_str().into())]);
-        draft.add(group, name, vars);
+        let vars =
+            Map::from_iter([("ansible_host".to_owned(), machine.address.text.as_str().into())]);
+        draft.add(group, &machine.name.text, vars);
     }
     let extra_args = [("servers", &args.more_of_servers), ("agents", &args.more_of_agents)];
     for (group, extra_args) in extra_args {
@@ -132,13 +122,20 @@ fn script(args: &Args, machines: &[Machine]) -> Result<String, Failure> {
         yaml::to_text(&draft.tree).map_err(|reason| Failure::new(ExitCode::Error, reason))?;
     let servers = machines.len().min(args.servers);
     let (servers, agents) = (count(servers, "server"), count(machines.len() - servers, "agent"));
-    let file = shell_words::quote(&args.local_path.to_string_lossy()).into_owned();
-    let context = shell_words::quote(&args.context).into_owned();
+    let file = option("--file", &args.local_path.to_string_lossy());
+    let context = option("--context", &args.context);
     Ok(format!(
         "#!/bin/sh\n# K3s on {servers} and {agents}. Safe to run again; you can edit \
-             inventory.yaml.\nset -e\n\ntest -e inventory.yaml || cat >inventory.yaml \
+             inventory.yaml.\nset -e\n\ntest ! -e inventory.yaml || echo 'note: using the existing \
+             inventory.yaml' >&2\ntest -e inventory.yaml || cat >inventory.yaml \
              <<'INVENTORY'\n{}\nINVENTORY\n\nk3sup-rs up -i inventory.yaml\nk3sup-rs \
-             kubeconfig -i inventory.yaml --file {file} --context {context}",
+             kubeconfig -i inventory.yaml {file} {context}",
         text.trim_end()
     ))
+}
+
+/// Returns the option `name` with `value`, quoted for a shell.
+fn option(name: &str, value: &str) -> String {
+    let separator = if value.starts_with('-') { '=' } else { ' ' };
+    format!("{name}{separator}{}", shell_words::quote(value))
 }
