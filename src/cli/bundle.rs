@@ -12,10 +12,14 @@ use crate::ops::cluster_state;
 
 /// Returns the commands to suggest once the cluster `name` is up.
 pub fn usage_hint(inventory_file: &Path, name: &str) -> Result<String, Failure> {
+    usage_hint_for(&shell_words::quote(&inventory_file.to_string_lossy()), name)
+}
+
+/// Like [`usage_hint`], where `inventory` is the text that follows `-i`.
+pub(super) fn usage_hint_for(inventory: &str, name: &str) -> Result<String, Failure> {
     let env = cluster_state::directory(name)?.join("etcdctl.env");
     let env = env.to_string_lossy();
-    let inventory = inventory_file.to_string_lossy();
-    let (env, inventory) = (shell_words::quote(&env), shell_words::quote(&inventory));
+    let env = shell_words::quote(&env);
     Ok(format!(
         "To inspect the cluster and use its store:\n  k3sup-rs status -i {inventory}\n  \
              k3sup-rs nodes -i {inventory}\n  . {env} && etcdctl member list"

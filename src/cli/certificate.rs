@@ -3,13 +3,13 @@
 
 mod check;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 
 use super::output::{self, Format};
-use super::playbook::RunArgs;
+use super::playbook::{Occurrences, RunArgs};
 #[doc(hidden)]
 pub use crate::compat::cli_certificate::*;
 use crate::ops::certificate::{self, CaRotation, RotateCaRequest};
@@ -76,7 +76,7 @@ pub struct RotateCa {
     #[arg(long, value_name = "DIR", conflicts_with = "until")]
     path: Option<String>,
     /// Apply this stage to the local node
-    #[arg(long, value_enum, hide = true)]
+    #[arg(long, value_enum, hide = true, conflicts_with_all = ["until", "path"])]
     stage: Option<CaRolloverStage>,
     /// Local node options
     #[command(flatten)]
@@ -96,9 +96,37 @@ pub struct LocalNodeArgs {
 
 impl LocalNodeArgs {
     /// Returns the node that the arguments describe.
-    pub(super) fn local(&self) -> LocalNode {
+    fn local(&self) -> LocalNode {
         LocalNode { data_dir: self.data_dir.clone(), server: self.server.clone() }
     }
+
+    fn is_given(&self) -> bool {
+        self.data_dir.is_some() || self.server.is_some()
+    }
+
+    /// Returns the local node if the command acts on it instead of on `inventory`.
+    pub(super) fn select(
+        &self,
+        inventory: &Path,
+        options: &Occurrences,
+    ) -> Result<Option<LocalNode>, Failure> {
+        let node = self.local();
+        if !(self.is_given() || (options.is_default("inventory") && node.is_selected(inventory))) {
+            return Ok(None);
+        }
+        refuse_cluster_options(options)?;
+        Ok(Some(node))
+    }
+}
+
+/// Refuses the options that a request to the local node cannot honour.
+fn refuse_cluster_options(options: &Occurrences) -> Result<(), Failure> {
+    let ids =
+        ["inventory", "check", "diff", "limit", "tags", "skip_tags", "extra_vars", "playbook_dir"];
+    let Some(id) = ids.into_iter().find(|id| options.is_given(id)) else { return Ok(()) };
+    let message = format!("--{} does not apply to the local node", id.replace('_', "-"));
+    Err(Failure::new(ExitCode::BadInput, message)
+        .hint("omit it, or name the cluster with -i and omit --data-dir and --server"))
 }
 
 /// Runs a `certificate` subcommand.
@@ -111,20 +139,24 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 }
 
 async fn rotate(args: Rotate) -> Result<(), Failure> {
-    let node = args.node.local();
-    if !node.is_selected(&args.run.inventory) {
+    let Some(node) = args.node.select(&args.run.inventory, &args.run.occurrences)? else {
         return certificate::rotate(&args.run.context()).await;
-    }
+    };
     node.rotate_certificates().await?;
     output::line("Certificates rotated; no restart is needed")
 }
 
 async fn rotate_ca(args: RotateCa) -> Result<(), Failure> {
     if let Some(stage) = args.stage {
+        refuse_cluster_options(&args.run.occurrences)?;
         return output::line(&format!(
             "signing with {}",
             args.node.local().rotate_ca(stage).await?
         ));
+    }
+    if args.node.is_given() {
+        let message = "--data-dir and --server are not supported: all nodes must replace their CAs";
+        return Err(Failure::new(ExitCode::BadInput, message).hint("name the cluster with -i"));
     }
     let request = RotateCaRequest { until: args.until, ca_dir: args.path };
     match certificate::rotate_ca(&args.run.context(), &request).await? {

@@ -24,7 +24,10 @@ pub(super) fn with_inventory(
     while let Some((_, sub_matches)) = subcommand.subcommand() {
         (depth, subcommand) = (depth + 1, sub_matches);
     }
-    if !subcommand.ids().any(|id| id == "inventory") {
+    let has_value = |name: &str| subcommand.ids().any(|id| id == name);
+    let names_local_node = matches!(matches.subcommand_name(), Some("certificate" | "token"))
+        && (has_value("data_dir") || has_value("server"));
+    if !has_value("inventory") || names_local_node {
         return Ok(None);
     }
     let is_quiet = matches!(subcommand.try_get_one::<bool>("quiet"), Ok(Some(true)));

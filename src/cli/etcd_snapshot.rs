@@ -57,9 +57,9 @@ enum Command {
     Prune {
         #[command(flatten)]
         common: EtcdSnapshotOptions,
-        /// Number of snapshots to keep
-        #[arg(long, visible_alias = "etcd-snapshot-retention", default_value_t = 5)]
-        snapshot_retention: usize,
+        /// Number of snapshots to keep [default: the server's retention]
+        #[arg(long, visible_alias = "etcd-snapshot-retention")]
+        snapshot_retention: Option<usize>,
     },
 }
 
@@ -98,7 +98,7 @@ struct EtcdSnapshotOptions {
     s3: S3Flags,
 }
 
-/// Options that override the server's S3 configuration.
+/// Options that replace the server's S3 configuration as a whole, as in K3s.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "S3")]
 struct S3Flags {
@@ -161,6 +161,40 @@ struct S3Flags {
 }
 
 impl S3Flags {
+    /// Refuses options that would not reach the server.
+    fn check(&self) -> Result<(), Failure> {
+        // Credentials in the environment may be meant for other programs.
+        let is_option = |value: Option<&str>, variable: &str| {
+            value.is_some_and(|value| std::env::var(variable).ok().as_deref() != Some(value))
+        };
+        let [secret_key, session_token] =
+            [&self.s3_secret_key, &self.s3_session_token].map(|it| it.as_ref().map(Secret::expose));
+        let options = [
+            ("bucket", self.s3_bucket.is_some()),
+            ("endpoint", self.s3_endpoint.is_some()),
+            ("endpoint-ca", self.s3_endpoint_ca.is_some()),
+            ("skip-ssl-verify", self.s3_skip_ssl_verify),
+            ("insecure", self.s3_insecure),
+            ("access-key", is_option(self.s3_access_key.as_deref(), "AWS_ACCESS_KEY_ID")),
+            ("secret-key", is_option(secret_key, "AWS_SECRET_ACCESS_KEY")),
+            ("session-token", is_option(session_token, "AWS_SESSION_TOKEN")),
+            ("bucket-lookup-type", self.s3_bucket_lookup_type.is_some()),
+            ("region", self.s3_region.is_some()),
+            ("folder", self.s3_folder.is_some()),
+            ("timeout", self.s3_timeout.is_some()),
+        ];
+        let Some((name, _)) = options.into_iter().find(|(_, is_given)| *is_given) else {
+            return Ok(());
+        };
+        let bad_input = |message: String| Failure::new(ExitCode::BadInput, message);
+        match (self.s3, &self.s3_bucket) {
+            (Some(false), _) => Err(bad_input(format!("--s3-{name} conflicts with --s3=false"))),
+            (_, None) => Err(bad_input(format!("--s3-{name} requires --s3-bucket"))
+                .hint("the --s3-* options replace all of the server's S3 settings")),
+            (_, Some(_)) => Ok(()),
+        }
+    }
+
     /// Returns the S3 configuration, or `None` if no bucket was given.
     fn config(&self) -> Option<S3Config> {
         let bucket = self.s3_bucket.clone()?;
@@ -220,6 +254,14 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         | Command::Delete { common, .. }
         | Command::Prune { common, .. } => common,
     };
+    common.s3.check()?;
+    let is_save = matches!(args.command, Command::Save(_));
+    let takes_name = is_save || matches!(args.command, Command::Prune { .. });
+    let unused = [
+        ("--name", common.name.is_some() && !takes_name),
+        ("--snapshot-compress", common.snapshot_compress.is_some() && !is_save),
+    ];
+    output::warn_unused("this subcommand", unused);
     let request = match &args.command {
         Command::Save(_) => common.request(SnapshotOperation::Save),
         Command::Ls { .. } => common.request(SnapshotOperation::List),
@@ -227,7 +269,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
             SnapshotRequest { name: names.clone(), ..common.request(SnapshotOperation::Delete) }
         }
         Command::Prune { snapshot_retention, .. } => SnapshotRequest {
-            retention: Some(*snapshot_retention),
+            retention: *snapshot_retention,
             ..common.request(SnapshotOperation::Prune)
         },
     };
@@ -245,10 +287,16 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     for name in &response.deleted {
         output::line(&format!("Snapshot {name} deleted."))?;
     }
-    if response.problems.is_empty() {
-        return Ok(());
+    if !response.problems.is_empty() {
+        return Err(Failure::new(ExitCode::Error, response.problems.join("\n")));
     }
-    Err(Failure::new(ExitCode::Error, response.problems.join("\n")))
+    let is_in_s3 = response.snapshots.iter().any(|view| view.location.starts_with("s3://"));
+    if is_save && common.s3.s3 == Some(true) && !is_in_s3 {
+        let message =
+            "the snapshot is only on disk: --s3 is set, but the server has no S3 settings";
+        return Err(Failure::new(ExitCode::Error, message).hint("name a bucket with --s3-bucket"));
+    }
+    Ok(())
 }
 
 fn list(list: &SnapshotList, format: &str) -> Result<(), Failure> {

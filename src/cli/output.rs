@@ -19,3 +19,13 @@ pub enum Format {
     /// Machine-readable JSON.
     Json,
 }
+
+/// Warns that the `options` that are given have no effect with `cause`, a command or an option.
+/// This is for options that scripts written for other tools pass to every command.
+pub(super) fn warn_unused<'a>(cause: &str, options: impl IntoIterator<Item = (&'a str, bool)>) {
+    let given = options.into_iter().filter_map(|(name, is_given)| is_given.then_some(name));
+    let names = given.collect::<Vec<_>>().join(", ");
+    if !names.is_empty() {
+        error(&format!("warning: {names}: no effect with {cause}"));
+    }
+}

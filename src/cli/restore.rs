@@ -34,7 +34,7 @@ pub struct Args {
     #[arg(long, value_name = "SERVER")]
     pub to: Option<String>,
     /// Continue without this unreachable server; may be repeated
-    #[arg(long, value_name = "SERVER")]
+    #[arg(long, value_name = "SERVER", value_delimiter = ',')]
     pub leave_out: Vec<String>,
     /// Resume an interrupted restore, and rejoin servers that came back with old data
     #[arg(long, conflicts_with_all = ["snapshot", "rollback", "to", "identity", "passphrase_file"])]

@@ -25,7 +25,7 @@ use crate::ops::{Context, RunOptions};
 #[derive(Debug, clap::Args)]
 pub struct Target {
     #[command(flatten)]
-    occurrences: Occurrences,
+    pub(super) occurrences: Occurrences,
     /// Inventory: a file, a directory, an executable, a host list such as `ops@web1,web2`, or `-`
     /// for standard input; may be repeated
     #[arg(long, short, alias = "inventory-file", env = "K3SUP_INVENTORY", default_value = "inventory.yaml", action = clap::ArgAction::Append)]

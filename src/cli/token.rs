@@ -77,8 +77,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 
 async fn rotate(args: Rotate) -> Result<(), Failure> {
     let new_token = args.new_token_file.as_deref().map(token::read_password).transpose()?;
-    let node = args.node.local();
-    if node.is_selected(&args.run.inventory) {
+    if let Some(node) = args.node.select(&args.run.inventory, &args.run.occurrences)? {
         node.rotate_token(&new_token.map_or_else(piped_or_generated, Ok)?).await?;
         return output::line(
             "Token rotated, restart nodes that have yet to join with the new token",

@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::bundle;
 use super::output::{self, Format};
@@ -41,6 +41,9 @@ pub struct Args {
 
 /// Brings the cluster up and prints how to access it.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
+    if args.quiet && args.run.output == Format::Json {
+        return Err(Failure::new(ExitCode::BadInput, "--quiet conflicts with --output json"));
+    }
     args.run.preflight = Preflight { skip: args.skip_preflight, force: args.force };
     args.run.quiet = args.quiet;
     let UpOutcome { inventory, credentials } = up(&args.run.context()).await?;
@@ -50,7 +53,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let next = match credentials {
         None => return Ok(()),
         Some(ClientCredentials::EtcdBundle) => {
-            bundle::usage_hint(&args.run.inventory, &inventory.cluster_name)?
+            bundle::usage_hint_for(&args.run.quoted_inventories(), &inventory.cluster_name)?
         }
         Some(ClientCredentials::Kubeconfig(path)) => {
             let (file, path) = (args.run.quoted_inventories(), path.to_string_lossy());

@@ -1,9 +1,8 @@
 //! Renders certificates as rows with K3s's field names.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::pki::tree::RENEW_DAYS;
+use k3sup_rs_node::node::snapshots::api::rfc3339;
 use k3sup_rs_terminal::table;
 use serde::Serialize;
 
@@ -38,16 +37,12 @@ impl Row {
 /// Describes a certificate of `host` at the Unix time `now`.
 pub(crate) fn row(host: &str, view: CertificateView, now: u64) -> Row {
     let remaining_s = view.not_after_unix_s.saturating_sub(now);
-    let expiry = UNIX_EPOCH.checked_add(Duration::from_secs(view.not_after_unix_s));
     Row {
         host: host.to_owned(),
         filename: view.file,
         subject: view.subject,
         issuer: view.issuer,
-        expiry_time: expiry.map_or_else(
-            || "?".to_owned(),
-            |time| humantime::format_rfc3339_seconds(time).to_string(),
-        ),
+        expiry_time: rfc3339(view.not_after_unix_s),
         residual_time: age(remaining_s),
         status: match remaining_s / DAY_S {
             _ if remaining_s == 0 => "EXPIRED",
@@ -72,4 +67,21 @@ pub(crate) fn text(rows: &[Row]) -> String {
         ]);
     }
     table::render(&mut table)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_expiry_that_a_host_reports_can_be_shown() {
+        for (not_after_unix_s, expected) in [
+            (0, "1970-01-01T00:00:00Z"),
+            (253_402_300_800, "+10000-01-01T00:00:00Z"),
+            (u64::MAX, ""),
+        ] {
+            let view = CertificateView { not_after_unix_s, ..CertificateView::default() };
+            assert_eq!(row("a", view, 0).expiry_time, expected);
+        }
+    }
 }

@@ -107,6 +107,7 @@ pub async fn rotate_ca(
     context: &Context,
     request: &RotateCaRequest,
 ) -> Result<CaRotation, Failure> {
+    context.refuse_selection("a node that is left out would not trust the others")?;
     let inventory = context.inventory()?;
     reject_pinned_ca(&inventory)?;
     distribution::select(inventory.distribution).rotate_ca(context, &inventory, request).await

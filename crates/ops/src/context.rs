@@ -87,7 +87,7 @@ impl RunOptions {
         self.sources().iter().map(quote).collect::<Vec<_>>().join(" -i ")
     }
 
-    fn sources(&self) -> Vec<String> {
+    pub(crate) fn sources(&self) -> Vec<String> {
         let paths = std::iter::once(&self.inventory).chain(&self.more_inventories);
         paths.map(|path| path.display().to_string()).collect()
     }
@@ -144,6 +144,26 @@ impl Context {
             options.past_fence = true;
             options.play_defaults = PlayDefaults::default();
         })
+    }
+
+    /// Refuses `--tags` and `--skip-tags` for an operation that also acts outside its playbooks,
+    /// and relies on all of their tasks having run.
+    pub(crate) fn refuse_tags(&self) -> Result<(), Failure> {
+        if self.options.tags.is_empty() && self.options.skip_tags.is_empty() {
+            return Ok(());
+        }
+        let message =
+            "--tags and --skip-tags are not supported: no step of this command is optional";
+        Err(Failure::new(ExitCode::BadInput, message).hint("omit the tags"))
+    }
+
+    /// Refuses `--limit` and tags for an operation that must change all nodes, for `reason`.
+    pub(crate) fn refuse_selection(&self, reason: &str) -> Result<(), Failure> {
+        if self.options.limit.is_some() {
+            let message = format!("--limit is not supported: {reason}");
+            return Err(Failure::new(ExitCode::BadInput, message).hint("omit --limit"));
+        }
+        self.refuse_tags()
     }
 
     /// Returns the observer.

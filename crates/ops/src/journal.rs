@@ -1,6 +1,6 @@
 //! The journals of runs, in `$XDG_STATE_HOME/k3sup-rs/runs`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -34,17 +34,19 @@ pub(crate) fn new_run_id() -> (String, String) {
 pub(crate) fn start(
     id: &str,
     command: String,
-    inventory_file: &Path,
+    options: &crate::RunOptions,
     inventory: &Inventory,
 ) -> Result<Journal, Failure> {
     // A host list and standard input are not paths.
-    let path = Some(inventory_file).filter(|path| path.exists());
-    let path = path.and_then(|path| std::path::absolute(path).ok());
-    let path = path.unwrap_or_else(|| inventory_file.to_owned());
+    let absolute = |source: String| match std::path::absolute(&source) {
+        Ok(path) if path.exists() => path.display().to_string(),
+        _ => source,
+    };
+    let sources: Vec<String> = options.sources().into_iter().map(absolute).collect();
     let header = JournalHeader {
         id: id.to_owned(),
         what: command,
-        inventory: path.display().to_string(),
+        inventory: sources.join(" -i "),
         cluster: inventory.cluster_name.clone(),
         by: owner(),
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -26,8 +26,7 @@ impl ActiveOperation {
         inventory: &Inventory,
     ) -> Result<Self, Failure> {
         let (id, _) = journal::new_run_id();
-        let mut journal =
-            journal::start(&id, command.to_owned(), &context.options.inventory, inventory)?;
+        let mut journal = journal::start(&id, command.to_owned(), &context.options, inventory)?;
         journal.event(&Event::Run { id: id.clone(), playbook: command.to_owned(), check: false });
         Ok(Self {
             id,

@@ -8,7 +8,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::reach::{InventoryConnector, ProgressCallback, fleet};
-use k3sup_rs_runner::{Job, Options, RunSummary, execute, inspect_run};
+use k3sup_rs_runner::{Fleet, Job, Library, Options, RunSummary, execute, inspect_run, list};
 use k3sup_rs_ssh::Progress;
 use parking_lot::Mutex;
 
@@ -133,6 +133,9 @@ impl<'a> PlaybookRun<'a> {
         // Validate first: a run that cannot start must not even create a token.
         let hosts = fleet(&inventory, Secret::default());
         let warnings = inspect_run(&library, name, &hosts, &runner_options(&start))?;
+        if purpose != Purpose::Own || start.is_ad_hoc {
+            require_known_tags(&library, name, &hosts, &start)?;
+        }
         if purpose == Purpose::Up {
             require_servers(&inventory)?;
             snapshot::settings(&inventory)?;
@@ -156,9 +159,7 @@ impl<'a> PlaybookRun<'a> {
         // `stamp` is the run's start time in seconds since the Unix epoch.
         let (id, stamp) = journal::new_run_id();
         let journal = (!options.check)
-            .then(|| {
-                journal::start(&id, library.command_name(name), &options.inventory, &inventory)
-            })
+            .then(|| journal::start(&id, library.command_name(name), options, &inventory))
             .transpose()?;
         let interrupted = Arc::new(AtomicBool::new(false));
         let watcher = tokio::spawn(context.observer().watch_interrupts(Arc::clone(&interrupted)));
@@ -212,6 +213,26 @@ fn cluster_token(inventory: &Inventory, check: bool) -> Result<Secret, Failure> 
             .map_err(|error| Failure::new(ExitCode::Error, error.to_string())),
         None => cluster_state::token(inventory),
     }
+}
+
+/// Refuses a tag that no task has, with which a command would do nothing and report success.
+fn require_known_tags(
+    library: &Library,
+    playbook: &str,
+    hosts: &Fleet,
+    start: &PlaybookStart<'_>,
+) -> Result<(), Failure> {
+    let is_own_name = |tag: &&String| !matches!(tag.as_str(), "all" | "tagged" | "untagged");
+    for tag in start.options.tags.iter().filter(is_own_name) {
+        let options = Options { tags: vec![tag.clone()], ..Options::default() };
+        let plays = list(library, playbook, hosts, &options)?;
+        if !plays.iter().flat_map(|play| &play.tasks).any(|task| task.tags.contains(tag)) {
+            let message = format!("--tags: no task of {playbook} has the tag `{tag}`");
+            return Err(Failure::new(ExitCode::BadInput, message)
+                .hint("omit --tags; to select hosts, use --limit"));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses an inventory without servers, whose agents would wait forever.

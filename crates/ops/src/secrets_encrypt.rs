@@ -61,11 +61,7 @@ async fn run_change_playbook(
     playbook: &str,
 ) -> Result<(), Failure> {
     require_kubernetes(&context.inventory()?)?;
-    if context.options.limit.is_some() {
-        let message = "--limit is not supported: all servers must have the same keys, so none can be \
-             left out";
-        return Err(Failure::new(ExitCode::BadInput, message).hint("omit --limit"));
-    }
+    context.refuse_selection("all servers must have the same keys, so none can be left out")?;
     if !context.options.check {
         context.confirm(question)?;
     }

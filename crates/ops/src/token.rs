@@ -25,7 +25,13 @@ pub async fn rotate(
     context: &Context,
     new_token: Option<Secret>,
 ) -> Result<TokenRotation, Failure> {
+    context.refuse_selection("a node that keeps the old token could not start again")?;
     let inventory = context.inventory()?;
+    if inventory.token.is_some() && new_token.is_some() {
+        let message = "the token is set in the inventory, so the new token must be set there too";
+        return Err(Failure::new(ExitCode::BadInput, message)
+            .hint("change `token` in the inventory and omit --new-token-file"));
+    }
     let distribution = distribution::select(inventory.distribution);
     distribution.check_token_rotation(context, &inventory, new_token.as_ref()).await?;
     let playbook = PlaybookRun::new(PLAYBOOK, Purpose::Tend);
@@ -40,12 +46,6 @@ pub async fn rotate(
         "Replace the token of cluster {cluster}? The old one stops working{restart}"
     ))?;
     let next_token = match &inventory.token {
-        Some(_) if new_token.is_some() => {
-            let message =
-                "the token is set in the inventory, so the new token must be set there too";
-            return Err(Failure::new(ExitCode::BadInput, message)
-                .hint("change `token` in the inventory and omit --new-token-file"));
-        }
         Some(token) => token.clone(),
         None => cluster_state::next_token(cluster, new_token)?,
     };

@@ -48,14 +48,13 @@ pub struct Check {
 }
 
 pub(super) async fn run(args: Check) -> Result<(), Failure> {
-    let node = args.node.local();
-    let CertificateListing { certificates, unreachable } =
-        if node.is_selected(&args.target.inventory) {
-            let certificates = node.certificates().into_iter().map(|view| (String::new(), view));
-            CertificateListing { certificates: certificates.collect(), unreachable: Vec::new() }
-        } else {
-            certificate::list(&args.target.context(Format::Text)).await?
-        };
+    let node = args.node.select(&args.target.inventory, &args.target.occurrences)?;
+    let CertificateListing { certificates, unreachable } = if let Some(node) = node {
+        let certificates = node.certificates().into_iter().map(|view| (String::new(), view));
+        CertificateListing { certificates: certificates.collect(), unreachable: Vec::new() }
+    } else {
+        certificate::list(&args.target.context(Format::Text)).await?
+    };
     let now = now_unix_s();
     let rows: Vec<Row> =
         certificates.into_iter().map(|(host, view)| row(&host, view, now)).collect();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::token::Token;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
@@ -10,6 +11,7 @@ use serde_json::Value as Json;
 use super::login::{Login, host_name};
 use super::save::KubeconfigSaveArgs;
 use super::{InventoryDraft, K3sArgs, up};
+use crate::cli::output;
 use crate::cli::prompt::Passwords;
 use crate::ops::adopt;
 
@@ -56,7 +58,24 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<(), Failure> {
     let login_options = args.passwords.ask()?;
     let single_host = args.login.single_server_inventory()?.inventory(&args.k3s.extra_vars)?;
+    let login = &args.login;
+    let ssh_options = [
+        ("--user", login.user != "root"),
+        ("--ssh-key", login.ssh_key.is_some()),
+        ("--ssh-port", login.ssh_port != 22),
+    ];
+    if login.local {
+        output::warn_unused("--local", ssh_options);
+    }
     if args.skip_install {
+        let own_options = [
+            ("--cluster", args.cluster),
+            ("--datastore", args.datastore.is_some()),
+            ("--token", args.token.is_some()),
+            ("--ipsec", args.ipsec),
+        ];
+        let options = args.k3s.installation_options().into_iter().chain(own_options);
+        output::warn_unused("--skip-install", options);
         let connector =
             InventoryConnector::new(&single_host, &login_options, false, Arc::new(|_, _| {}));
         return args.save.fetch(&single_host, &connector, &args.login).await;
@@ -80,6 +99,14 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         }
         None => (args.login.single_server_inventory()?, host_name(&address), None),
     };
+    let password = |text: &str| Token::parse(text).ok().map(|token| token.password);
+    if let (Some(current), Some(given)) = (&token, &args.token)
+        && password(current.expose()) != password(given)
+    {
+        let message = format!("--token differs from the token of the cluster on {address}");
+        return Err(Failure::new(ExitCode::BadInput, message)
+            .hint("omit --token, or replace the token with `k3sup-rs token rotate`"));
+    }
     args.apply_to(&mut draft, &address);
     let mut inventory = draft.inventory(&args.k3s.extra_vars)?;
     inventory.token = token.or_else(|| args.token.as_deref().map(Secret::new));

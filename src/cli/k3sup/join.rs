@@ -67,6 +67,12 @@ pub struct Args {
 
 /// Reads the cluster's configuration from the server and adds the host.
 pub async fn run(args: Args) -> Result<(), Failure> {
+    if !args.server && (args.k3s.no_extras || !args.k3s.tls_san.is_empty()) {
+        return Err(bad_input("--no-extras and --tls-san apply only to servers")
+            .hint("omit them, or add --server"));
+    }
+    let data_dir = [("--server-data-dir", args.server_data_dir.is_some())];
+    output::warn_unused("`join`, which detects the directory", data_dir);
     let login_options = args.passwords.ask()?;
     let server = args.server_login()?;
     let cluster = adopt::find_cluster(server.vars()?, &login_options).await?;

@@ -5,6 +5,7 @@ pub mod get_config;
 pub mod install;
 pub mod join;
 mod login;
+mod machines;
 pub mod node_token;
 pub mod plan;
 pub mod ready;
@@ -57,11 +58,25 @@ impl K3sArgs {
         values.map(|(name, value)| (name.to_owned(), value.into())).collect()
     }
 
+    /// Returns the options that only an installation uses, and whether each is given.
+    fn installation_options(&self) -> [(&'static str, bool); 5] {
+        [
+            ("--tls-san", !self.tls_san.is_empty()),
+            ("--no-extras", self.no_extras),
+            ("--k3s-version", self.k3s_version.is_some()),
+            ("--k3s-channel", self.k3s_channel.is_some()),
+            ("--k3s-extra-args", self.k3s_extra_args.is_some()),
+        ]
+    }
+
     /// Returns the K3s configuration.
     fn config(&self) -> Map<String, Json> {
         let mut config = config_from_arguments(self.k3s_extra_args.as_deref().unwrap_or_default());
         if self.no_extras {
             let disabled = config.entry("disable").or_insert_with(|| json!([]));
+            if !disabled.is_array() {
+                *disabled = json!([disabled.take()]);
+            }
             if let Some(disabled) = disabled.as_array_mut() {
                 disabled.extend(["servicelb".into(), "traefik".into()]);
             }
@@ -148,15 +163,16 @@ impl InventoryDraft {
             .map_err(|diagnostics| inventory_source::failure(&diagnostics))?;
         let request = InventoryRequest {
             texts: BTreeMap::from([(name.clone(), self.tree.to_string())]),
-            sources: vec![name],
+            sources: vec![name.clone()],
             extra,
             need: ValidationLevel::Cluster,
             ..InventoryRequest::default()
         };
-        let inventory = Inventory::read(request)
+        let mut inventory = Inventory::read(request)
             .map_err(|diagnostics| inventory_source::failure(&diagnostics))?;
-        // Drop the warnings, because the user has no file to correct.
-        Ok(Inventory { warnings: Vec::new(), ..inventory })
+        // Keep only the warnings about `-e`, because the user cannot correct this document.
+        inventory.warnings.retain(|warning| *warning.file != *name);
+        Ok(inventory)
     }
 }
 

@@ -1,12 +1,12 @@
 //! Facts about a command line that the typed arguments do not show.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
-/// The repeated `-i` options, and the options that have their default value.
+/// The repeated `-i` options, and the source of each option's value.
 ///
 /// It declares no options. Flatten it before the fields that it describes, because they take their
 /// values out of the matches.
@@ -14,24 +14,28 @@ use clap::{ArgMatches, Command};
 pub struct Occurrences {
     /// The inventories after the first.
     pub(in crate::cli) more_inventories: Vec<PathBuf>,
-    defaulted: BTreeSet<String>,
+    sources: BTreeMap<String, ValueSource>,
 }
 
 impl Occurrences {
     /// Returns whether the option whose field is named `id` was not given.
     pub(in crate::cli) fn is_default(&self, id: &str) -> bool {
-        self.defaulted.contains(id)
+        self.sources.get(id) == Some(&ValueSource::DefaultValue)
+    }
+
+    /// Returns whether the option whose field is named `id` is on the command line.
+    pub(in crate::cli) fn is_given(&self, id: &str) -> bool {
+        self.sources.get(id) == Some(&ValueSource::CommandLine)
     }
 }
 
 impl clap::FromArgMatches for Occurrences {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let inventories = matches.get_many::<PathBuf>("inventory").into_iter().flatten();
-        let is_default = |id: &&str| matches.value_source(id) == Some(ValueSource::DefaultValue);
-        let defaulted = matches.ids().map(clap::Id::as_str).filter(is_default);
+        let source = |id: &clap::Id| Some((id.to_string(), matches.value_source(id.as_str())?));
         Ok(Self {
             more_inventories: inventories.skip(1).cloned().collect(),
-            defaulted: defaulted.map(str::to_owned).collect(),
+            sources: matches.ids().filter_map(source).collect(),
         })
     }
 

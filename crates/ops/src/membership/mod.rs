@@ -42,11 +42,7 @@ struct LeavingNode {
 /// Fails if the node does not exist, no server responds, or the removal is unsafe.
 async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
     let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
-    if context.options.limit.is_some() {
-        return Err(bad_input(format!(
-            "--limit is not supported: this command applies only to {node}"
-        )));
-    }
+    context.refuse_selection(&format!("this command applies only to {node}"))?;
     let mut inventory = context.inventory()?;
     install_only_on(&mut inventory, &[]);
     if inventory.host(node).is_some_and(|host| host.role() == Some(Role::LoadBalancer)) {

@@ -42,10 +42,10 @@ impl<'a> RestoreJob<'a> {
         context: &'a Context,
         leave_out: &'a [String],
     ) -> Result<Self, Failure> {
-        if context.options.limit.is_some() || !context.options.tags.is_empty() {
-            let message = format!(
-                "`{name}` applies to the whole cluster and does not support --limit or --tags"
-            );
+        context.refuse_tags()?;
+        if context.options.limit.is_some() {
+            let message =
+                format!("`{name}` applies to the whole cluster and does not support --limit");
             return Err(Failure::new(ExitCode::BadInput, message)
                 .hint("use --leave-out SERVER to continue without an unreachable server"));
         }

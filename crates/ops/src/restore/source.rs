@@ -37,8 +37,6 @@ pub(super) struct SelectedSnapshot {
 
 impl SelectedSnapshot {
     pub(super) fn describe(&self) -> String {
-        let created_at =
-            std::time::UNIX_EPOCH + std::time::Duration::from_secs(self.view.created_unix_s);
         let cluster = match self.view.cluster_id.as_str() {
             "" => String::new(),
             id => format!(" of cluster {id},"),
@@ -48,7 +46,7 @@ impl SelectedSnapshot {
             self.view.name,
             self.view.revision,
             self.view.keys.unwrap_or(0),
-            humantime::format_rfc3339_seconds(created_at),
+            k3sup_rs_node::node::snapshots::api::rfc3339(self.view.created_unix_s),
             units::bytes(self.view.bytes),
         )
     }

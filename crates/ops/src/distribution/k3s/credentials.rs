@@ -47,11 +47,9 @@ impl Credentials for K3s {
         request: &RotateCaRequest,
     ) -> Result<CaRotation, Failure> {
         let options = &context.options;
-        let has_tags = !options.tags.is_empty() || !options.skip_tags.is_empty();
-        if request.until.is_some() || options.limit.is_some() || has_tags {
+        if request.until.is_some() {
             let message = "K3s rotates the CAs of all nodes in a single run";
-            let hint = "omit --until, --limit and tags";
-            return Err(Failure::new(ExitCode::BadInput, message).hint(hint));
+            return Err(Failure::new(ExitCode::BadInput, message).hint("omit --until"));
         }
         let ca_dir = request.ca_dir.as_ref().map(|path| json!({ "k3s_ca_path": path }).to_string());
         let context = &context.with_options(|options| options.extra_vars.extend(ca_dir));
@@ -81,11 +79,6 @@ impl Credentials for K3s {
             let token =
                 Token::parse(text.expose()).map_err(|error| invalid_token(&error.to_string()))?;
             check_new(&token).map_err(invalid_token)?;
-        }
-        if context.options.limit.is_some() {
-            let message =
-                "the token must be rotated on all nodes: a skipped node could not start again";
-            return Err(Failure::new(ExitCode::BadInput, message).hint("omit --limit"));
         }
         let run = PlaybookRun::new(token::PLAYBOOK, Purpose::Tend).with_token(Secret::default());
         let summary = run.run(&preconditions_only(context)).await?.summary;
