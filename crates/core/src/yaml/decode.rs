@@ -1,17 +1,11 @@
 //! Deserializes typed values from a YAML tree, with errors that point at the offending key or
 //! value.
 
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_path_to_error::{Path, Segment};
 
 use super::finding::{SourceDiagnostic, did_you_mean};
 use super::node::{Entry, Node, Value};
-
-/// Serializes `value` as YAML with a trailing newline.
-pub fn to_text<T: Serialize>(value: &T) -> Result<String, String> {
-    serde_yaml::to_string(value).map_err(|error| error.to_string())
-}
 
 impl Node {
     /// Deserializes the tree as a `T`.

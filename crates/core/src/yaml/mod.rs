@@ -22,8 +22,7 @@ mod parse;
 mod scalar;
 mod tags;
 
-pub use decode::to_text;
-pub use dump::{YamlDumpOptions, dump};
+pub use dump::{YamlDumpOptions, dump, to_text};
 pub use encoding::decode;
 pub use finding::{SourceDiagnostic, SourcePosition, did_you_mean, edit_distance, report};
 pub use node::{Entry, Node, UNSAFE_KEY, VAULT_KEY, Value};
