@@ -3,7 +3,8 @@
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read};
 use serde_json::{Map, Value as Json};
 
-use super::types::{HostState, ModuleInput, PlanError};
+use super::files::paths::observe_path;
+use super::types::{HostState, ModuleInput, ModulePlan, PlanError};
 
 /// The timeout of a query, in milliseconds.
 const QUERY_TIMEOUT_MS: u64 = 60_000;
@@ -25,6 +26,13 @@ pub(super) fn query_command(argv: &[&str]) -> Read {
     Read::Command(command(argv, QUERY_TIMEOUT_MS))
 }
 
+/// Returns a read that runs a shell line while the host may be offline. `seconds` is the time for
+/// connecting and running it.
+pub(super) fn probe_command(line: &str, seconds: Option<u64>) -> Read {
+    let timeout_ms = seconds.map_or(QUERY_TIMEOUT_MS, |seconds| seconds.max(1) * 1000);
+    Read::Command(command(&["/bin/sh", "-c", line], timeout_ms))
+}
+
 /// Returns a command that changes the host. It is `strict`: a non-zero exit status is an error and
 /// skips the remaining changes.
 pub(super) fn change_command(argv: &[&str]) -> CommandSpec {
@@ -34,6 +42,26 @@ pub(super) fn change_command(argv: &[&str]) -> CommandSpec {
 /// Wraps [`change_command`] in a change.
 pub(super) fn run(argv: &[&str]) -> Change {
     Change::Run(change_command(argv))
+}
+
+/// The `observe` function of a module that learns only while planning what it must read. Any change
+/// invalidates these reads, so each item of a loop sees the changes of the items before it.
+pub(super) fn observe_any_change(_: &Map<String, Json>) -> Vec<Read> {
+    observe_path(Some("~"), |_| Vec::new())
+}
+
+impl ModulePlan {
+    /// Passes the task's environment to all commands. A variable that a module sets itself, such as
+    /// the locale of output that it parses, takes precedence.
+    pub(super) fn add_environment(&mut self, input: &ModuleInput) {
+        for change in &mut self.changes {
+            if let Change::Run(command) = change {
+                let mut missing = input.environment.clone();
+                missing.retain(|(name, _)| command.env.iter().all(|(set, _)| set != name));
+                command.env.extend(missing);
+            }
+        }
+    }
 }
 
 impl HostState {

@@ -21,9 +21,10 @@ mod packages;
 mod system;
 mod types;
 mod wait_condition;
+mod warnings;
 
-pub use cluster::labels::plan;
 pub use cluster::needs_full_program;
+pub use cluster::labels::plan;
 pub use control::async_status::in_background;
 pub use control::command::split_script_line;
 pub use control::python::external_module;
@@ -135,5 +136,7 @@ pub fn names() -> impl Iterator<Item = &'static str> + Clone {
     BUILT_IN_MODULES.iter().map(|spec| spec.name)
 }
 
+#[cfg(test)]
+mod test_host;
 #[cfg(test)]
 mod tests;
