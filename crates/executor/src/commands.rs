@@ -227,7 +227,10 @@ async fn spawn(spec: &CommandSpec) -> HostResult<Child> {
             (Some(directory), HostErrorKind::NotFound)
                 if !std::path::Path::new(directory).is_dir() =>
             {
-                HostError::io("run a command in directory", directory, &error)
+                let message = format!(
+                    "Unable to change directory before execution: {directory} does not exist"
+                );
+                HostError::new(HostErrorKind::NotFound, message)
             }
             (_, HostErrorKind::NotFound) => {
                 spawn_error.hint(format!("install {program}, or give its full path"))

@@ -6,15 +6,15 @@
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read, ReadResult};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value as Json};
 
 use crate::modules::args::text;
+use crate::modules::files::paths::observe_path;
 use crate::modules::files::times;
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
-use crate::template::plain_text;
 
 /// The default `timeout` in seconds (one day), after which a command is killed.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 24 * 3600;
@@ -35,6 +35,7 @@ pub(crate) static COMMAND: ModuleSpec = ModuleSpec {
             "stdin_add_newline",
             "strip_empty_ends",
             "expand_argument_vars",
+            "executable",
             "timeout",
             "warn",
         ],
@@ -97,14 +98,25 @@ struct Args {
     #[serde(alias = "_raw_params")]
     cmd: Option<String>,
     argv: Option<Vec<String>>,
+    #[serde(default, deserialize_with = "non_empty")]
     chdir: Option<String>,
+    #[serde(default, deserialize_with = "non_empty")]
     creates: Option<String>,
+    #[serde(default, deserialize_with = "non_empty")]
     removes: Option<String>,
+    #[serde(default, deserialize_with = "non_empty")]
     stdin: Option<String>,
     stdin_add_newline: Option<bool>,
+    strip_empty_ends: Option<bool>,
     expand_argument_vars: Option<bool>,
     timeout: Option<u64>,
+    #[serde(default, deserialize_with = "non_empty")]
     executable: Option<String>,
+}
+
+/// Treats an empty string, which an unset variable often yields, as a missing argument.
+fn non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Ok(Option::<String>::deserialize(deserializer)?.filter(|text| !text.is_empty()))
 }
 
 /// The command to run and its `cmd` value in the result.
@@ -115,8 +127,8 @@ struct CommandInvocation {
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let patterns = [text(args, &["creates"]), text(args, &["removes"])];
-    let absolute = patterns.into_iter().flatten().filter(|path| path.starts_with('/'));
-    absolute.map(|pattern| Read::Glob { pattern: pattern.to_owned() }).collect()
+    let glob = |pattern: &str| vec![Read::Glob { pattern: pattern.to_owned() }];
+    patterns.into_iter().flat_map(|pattern| observe_path(pattern, glob)).collect()
 }
 
 fn plan_command(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
@@ -126,26 +138,27 @@ fn plan_command(input: &ModuleInput, host_state: &HostState) -> Result<ModulePla
             PlanError::failed(format!("cannot parse the command into arguments: {error}"))
         })?,
         (None, Some(list)) => list.clone(),
-        _ => return Err(PlanError::failed("specify either `cmd` or `argv`")),
+        (None, None) => Vec::new(),
+        (Some(_), Some(_)) => {
+            return Err(PlanError::failed("only command or argv can be given, not both"));
+        }
     };
     if argv.first().is_none_or(String::is_empty) {
-        return Err(PlanError::failed("the command is empty"));
+        return Err(PlanError::failed("no command given"));
     }
     let cmd = argv.clone().into();
     let expand = args.expand_argument_vars.unwrap_or(true);
-    plan(
-        input,
-        host_state,
-        args,
-        CommandInvocation { cmd, spec: CommandSpec { argv, expand, ..CommandSpec::default() } },
-    )
+    let spec = CommandSpec { argv, expand, ..CommandSpec::default() };
+    let mut plan = plan(input, host_state, args, CommandInvocation { cmd, spec })?;
+    plan.warn_unused(input, &["executable"], "it is no longer supported by `command`; use `shell`");
+    Ok(plan)
 }
 
 fn plan_shell(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let line = args.cmd.clone().unwrap_or_default();
     if line.trim().is_empty() {
-        return Err(PlanError::failed("the command is empty"));
+        return Err(PlanError::failed("no command given"));
     }
     let program = args.executable.clone().unwrap_or_else(|| "/bin/sh".to_owned());
     let cmd = line.as_str().into();
@@ -161,6 +174,16 @@ fn plan_shell(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan,
 fn script(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let line = args.cmd.clone().unwrap_or_default();
+    if let Some(condition) = unmet_condition(input, host_state, &args)? {
+        let message = format!(
+            "{} {}, matching {} option",
+            condition.pattern, condition.state, condition.argument
+        );
+        let mut plan = ModulePlan::default();
+        plan.set_result("msg", message.as_str());
+        plan.skipped = Some(message);
+        return Ok(plan);
+    }
     let Some(content) = &input.content else {
         return Err(PlanError::failed("the script is too large to send in one request"));
     };
@@ -212,21 +235,18 @@ fn plan(
         ));
     }
     plan.set_result("cmd", invocation.cmd);
-    let cwd = args.chdir.as_deref().map(|path| host_state.expand_path(input, path)).transpose()?;
-    for (pattern, must_exist) in [(&args.creates, false), (&args.removes, true)] {
-        let Some(pattern) = pattern else { continue };
-        if glob_matches(input, host_state, pattern, cwd.as_deref())? != must_exist {
-            let condition = if must_exist { "does not exist" } else { "exists" };
-            let skipped = format!("skipped, since {pattern} {condition}");
-            plan.set_result("stdout_lines", vec![skipped.as_str()]);
-            plan.set_result("stdout", skipped);
-            plan.set_result("stderr", "");
-            plan.set_result("stderr_lines", Vec::<Json>::new());
-            plan.set_result("msg", format!("Did not run command since '{pattern}' {condition}"));
-            plan.set_result("rc", 0);
-            return Ok(plan);
-        }
+    plan.warn_unused(input, &["warn"], "Ansible removed it in 2.14");
+    if let Some(UnmetCondition { pattern, state, .. }) = unmet_condition(input, host_state, &args)?
+    {
+        let verb = if input.check { "Would" } else { "Did" };
+        let message = format!("{verb} not run command since '{pattern}' {state}");
+        set_not_run(&mut plan, &format!("skipped, since {pattern} {state}"), &message);
+        return Ok(plan);
     }
+    if input.check {
+        set_not_run(&mut plan, "", "Command would have run if not in check mode");
+    }
+    let cwd = args.chdir.as_deref().map(|path| host_state.expand_path(input, path)).transpose()?;
     let newline = args.stdin_add_newline.unwrap_or(true);
     let stdin = args.stdin.map(|text| Bytes::from(text + if newline { "\n" } else { "" }));
     let reason = match &args.creates {
@@ -240,6 +260,46 @@ fn plan(
         reason,
     );
     Ok(plan)
+}
+
+/// A `creates` or `removes` argument that keeps the command from running.
+struct UnmetCondition<'a> {
+    argument: &'static str,
+    pattern: &'a str,
+    /// Whether the path exists, in words.
+    state: &'static str,
+}
+
+fn unmet_condition<'a>(
+    input: &ModuleInput,
+    host_state: &HostState,
+    args: &'a Args,
+) -> Result<Option<UnmetCondition<'a>>, PlanError> {
+    let cwd = args.chdir.as_deref().map(|path| host_state.expand_path(input, path)).transpose()?;
+    for (argument, pattern, must_exist, state) in [
+        ("creates", &args.creates, false, "exists"),
+        ("removes", &args.removes, true, "does not exist"),
+    ] {
+        if let Some(pattern) = pattern
+            && glob_matches(input, host_state, pattern, cwd.as_deref())? != must_exist
+        {
+            return Ok(Some(UnmetCondition { argument, pattern, state }));
+        }
+    }
+    Ok(None)
+}
+
+/// Sets the result of a command that did not run.
+fn set_not_run(plan: &mut ModulePlan, stdout: &str, message: &str) {
+    plan.set_result("stdout", stdout);
+    plan.set_result("stdout_lines", stdout.lines().collect::<Vec<_>>());
+    plan.set_result("stderr", "");
+    plan.set_result("stderr_lines", Vec::<Json>::new());
+    plan.set_result("msg", message);
+    plan.set_result("rc", 0);
+    for key in ["start", "end", "delta"] {
+        plan.set_result(key, Json::Null);
+    }
 }
 
 /// Returns whether any path matches `pattern`, which may be relative to the command's working
@@ -266,8 +326,9 @@ pub(crate) fn conclude(
     result: &mut Map<String, Json>,
     change_results: &[ChangeResult],
 ) {
-    let strip_empty_ends = text_or_empty(input.args.get("strip_empty_ends")).to_lowercase();
-    set_exit_result(result, change_results, matches!(strip_empty_ends.as_str(), "false" | "no"));
+    let args = input.decode::<Args>();
+    let keep_newlines = args.is_ok_and(|args| args.strip_empty_ends == Some(false));
+    set_exit_result(result, change_results, keep_newlines);
 }
 
 /// Builds the result for modules whose output is not trimmed.
@@ -277,10 +338,6 @@ fn conclude_untrimmed(
     change_results: &[ChangeResult],
 ) {
     set_exit_result(result, change_results, true);
-}
-
-fn text_or_empty(value: Option<&Json>) -> String {
-    value.map(plain_text).unwrap_or_default()
 }
 
 /// Adds a program's output and exit status to the result under Ansible's keys. With

@@ -7,3 +7,6 @@ pub(crate) mod messages;
 pub(crate) mod meta;
 pub(crate) mod python;
 pub(crate) mod runner_modules;
+
+#[cfg(test)]
+mod tests;

@@ -23,10 +23,14 @@ use crate::modules::types::{
 const TIMEOUT_MS: u64 = 24 * 3600 * 1000;
 
 /// A script that finds Python and runs the program. Its arguments are the interpreter from the
-/// inventory and the program.
+/// inventory, which may be a command line, and the program.
 const LAUNCH_SCRIPT: &str = r#"
-for python in "$1" python3 /usr/bin/python3 /usr/libexec/platform-python python; do
-  [ -n "$python" ] && command -v "$python" >/dev/null 2>&1 && exec "$python" -c "$2"
+case $1 in
+  "" | auto | auto_*) ;;
+  *) [ -x "$1" ] && exec "$1" -c "$2"; exec $1 -c "$2" ;;
+esac
+for python in python3 /usr/bin/python3 /usr/libexec/platform-python python; do
+  command -v "$python" >/dev/null 2>&1 && exec "$python" -c "$2"
 done
 echo "no Python on the host" >&2
 exit 127
@@ -286,6 +290,12 @@ fn parse_result(result: &mut Map<String, Json>, output: &Output) {
         return;
     };
     parsed.remove("invocation");
+    // Since 2.19, a module's warnings are structured events.
+    for warning in parsed.get_mut("warnings").and_then(Json::as_array_mut).into_iter().flatten() {
+        if let Some(message) = warning.pointer("/event/msg").cloned() {
+            *warning = message;
+        }
+    }
     parsed.entry("changed").or_insert(Json::Bool(false));
     for name in ["stdout", "stderr"] {
         let lines = parsed.get(name).and_then(Json::as_str);
