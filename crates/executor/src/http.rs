@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    Change, DownloadTarget, FileContent, HostError, HostHttpResponse, HttpRequest,
+    Change, ChangeResult, DownloadTarget, FileContent, HostError, HostHttpResponse, HttpRequest,
 };
 use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
 use k3sup_rs_core::pki::tls::{ReloadableCert, certificates, client_without_verification};
@@ -72,6 +72,10 @@ pub(crate) async fn send(request: &HttpRequest) -> HostResult<HostHttpResponse> 
             save_response(response, save, &mut host_response).await?;
         }
         _ => host_response.body = body(response).await?,
+    }
+    if let Some(save) = &request.save {
+        let path = host_response.path.clone().unwrap_or_else(|| save.path.clone());
+        host_response.file = blocking(move || files::stat(&path, true, false)).await?.map(Box::new);
     }
     host_response.took_ms = elapsed_ms();
     Ok(host_response)
@@ -269,6 +273,7 @@ async fn download(
         .await
         .map_err(write_error)?;
     let (mut sha1, mut sha256) = (sha1::Sha1::default(), sha2::Sha256::default());
+    let mut md5 = Digester::for_algorithm("md5")?;
     let mut expected_digest = match &save.digest {
         Some((algorithm, hash)) => Some((Digester::for_algorithm(algorithm)?, hash)),
         None => None,
@@ -278,6 +283,7 @@ async fn download(
         .await
         .map_err(|error| truncated_response_error(&host_response.url, &error))?
     {
+        md5.update(&chunk);
         sha1.update(&chunk);
         sha256.update(&chunk);
         if let Some((digester, _)) = &mut expected_digest {
@@ -298,6 +304,7 @@ async fn download(
             return Err(HostError::other(message));
         }
     }
+    host_response.md5 = Some(md5.finish());
     host_response.sha1 = Some(hex::encode(sha1.finalize()));
     let sha256 = hex::encode(sha256.finalize());
     let destination = path.to_string_lossy().into_owned();
@@ -319,7 +326,12 @@ async fn download(
         backup: save.backup && existing.is_some(),
         validate: Vec::new(),
     };
-    files::put(put, &mut None, &files::HashCache::default()).await.map(drop)
+    if let ChangeResult::Kept(backup) =
+        files::put(put, &mut None, &files::HashCache::default()).await?
+    {
+        host_response.backup = Some(backup);
+    }
+    Ok(())
 }
 
 /// Returns the file name from `Content-Disposition`, or else the last segment of the URL.

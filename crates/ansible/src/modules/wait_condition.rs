@@ -1,10 +1,13 @@
 //! The conditions that a task waits for after its changes.
 
+use std::net::IpAddr;
+
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::rolling;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 
+use super::host_commands::text;
 use crate::pattern::{Pattern, RegexFlags};
 
 /// A condition to wait for, with its polling settings.
@@ -125,15 +128,15 @@ impl WaitCondition {
                 let is_match = compile_multiline(pattern)?.matches(&text)?;
                 is_match.then_some(()).ok_or_else(|| "the pattern does not match".to_owned())
             }
-            (Self::Drained { port, except }, ReadResult::File(table)) => {
-                let table = String::from_utf8_lossy(table.as_deref().unwrap_or_default());
-                match count_connections(&table, *port, except) {
+            (Self::Drained { port, except }, ReadResult::File(_) | ReadResult::Output(_)) => {
+                match count_connections(&text_of(observed), *port, except) {
                     0 => Ok(()),
                     count => Err(format!("{count} connection(s) to the port are still open")),
                 }
             }
-            (Self::Rebooted { boot }, ReadResult::File(Some(current_boot))) => {
-                let is_new = String::from_utf8_lossy(current_boot).trim() != boot.as_str();
+            (Self::Rebooted { boot }, ReadResult::File(_) | ReadResult::Output(_)) => {
+                let current = text_of(observed);
+                let is_new = !current.is_empty() && current != *boot;
                 is_new.then_some(()).ok_or_else(|| "the host has not rebooted yet".to_owned())
             }
             (Self::Succeeds, ReadResult::Output(output)) if output.status == 0 => Ok(()),
@@ -166,6 +169,15 @@ impl WaitCondition {
     }
 }
 
+/// Returns the content of a file or the output of a command, without trailing whitespace.
+pub(super) fn text_of(observed: &ReadResult) -> String {
+    match observed {
+        ReadResult::File(Some(bytes)) => text(bytes),
+        ReadResult::Output(output) => text(&output.stdout),
+        _ => String::new(),
+    }
+}
+
 fn compile_multiline(pattern: &str) -> Result<Pattern, String> {
     Pattern::new(pattern, RegexFlags { multi_line: true, ..RegexFlags::default() })
 }
@@ -192,21 +204,38 @@ impl WaitCondition {
     }
 }
 
-/// Counts the connections to the local `port` in the kernel's `table` (`/proc/net/tcp`), excluding
-/// listening sockets and the addresses in `except`.
+/// Returns the ways in which the kernel's tables of TCP connections can write `address`: as 32-bit
+/// little-endian words in hex, and an IPv4 address also as an IPv4-mapped one.
+pub(super) fn kernel_addresses(address: IpAddr) -> Vec<String> {
+    let encode = |octets: &[u8]| {
+        hex::encode_upper(
+            octets.chunks(4).flat_map(|word| word.iter().rev()).copied().collect::<Vec<u8>>(),
+        )
+    };
+    match address.to_canonical() {
+        IpAddr::V4(v4) => vec![encode(&v4.octets()), encode(&v4.to_ipv6_mapped().octets())],
+        IpAddr::V6(v6) => vec![encode(&v6.octets())],
+    }
+}
+
+/// Counts the connections to the local `port` in the kernel's `table` (`/proc/net/tcp` and `tcp6`),
+/// excluding listening sockets and the addresses in `except`.
 fn count_connections(table: &str, port: u16, except: &[String]) -> usize {
     let local = format!(":{port:04X}");
+    let except: Vec<String> = except
+        .iter()
+        .filter_map(|address| address.parse().ok())
+        .flat_map(kernel_addresses)
+        .collect();
     let is_connection = |line: &&str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [_, local_address, remote_address, state, ..] = fields.as_slice() else { return false };
-        let remote =
-            remote_address.split(':').next().and_then(|hex| u32::from_str_radix(hex, 16).ok());
-        let remote = remote.map(|bits| std::net::Ipv4Addr::from(bits.swap_bytes()).to_string());
+        let remote = remote_address.split(':').next().unwrap_or_default();
         local_address.ends_with(&local)
-            && ["01", "02", "03", "04", "06"].contains(state)
-            && remote.is_none_or(|remote| !except.contains(&remote))
+            && ("01"..="06").contains(state)
+            && !except.iter().any(|address| address == remote)
     };
-    table.lines().skip(1).filter(is_connection).count()
+    table.lines().filter(is_connection).count()
 }
 
 #[cfg(test)]
@@ -238,5 +267,10 @@ mod tests {
         assert_eq!(count_connections(table, 8080, &[]), 1);
         assert_eq!(count_connections(table, 8080, &["10.0.0.5".into()]), 0);
         assert_eq!(count_connections(table, 80, &[]), 0);
+        let table = "0: 00000000000000000000000001000000:1F90 B80D0120000000000000000005000000:C000 05 0\n\
+                     1: 0000000000000000FFFF00000100007F:1F90 0000000000000000FFFF00000500000A:C000 01 0\n";
+        assert_eq!(count_connections(table, 8080, &[]), 2);
+        assert_eq!(count_connections(table, 8080, &["2001:db8::5".into()]), 1);
+        assert_eq!(count_connections(table, 8080, &["2001:db8::5".into(), "10.0.0.5".into()]), 0);
     }
 }

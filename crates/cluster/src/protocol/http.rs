@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::PathFacts;
+
 /// An HTTP request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HttpRequest {
@@ -76,6 +78,12 @@ pub struct HostHttpResponse {
     pub size: u64,
     /// Whether the file changed.
     pub changed: bool,
+    /// The MD5 of the body, if it was saved to a file.
+    pub md5: Option<String>,
+    /// The metadata of the destination file after the request, if it exists.
+    pub file: Option<Box<PathFacts>>,
+    /// The backup of the file that was replaced.
+    pub backup: Option<String>,
     /// The duration in milliseconds.
     pub took_ms: u64,
 }

@@ -7,6 +7,9 @@ use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
+/// The program that edits the permanent configuration while firewalld is not running.
+const OFFLINE_PROGRAM: &str = "firewall-offline-cmd";
+
 pub(crate) static FIREWALLD: ModuleSpec = module_spec(
     "firewalld",
     &[
@@ -97,7 +100,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     }
     for (_, scope) in scopes.iter().filter(|(applies, _)| *applies) {
         let program =
-            if args.offline && !scope.is_empty() { "firewall-offline-cmd" } else { "firewall-cmd" };
+            if args.offline && !scope.is_empty() { OFFLINE_PROGRAM } else { "firewall-cmd" };
         let scope = Some(*scope).filter(|scope| !scope.is_empty() && program == "firewall-cmd");
         let base_argv: Vec<&str> =
             [program].into_iter().chain(scope).chain(zone.as_deref()).collect();
@@ -116,12 +119,23 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             if is_enabled == *wanted {
                 continue;
             }
-            let action = if *wanted { "add" } else { "remove" };
+            let action = match (*wanted, *name) {
+                // An interface belongs to one zone, so it has to be moved.
+                (true, "interface") => "change",
+                (true, _) => "add",
+                (false, _) => "remove",
+            };
             let timeout_option = format!("--timeout={}", args.timeout);
             let timeout_option =
                 (args.timeout > 0 && scope.is_none() && *wanted).then_some(timeout_option.as_str());
             let display_value = value.unwrap_or_default();
-            let option = option(action);
+            // For firewall-offline-cmd, `--remove-service` is a legacy option that takes no zone.
+            let option = match option(action) {
+                option if program == OFFLINE_PROGRAM => {
+                    option.replacen("--remove-service=", "--remove-service-from-zone=", 1)
+                }
+                option => option,
+            };
             let argv = [&base_argv[..], &[&option], timeout_option.as_slice()].concat();
             let verdict = if is_enabled { "lets" } else { "does not let" };
             plan.change(
@@ -142,16 +156,17 @@ fn zones(
     let (Some(zone), State::Present | State::Absent) = (&args.zone, args.state) else {
         return Err(PlanError::failed("no service, port or other firewall rule is specified"));
     };
-    let zones = host_state
-        .command_stdout(&["firewall-cmd", "--permanent", "--get-zones"])?
-        .unwrap_or_default();
+    let program: &[&str] =
+        if args.offline { &[OFFLINE_PROGRAM] } else { &["firewall-cmd", "--permanent"] };
+    let zones =
+        host_state.command_stdout(&[program, &["--get-zones"]].concat())?.unwrap_or_default();
     let exists = zones.split_whitespace().any(|existing_zone| existing_zone == zone);
     let wanted = args.state == State::Present;
     if exists != wanted {
         let option = format!("--{}-zone={zone}", if wanted { "new" } else { "delete" });
         let reason = format!("there is {} zone {zone}", if exists { "a" } else { "no" });
-        plan.change(run(&["firewall-cmd", "--permanent", &option]), reason);
-        plan.changes.push(run(&["firewall-cmd", "--reload"]));
+        plan.change(run(&[program, &[&option]].concat()), reason);
+        plan.changes.extend((!args.offline).then(|| run(&["firewall-cmd", "--reload"])));
     }
     Ok(plan)
 }

@@ -4,7 +4,7 @@
 //! response status of -1 means that no HTTP response was received.
 
 use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, DownloadTarget, PathKind, Read, ReadResult,
+    Change, ChangeResult, DownloadTarget, PathFacts, PathKind, Read, ReadResult,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -12,7 +12,7 @@ use serde_json::{Map, Value as Json};
 use super::http::{HttpArgs, http_date, http_keys};
 use super::uri::set_response_fields;
 use crate::modules::args::{Attributes, text};
-use crate::modules::files::paths::file_name;
+use crate::modules::files::paths::{file_name, observe_path};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
     unexpected_response,
@@ -42,8 +42,7 @@ struct Args {
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    let dest = text(args, &["dest"]).filter(|path| path.starts_with('/'));
-    dest.map(|dest| path_read(dest.trim_end_matches('/'), true)).into_iter().collect()
+    observe_path(text(args, &["dest"]), |dest| vec![path_read(dest.trim_end_matches('/'), true)])
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
@@ -59,6 +58,10 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let mut plan = ModulePlan::default();
     plan.set_result("dest", dest.as_str());
     plan.set_result("url", request.url.as_str());
+    plan.warn_unused(input, &["tmp_dest"], "the download is kept next to `dest`");
+    plan.set_result("checksum_src", Json::Null);
+    plan.set_result("checksum_dest", Json::Null);
+    plan.set_result("elapsed", 0);
     let digest = digest(input, host_state, &http_args, &args.checksum)?;
     if let (Some(existing), false) = (existing, http_args.force) {
         let checksum_matches = if let Some((algorithm, wanted)) = &digest {
@@ -74,6 +77,10 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         };
         if checksum_matches {
             attributes.plan_correction(&mut plan, &path, existing);
+            set_file_fields(&mut plan.result, existing);
+            if let Some(mode) = &attributes.mode {
+                plan.set_result("mode", format!("{:04o}", mode.apply(existing.mode, false)));
+            }
             plan.set_result("msg", "file already exists");
             return Ok(plan);
         }
@@ -94,10 +101,15 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         Some(_) => format!("{path} may be outdated"),
         None => format!("{path} does not exist"),
     };
-    plan.change(Change::Http(Box::new(request)), reason);
     if let Some(existing) = existing {
         attributes.plan_correction(&mut plan, &path, existing);
+        if let ReadResult::Text(sha1) =
+            host_state.get(&Read::Digest { path, algorithm: "sha1".to_owned() })?
+        {
+            plan.set_result("checksum_dest", sha1.as_str());
+        }
     }
+    plan.change(Change::Http(Box::new(request)), reason);
     Ok(plan)
 }
 
@@ -167,7 +179,18 @@ fn find_checksum<'a>(sums: &'a str, name: &str) -> Option<&'a str> {
     })
 }
 
-fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+fn set_file_fields(result: &mut Map<String, Json>, file: &PathFacts) {
+    let mut set = |key: &str, value: Json| result.insert(key.to_owned(), value);
+    set("state", if file.kind == PathKind::Directory { "directory" } else { "file" }.into());
+    set("size", file.size.into());
+    set("mode", format!("{:04o}", file.mode).into());
+    set("owner", file.owner.as_str().into());
+    set("group", file.group.as_str().into());
+    set("uid", file.inode.uid.into());
+    set("gid", file.inode.gid.into());
+}
+
+fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
     let response = change_results.iter().find_map(|change_results| match change_results {
         ChangeResult::Http(response) => Some(response),
         _ => None,
@@ -182,9 +205,17 @@ fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[C
     result.insert("changed".to_owned(), (response.changed || change_results.len() > 1).into());
     if let Some(path) = &response.path {
         result.insert("dest".to_owned(), path.as_str().into());
-        result.insert("size".to_owned(), response.size.into());
+        result.insert("md5sum".to_owned(), response.md5.clone().into());
         result.insert("checksum_src".to_owned(), response.sha1.clone().into());
-        result.insert("state".to_owned(), "file".into());
+    }
+    if let Some(file) = &response.file {
+        set_file_fields(result, file);
+    }
+    if let Some(backup) = &response.backup {
+        result.insert("backup_file".to_owned(), backup.as_str().into());
+    }
+    if let Ok(http_args) = input.decode::<HttpArgs>() {
+        http_args.refuse_compressed(result, response);
     }
     if !matches!(response.status, 200 | 304) {
         let reason = if response.status == -1 {

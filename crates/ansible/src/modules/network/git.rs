@@ -11,7 +11,8 @@ use crate::modules::types::{
 
 /// The checkout script. Its arguments are the repository, directory, version, remote name and
 /// depth, then a flag (`1` for on) for each of clone, update, force, submodules, bare and single
-/// branch. It prints the commits before and after.
+/// branch. It prints `reset` if it discarded local modifications and `moved` if it changed the
+/// remote's URL, and then the commits before and after.
 const SCRIPT: &str = r#"
 repo=$1 dest=$2 version=$3 remote=$4 depth=$5 clone=$6 update=$7 force=$8 modules=$9
 shift 9
@@ -46,11 +47,14 @@ if [ -z "${before+new}" ]; then
   if [ "$bare" != 1 ] && [ -n "$(git status --porcelain --untracked-files=no)" ]; then
     [ "$force" = 1 ] || fail "Local modifications exist in the destination: $dest (force=no)."
     git reset --quiet --hard || exit 1
+    echo reset
   fi
-  [ "$(git config --get "remote.$remote.url")" = "$repo" ] || git remote set-url "$remote" "$repo" || exit 1
+  [ "$(git config --get "remote.$remote.url")" = "$repo" ] || { git remote set-url "$remote" "$repo" && echo moved; } || exit 1
   set -- --force --tags --quiet
   [ -n "$depth" ] && set -- "$@" --depth "$depth"
-  git fetch "$@" "$remote" || exit 1
+  set -- "$@" "$remote"
+  [ "$bare" = 1 ] && set -- "$@" '+refs/heads/*:refs/heads/*'
+  git fetch "$@" || exit 1
   [ -n "$depth" ] && [ "$version" != HEAD ] && git fetch --quiet --depth "$depth" "$remote" "$version:refs/remotes/$remote/$version" 2>/dev/null
 fi
 if [ "$bare" != 1 ] && [ -z "$known" ]; then
@@ -180,7 +184,12 @@ fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[C
     let mut lines = stdout.lines().rev();
     let (after, before) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
     let before = Some(before).filter(|before| !before.is_empty());
-    result.insert("changed".to_owned(), (before != Some(after)).into());
+    let has = |event: &str| stdout.lines().any(|line| line == event);
+    result.insert(
+        "changed".to_owned(),
+        (before != Some(after) || has("reset") || has("moved")).into(),
+    );
+    result.insert("remote_url_changed".to_owned(), has("moved").into());
     result.insert("before".to_owned(), before.into());
     result.insert("after".to_owned(), after.into());
 }

@@ -3,10 +3,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chrono::DateTime;
-use k3sup_rs_cluster::protocol::HttpRequest;
+use k3sup_rs_cluster::protocol::{HostHttpResponse, HttpRequest, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
+use super::uri::header;
+use crate::modules::files::edit::file_read;
 use crate::modules::types::{HostState, ModuleInput, PlanError};
 
 /// Lists the argument keys of a module that sends requests: the given keys and those of
@@ -43,6 +45,8 @@ pub(crate) struct HttpArgs {
     ca_path: Option<String>,
     #[serde(default)]
     unredirected_headers: Vec<String>,
+    use_netrc: Option<bool>,
+    decompress: Option<bool>,
 }
 
 impl HttpArgs {
@@ -79,6 +83,12 @@ impl HttpArgs {
             let name = self.url_username.as_deref()?;
             Some(format!("{name}:{}", self.url_password.as_deref().unwrap_or_default()))
         });
+        let credentials = match credentials {
+            None if self.use_netrc.unwrap_or(input.ones_own) => {
+                read_netrc(input, host_state, &url)?
+            }
+            credentials => credentials,
+        };
         if let Some(credentials) = credentials {
             set_default_header("Authorization", format!("Basic {}", STANDARD.encode(credentials)));
         }
@@ -99,6 +109,60 @@ impl HttpArgs {
             ..HttpRequest::default()
         })
     }
+
+    /// Marks `result` as failed if the task expects the body of `response` to be decompressed.
+    pub(crate) fn refuse_compressed(
+        &self,
+        result: &mut Map<String, Json>,
+        response: &HostHttpResponse,
+    ) {
+        if self.decompress != Some(false) && header(response, "content-encoding") == Some("gzip") {
+            let message = "the response is gzip-encoded, and `decompress` is not supported: send no \
+                           `Accept-Encoding` header, or set `decompress: false`";
+            result.insert("msg".to_owned(), message.into());
+            result.insert("failed".to_owned(), true.into());
+        }
+    }
+}
+
+/// Returns the credentials for `url` in the user's netrc file, if there is a readable one.
+fn read_netrc(
+    input: &ModuleInput,
+    host_state: &HostState,
+    url: &str,
+) -> Result<Option<String>, PlanError> {
+    let variable = input.environment.iter().rfind(|(name, _)| name == "NETRC");
+    let path = host_state.expand_path(input, variable.map_or("~/.netrc", |(_, path)| path));
+    match path.and_then(|path| host_state.get(&file_read(&path))) {
+        Ok(ReadResult::File(Some(bytes))) => {
+            Ok(netrc_credentials(&String::from_utf8_lossy(bytes), url))
+        }
+        Err(missing @ PlanError::Missing(_)) => Err(missing),
+        _ => Ok(None),
+    }
+}
+
+/// Returns `login:password` of the entry for the host of `url`, or of the default entry (netrc(5)).
+fn netrc_credentials(netrc: &str, url: &str) -> Option<String> {
+    let authority = url.split_once("://")?.1.split(['/', '?']).next()?;
+    let host = match authority.strip_prefix('[') {
+        Some(bracketed) => bracketed.split(']').next()?,
+        None => authority.split(':').next()?,
+    };
+    let lines = netrc.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let mut words = lines.flat_map(str::split_whitespace).map(|word| word.trim_matches('"'));
+    let (mut applies, mut login, mut password) = (false, None, None);
+    while let Some(word) = words.next() {
+        match word {
+            "machine" | "default" if applies => break,
+            "machine" => applies = words.next()?.eq_ignore_ascii_case(host),
+            "default" => applies = true,
+            "login" => login = words.next().filter(|_| applies),
+            "password" => password = words.next().filter(|_| applies),
+            _ => {}
+        }
+    }
+    Some(format!("{}:{}", login?, password?))
 }
 
 /// Splits a URL into the URL without credentials and the credentials.

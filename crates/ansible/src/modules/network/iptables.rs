@@ -3,9 +3,9 @@
 use serde::Deserialize;
 
 use crate::modules::args::State;
-use crate::modules::host_commands::{query_command, run, text};
+use crate::modules::host_commands::{observe_any_change, query_command, run, text};
 use crate::modules::types::{
-    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
 
 pub(crate) static IPTABLES: ModuleSpec = module_spec(
@@ -54,7 +54,7 @@ pub(crate) static IPTABLES: ModuleSpec = module_spec(
         "numeric",
     ],
     &["chain|flush"],
-    no_reads,
+    observe_any_change,
     plan,
 );
 
@@ -99,12 +99,20 @@ struct Args {
     gid_owner: Option<String>,
     reject_with: Option<String>,
     icmp_type: Option<String>,
-    syn: Option<String>,
+    syn: Option<Syn>,
     #[serde(default)]
     flush: bool,
     policy: Option<String>,
     #[serde(default)]
     chain_management: bool,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Syn {
+    Ignore,
+    Match,
+    Negate,
 }
 
 #[derive(Deserialize)]
@@ -195,10 +203,10 @@ impl Args {
             .push_list("--dports", &self.destination_ports)
             .push_option("--source-port", &self.source_port)
             .push_option("--destination-port", &self.destination_port);
-        match self.syn.as_deref() {
-            Some("match") => rule.0.push("--syn".to_owned()),
-            Some("negate") => rule.0.extend(["!".to_owned(), "--syn".to_owned()]),
-            _ => {}
+        match self.syn {
+            Some(Syn::Match) => rule.0.push("--syn".to_owned()),
+            Some(Syn::Negate) => rule.0.extend(["!".to_owned(), "--syn".to_owned()]),
+            Some(Syn::Ignore) | None => {}
         }
         let uses_state_module = explicit_modules.iter().any(|name| name == "state");
         rule.push_match_module(
@@ -251,6 +259,9 @@ impl Args {
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
+    if args.flush && args.policy.is_some() {
+        return Err(PlanError::failed("`flush` and `policy` are mutually exclusive"));
+    }
     let present = args.state != Some(State::Absent);
     let table = args.table.as_deref().unwrap_or("filter");
     let chain = args.chain.as_deref().unwrap_or_default();
@@ -260,6 +271,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         IpVersion::Ipv6 => &[IpVersion::Ipv6],
     };
     let mut plan = ModulePlan::default();
+    if args.action != Some(RulePosition::Insert) {
+        plan.warn_unused(input, &["rule_num"], "it needs `action: insert`");
+    }
     for version in versions {
         let program = if *version == IpVersion::Ipv6 { "ip6tables" } else { "iptables" };
         let wait = args.wait.as_deref().map_or(vec!["-w"], |wait| vec!["-w", wait]);

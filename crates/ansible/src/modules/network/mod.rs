@@ -10,3 +10,6 @@ pub(crate) mod known_hosts;
 pub(crate) mod ufw;
 pub(crate) mod uri;
 pub(crate) mod wait_for;
+
+#[cfg(test)]
+mod tests;

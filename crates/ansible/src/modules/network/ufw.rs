@@ -1,9 +1,10 @@
 //! The `ufw` module: manages the rules of the Uncomplicated Firewall.
 
-use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_cluster::protocol::{Change, ChangeResult};
 use serde::Deserialize;
+use serde_json::{Map, Value as Json};
 
-use crate::modules::host_commands::{change_command, conclude_self_reported};
+use crate::modules::host_commands::{change_command, outputs, text};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
@@ -21,7 +22,7 @@ if [ "$(look)" = "$before" ]; then echo unchanged; else echo changed; fi
 "#;
 
 pub(crate) static UFW: ModuleSpec = ModuleSpec {
-    conclude: conclude_self_reported,
+    conclude,
     ..module_spec(
         "ufw",
         &[
@@ -114,6 +115,12 @@ fn plan(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
         plan.change(Change::Run(change_command(&argv)), format!("ufw {}", words.join(" ")));
     };
     if let Some(level) = &args.logging {
+        // YAML reads `on` and `off` as booleans.
+        let level = match level.as_str() {
+            "True" => "on",
+            "False" => "off",
+            level => level,
+        };
         add_change(&["logging", level]);
     }
     if let Some(policy) = &args.default {
@@ -132,6 +139,14 @@ fn plan(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
         None => {}
     }
     Ok(plan)
+}
+
+/// Reports a change if any command did, or if the firewall was reloaded or reset.
+fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    let state = input.decode::<Args>().ok().and_then(|args| args.state);
+    let changed = matches!(state, Some(State::Reloaded | State::Reset))
+        || outputs(change_results).any(|output| text(&output.stdout) == "changed");
+    result.insert("changed".to_owned(), changed.into());
 }
 
 /// Builds the arguments of a rule in ufw's full syntax (ufw(8)).

@@ -13,6 +13,7 @@ use super::body::{BodyFormat, UriRequestBody, body};
 use super::http::{HttpArgs, http_date, http_keys};
 use crate::modules::args::{Attributes, text};
 use crate::modules::files::edit::file_read;
+use crate::modules::files::paths::observe_path;
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
     unexpected_response,
@@ -74,8 +75,10 @@ impl Args {
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let paths = [text(args, &["creates"]), text(args, &["removes"]), text(args, &["dest"])];
-    let absolute = paths.into_iter().flatten().filter(|path| path.starts_with('/'));
-    absolute.map(|path| path_read(path, false)).collect()
+    paths
+        .into_iter()
+        .flat_map(|path| observe_path(path, |path| vec![path_read(path, false)]))
+        .collect()
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
@@ -115,6 +118,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         let kind = body.content_type.filter(|_| !request.headers.iter().any(is_content_type));
         request.headers.extend(kind.map(|kind| ("Content-Type".to_owned(), kind)));
     }
+    let mut corrections = ModulePlan::default();
     if let Some(dest) = &args.dest {
         let attributes = Attributes::from_input(input)?;
         let (path, existing) =
@@ -123,6 +127,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         if let Some(existing) = existing.filter(|_| !is_directory && !http_args.force) {
             let since = http_date(existing.inode.modified_ns);
             request.headers.push(("If-Modified-Since".to_owned(), since));
+        }
+        if let Some(existing) = existing.filter(|_| !is_directory) {
+            attributes.plan_correction(&mut corrections, &path, existing);
         }
         request.save = Some(DownloadTarget {
             path: if is_directory { format!("{}/", path.trim_end_matches('/')) } else { path },
@@ -136,6 +143,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     }
     let reason = format!("the request {} {} is always sent", request.method, request.url);
     plan.change(Change::Http(Box::new(request)), reason);
+    plan.merge(corrections);
     Ok(plan)
 }
 
@@ -148,6 +156,7 @@ fn request_body(
     let raw_body =
         |bytes: Option<Bytes>| bytes.map(|bytes| UriRequestBody { bytes, content_type: None });
     match (&args.src, &args.body) {
+        (Some(_), Some(_)) => Err(PlanError::failed("`body` and `src` are mutually exclusive")),
         (Some(_), _) if !args.remote_src => Ok(raw_body(input.content.clone())),
         (Some(src), _) => match host_state.get(&file_read(&host_state.expand_path(input, src)?))? {
             ReadResult::File(Some(bytes)) => Ok(raw_body(Some(bytes.clone()))),
@@ -186,6 +195,11 @@ fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, change_results:
     if let Some(path) = &response.path {
         result.insert("path".to_owned(), path.as_str().into());
         result.insert("changed".to_owned(), true.into());
+    }
+    if let Ok(http_args) = input.decode::<HttpArgs>()
+        && (args.return_content || args.dest.is_some() || content_type.ends_with("json"))
+    {
+        http_args.refuse_compressed(result, response);
     }
     if !is_expected {
         let expected: Vec<String> = statuses.iter().map(ToString::to_string).collect();

@@ -4,16 +4,20 @@
 //! `wait_for_connection` sets `through_cuts`, which lets the wait continue while the host is
 //! unreachable.
 
+use std::net::IpAddr;
+
 use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use crate::modules::coerce::CoercingDeserializer;
 use crate::modules::files::edit::file_read;
+use crate::modules::host_commands::{probe_command, query_command};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, Wait, WaitCondition, module_spec,
-    no_reads, path_read,
+    no_reads,
 };
+use crate::modules::wait_condition::kernel_addresses;
 use crate::pattern::{Pattern, RegexFlags};
 
 /// The default timeout of one connection attempt, in seconds.
@@ -62,6 +66,19 @@ struct Args {
     search_regex: Option<String>,
     #[serde(default)]
     exclude_hosts: Vec<String>,
+    active_connection_states: Option<Vec<TcpState>>,
+}
+
+/// The state of an active connection, with its number in the kernel's tables.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+enum TcpState {
+    Established = 1,
+    SynSent,
+    SynRecv,
+    FinWait1,
+    FinWait2,
+    TimeWait,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -92,7 +109,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
         |args: &Args| args.path.as_ref().is_none_or(|path| path.starts_with('/'));
     let wait = args.ok().filter(has_absolute_path).and_then(|args| {
         let path = args.path.clone();
-        wait(args, path).ok()
+        wait(&args, path, &HostState::default()).ok()
     });
     wait.into_iter()
         .filter(|wait| wait.until != WaitCondition::Elapsed)
@@ -111,7 +128,13 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     plan.set_result("match_groups", Json::Array(Vec::new()));
     plan.set_result("match_groupdict", Map::new());
     plan.set_result("elapsed", 0);
-    let wait = wait(args, path)?;
+    let mut wait = wait(&args, path.clone(), host_state)?;
+    if input.ones_own && wait.message.is_none() {
+        wait.message = Some(timeout_message(&args, path.as_deref()));
+    }
+    if !matches!(wait.until, WaitCondition::Matches { .. }) {
+        plan.warn_unused(input, &["search_regex"], "it needs a `port` or `path` that is to appear");
+    }
     // Do not poll if the condition already holds.
     match host_state.peek(&wait.read).filter(|_| wait.delay_ms == 0) {
         Some(observed) if wait.until.check(observed).is_ok() => {
@@ -122,14 +145,40 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     Ok(plan)
 }
 
+impl Args {
+    fn host(&self) -> &str {
+        self.host.as_deref().unwrap_or("127.0.0.1")
+    }
+}
+
+/// Returns Ansible's message for a timeout, on which `failed_when` conditions rely.
+fn timeout_message(args: &Args, path: Option<&str>) -> String {
+    let address = format!("{}:{}", args.host(), args.port.unwrap_or_default());
+    let subject = match (args.state, path, &args.search_regex) {
+        (Some(State::Drained), ..) => format!("{address} to drain"),
+        (Some(State::Stopped | State::Absent), Some(path), _) => format!("{path} to be absent."),
+        (Some(State::Stopped | State::Absent), None, _) => format!("{address} to stop."),
+        (_, _, Some(pattern)) => format!("search string {pattern} in {}", path.unwrap_or(&address)),
+        (_, Some(path), None) => format!("file {path}"),
+        (_, None, None) => address,
+    };
+    format!("Timeout when waiting for {subject}")
+}
+
 /// Builds the wait for `args`. `path` is the expanded `path` argument.
-fn wait(args: Args, path: Option<String>) -> Result<Wait, PlanError> {
+fn wait(args: &Args, path: Option<String>, host_state: &HostState) -> Result<Wait, PlanError> {
     let state = args.state.unwrap_or(State::Started);
+    if state == State::Drained && args.port.is_none() {
+        return Err(PlanError::failed("`state: drained` requires `port`"));
+    }
+    if state != State::Drained && !args.exclude_hosts.is_empty() {
+        return Err(PlanError::failed("`exclude_hosts` requires `state: drained`"));
+    }
     let wanted = matches!(state, State::Started | State::Present);
-    let seconds = args.timeout.unwrap_or(300);
-    let host = args.host.unwrap_or_else(|| "127.0.0.1".to_owned());
+    let (seconds, delay) = (args.timeout.unwrap_or(300), args.delay.unwrap_or(0));
+    let host = args.host().to_owned();
     let probe_ms = args.connect_timeout.unwrap_or(CONNECT_SECONDS).clamp(1, seconds.max(1)) * 1000;
-    let pattern = args.search_regex.filter(|_| wanted);
+    let pattern = args.search_regex.clone().filter(|_| wanted);
     if let Some(pattern) = &pattern {
         Pattern::new(pattern, RegexFlags::default()).map_err(PlanError::Failed)?;
     }
@@ -140,17 +189,19 @@ fn wait(args: Args, path: Option<String>) -> Result<Wait, PlanError> {
             (file_read(&path), WaitCondition::Matches { pattern }, description)
         }
         (Some(path), None, None) => {
-            let description = if wanted { "to exist" } else { "to be removed" };
-            (
-                path_read(&path, false),
-                WaitCondition::Present(wanted),
-                format!("{path} {description}"),
-            )
+            let description =
+                format!("{path} {}", if wanted { "to exist" } else { "to be removed" });
+            let read = Read::Path { path, follow: true, hash: false };
+            (read, WaitCondition::Present(wanted), description)
         }
         (None, Some(port), _) if state == State::Drained => {
-            let table = if host.contains(':') { "/proc/net/tcp6" } else { "/proc/net/tcp" };
-            let until = WaitCondition::Drained { port, except: args.exclude_hosts };
-            (file_read(table), until, format!("the connections to port {port} to end"))
+            let mut except = Vec::new();
+            for host in &args.exclude_hosts {
+                except.extend(resolve(host_state, host)?.iter().map(IpAddr::to_string));
+            }
+            let until = WaitCondition::Drained { port, except };
+            let description = format!("the connections to port {port} to end");
+            (connections_read(host_state, args, port)?, until, description)
         }
         (None, Some(port), Some(pattern)) => {
             let description = format!("`{pattern}` from {host}:{port}");
@@ -167,16 +218,53 @@ fn wait(args: Args, path: Option<String>) -> Result<Wait, PlanError> {
             (Read::Facts, WaitCondition::Elapsed, format!("{seconds} seconds to pass"))
         }
     };
-    let interval_ms = args.sleep.unwrap_or(1) * 1000;
+    // The delay counts towards the timeout, unless the task only sleeps.
+    let seconds =
+        if until == WaitCondition::Elapsed { seconds } else { seconds.saturating_sub(delay) };
     Ok(Wait {
-        delay_ms: args.delay.unwrap_or(0) * 1000,
-        message: args.msg,
-        ..Wait::new(description, read, until, seconds * 1000, interval_ms)
+        delay_ms: delay * 1000,
+        message: args.msg.clone(),
+        ..Wait::new(description, read, until, seconds * 1000, interval_ms(args.sleep))
     })
+}
+
+/// Returns the time between polls. It is never 0, which would mean a single poll.
+fn interval_ms(sleep: Option<u64>) -> u64 {
+    (sleep.unwrap_or(1) * 1000).max(50)
+}
+
+/// Returns the addresses of `name`, as the host resolves it.
+fn resolve(host_state: &HostState, name: &str) -> Result<Vec<IpAddr>, PlanError> {
+    if let Ok(address) = name.parse() {
+        return Ok(vec![address]);
+    }
+    let Some(entries) = host_state.command_stdout(&["getent", "ahosts", name])? else {
+        return Err(PlanError::failed(format!("cannot resolve `{name}`")));
+    };
+    Ok(entries.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok()).collect())
+}
+
+/// Returns the read that lists the active connections to `port` of the local address `host`.
+fn connections_read(host_state: &HostState, args: &Args, port: u16) -> Result<Read, PlanError> {
+    let addresses = resolve(host_state, args.host())?;
+    let addresses = if addresses.iter().any(IpAddr::is_unspecified) {
+        "[0-9A-F]+".to_owned()
+    } else {
+        addresses.into_iter().flat_map(kernel_addresses).collect::<Vec<_>>().join("|")
+    };
+    let states = args.active_connection_states.as_ref().map_or_else(
+        || "0[1-6]".to_owned(),
+        |states| {
+            states.iter().map(|state| format!("{:02}", *state as u8)).collect::<Vec<_>>().join("|")
+        },
+    );
+    let pattern = format!(": ({addresses}):{port:04X} [0-9A-F:]+ ({states}) ");
+    Ok(query_command(&["grep", "-hsE", &pattern, "/proc/net/tcp", "/proc/net/tcp6"]))
 }
 
 #[derive(Deserialize)]
 struct WaitForConnectionArgs {
+    connect_timeout: Option<u64>,
     timeout: Option<u64>,
     delay: Option<u64>,
     sleep: Option<u64>,
@@ -187,8 +275,11 @@ fn plan_wait_for_connection(input: &ModuleInput, _: &HostState) -> Result<Module
     let mut plan = ModulePlan::default();
     plan.set_result("elapsed", 0);
     let timeout_ms = args.timeout.unwrap_or(600) * 1000;
-    let interval_ms = args.sleep.unwrap_or(1) * 1000;
-    let read = Read::Space { path: "/".to_owned() };
+    let interval_ms = interval_ms(args.sleep);
+    let read = match args.connect_timeout {
+        Some(seconds) => probe_command("true", Some(seconds)),
+        None => Read::Space { path: "/".to_owned() },
+    };
     plan.wait = Some(Wait {
         delay_ms: args.delay.unwrap_or(0) * 1000,
         through_cuts: true,

@@ -1,0 +1,3 @@
+mod firewalls;
+mod transfers;
+mod waits;
