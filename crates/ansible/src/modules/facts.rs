@@ -6,6 +6,7 @@
 //! all files of a lab host (a host simulated on the control node), and is null on real hosts.
 
 mod files;
+pub(super) mod subsets;
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -76,7 +77,7 @@ fn system_facts(facts: &Facts) -> Json {
         "ansible_os_name": plain_text(&facts.os_name),
         "ansible_pkg_mgr": file_name_word(&machine.package_manager),
         "ansible_service_mgr": file_name_word(&facts.service_manager),
-        "ansible_local": local(machine),
+        "ansible_local": local_facts(&machine.local),
         "executor_cache": executor_cache(facts),
         "executor_sha256": file_name_word(&facts.executor_sha256),
         "is_root": facts.is_root,
@@ -185,7 +186,7 @@ fn selinux(facts: &Facts) -> Json {
 
 /// Parses the local facts that the host's administrator provides: JSON, or INI as sections with
 /// options.
-fn local(machine: &MachineFacts) -> Map<String, Json> {
+pub(super) fn local_facts(files: &[(String, String)]) -> Map<String, Json> {
     let value = |text: &str| {
         serde_json::from_str(text).unwrap_or_else(|_| {
             let sections = Dialect::LOCAL_FACTS.parse(text).into_iter();
@@ -195,7 +196,7 @@ fn local(machine: &MachineFacts) -> Map<String, Json> {
             Json::Object(named_sections.collect())
         })
     };
-    machine.local.iter().map(|(name, text)| (sanitize_word(name), value(text))).collect()
+    files.iter().map(|(name, text)| (sanitize_word(name), value(text))).collect()
 }
 
 fn mount(mount: &k3sup_rs_cluster::protocol::Mount) -> Json {

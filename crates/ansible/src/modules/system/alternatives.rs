@@ -2,16 +2,16 @@
 
 use serde::Deserialize;
 
-use crate::modules::host_commands::run;
+use crate::modules::host_commands::{observe_any_change, run};
 use crate::modules::types::{
-    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
 
 pub(crate) static ALTERNATIVES: ModuleSpec = module_spec(
     "alternatives",
     &["name", "path", "link", "priority", "state", "subcommands", "slaves"],
     &["name"],
-    no_reads,
+    observe_any_change,
     plan,
 );
 
@@ -50,6 +50,8 @@ struct AlternativesStatus {
     link: Option<String>,
     /// Paths with their priorities.
     choices: Vec<(String, i64)>,
+    /// The subcommands of the choices: the choice's path, the name and the target.
+    subcommands: Vec<[String; 3]>,
 }
 
 impl AlternativesStatus {
@@ -68,6 +70,12 @@ impl AlternativesStatus {
             {
                 let priority = priority.rsplit(' ').next().and_then(|number| number.parse().ok());
                 current.choices.push((path.to_owned(), priority.unwrap_or_default()));
+            } else if let Some(rest) =
+                ["slave ", "follower "].iter().find_map(|word| trimmed.strip_prefix(word))
+                && let Some((name, target)) = rest.split_once(": ")
+                && let Some((path, _)) = current.choices.last()
+            {
+                current.subcommands.push([path.as_str(), name, target].map(str::to_owned));
             } else if trimmed.ends_with("manual mode") || trimmed.ends_with("status is manual.") {
                 current.manual = true;
             }
@@ -106,7 +114,16 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         return Ok(plan);
     }
     let priority = args.priority.or(choice.map(|(_, priority)| *priority)).unwrap_or(50);
-    if choice.is_none_or(|(_, current)| *current != priority) {
+    let is_missing = |subcommand: &Subcommand| {
+        !current
+            .subcommands
+            .contains(&[path, &subcommand.name, &subcommand.path].map(str::to_owned))
+    };
+    let link_differs = matches!((&args.link, &current.link), (Some(a), Some(b)) if a != b);
+    if choice.is_none_or(|(_, current)| *current != priority)
+        || link_differs
+        || args.subcommands.iter().any(is_missing)
+    {
         if host_state.path(path, false)?.is_none() {
             return Err(PlanError::failed(format!("{path} does not exist")));
         }
@@ -120,7 +137,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         }
         plan.change(
             run(&argv),
-            format!("{path} is not an alternative for {name}, or has a different priority"),
+            format!("{path} is not an alternative for {name}, or has different settings"),
         );
     }
     if state == State::Selected && current.path.as_deref() != Some(path) {

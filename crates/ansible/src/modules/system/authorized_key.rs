@@ -1,12 +1,15 @@
 //! The `authorized_key` module: manages the SSH keys that may log in as a user.
 
-use k3sup_rs_cluster::protocol::{Change, HttpRequest, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{
+    Change, FileContent, HttpRequest, PathKind, Read, ReadResult, UserFacts,
+};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use crate::modules::args::{State, text as argument};
 use crate::modules::files::edit::{EditArgs, EditableFile, ensure_final_newline, lines};
 use crate::modules::files::paths::parent;
+use crate::modules::host_commands::observe_any_change;
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
@@ -45,6 +48,8 @@ struct Args {
     exclusive: bool,
     comment: Option<String>,
     validate_certs: Option<bool>,
+    #[serde(default)]
+    follow: bool,
 }
 
 /// A key entry in an `authorized_keys` file.
@@ -98,7 +103,8 @@ impl AuthorizedKey {
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let user = argument(args, &["user"]);
-    user.map(|name| Read::User { name: name.to_owned() }).into_iter().collect()
+    let user = user.map(|name| Read::User { name: name.to_owned() });
+    user.into_iter().chain(observe_any_change(args)).collect()
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
@@ -115,35 +121,78 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let before = editable.content.clone().unwrap_or_default();
     let present = args.state != Some(State::Absent);
     let after = apply_edit(&before, &wanted, &args, present);
-    let mut plan = ModulePlan::default();
-    if after != before {
-        let is_new = editable.content.is_none();
-        let resolved_path = editable.path.clone();
-        plan = editable.plan_write(input, host_state, &EditArgs::for_path(&path), after)?;
-        let owner = Some(args.user.clone());
-        let group = Some(user.group.clone()).filter(|group| !group.is_empty());
-        for change in &mut plan.changes {
-            match change {
-                Change::PutFile { mode, owner: new_owner, group: new_group, .. } if is_new => {
-                    *mode = 0o600;
-                    (*new_owner, *new_group) = (owner.clone(), group.clone());
-                }
-                // The user owns the directory only if `manage_dir` is set.
-                Change::MakeDirectory { mode, owner: new_owner, group: new_group, .. }
-                    if args.manage_dir.unwrap_or(true) =>
-                {
-                    *mode = 0o700;
-                    (*new_owner, *new_group) = (owner.clone(), group.clone());
-                }
-                _ => {}
-            }
-        }
-        plan.set_result("keyfile", resolved_path.as_str());
-        plan.set_result("directory", parent(&resolved_path));
-    }
-    plan.set_result("user", args.user.as_str());
-    plan.set_result("key", args.key.as_str());
+    let mut plan = if after == before {
+        ModulePlan::default()
+    } else {
+        plan_write(input, host_state, &args, user, &path, after)?
+    };
+    plan.set_result("keyfile", path);
+    plan.set_result("user", args.user);
+    plan.set_result("key", args.key);
+    plan.set_result("key_options", args.key_options);
+    plan.set_result("path", args.path);
+    plan.set_result("state", if present { "present" } else { "absent" });
     plan.set_result("exclusive", args.exclusive);
+    plan.set_result("manage_dir", args.manage_dir.unwrap_or(true));
+    plan.set_result("validate_certs", args.validate_certs.unwrap_or(true));
+    Ok(plan)
+}
+
+/// Plans writing `content` to the key file at `path`.
+fn plan_write(
+    input: &ModuleInput,
+    host_state: &HostState,
+    args: &Args,
+    user: &UserFacts,
+    path: &str,
+    content: String,
+) -> Result<ModulePlan, PlanError> {
+    let owner = Some(args.user.clone());
+    let group = Some(user.group.clone()).filter(|group| !group.is_empty());
+    let editable = EditableFile::open(host_state, path)?;
+    let is_new = editable.content.is_none();
+    // The user controls the link, so the file that it points to is written only on request.
+    let replaces_link = !args.follow
+        && host_state.path(path, true)?.is_some_and(|facts| facts.kind == PathKind::Link);
+    let mut plan =
+        editable.plan_write(input, host_state, &EditArgs::for_path(path), content.clone())?;
+    if replaces_link {
+        let put = Change::PutFile {
+            path: path.to_owned(),
+            content: FileContent::Bytes(content.into()),
+            mode: 0o600,
+            owner: None,
+            group: None,
+            backup: false,
+            validate: Vec::new(),
+        };
+        plan.changes = vec![Change::Remove { path: path.to_owned() }, put];
+    }
+    let manages_directory = args.manage_dir.unwrap_or(true);
+    for change in &mut plan.changes {
+        match change {
+            Change::PutFile { mode, owner: new_owner, group: new_group, .. }
+                if is_new || replaces_link =>
+            {
+                (*mode, *new_owner, *new_group) = (0o600, owner.clone(), group.clone());
+            }
+            Change::MakeDirectory { mode, owner: new_owner, group: new_group, .. }
+                if manages_directory =>
+            {
+                (*mode, *new_owner, *new_group) = (0o700, owner.clone(), group.clone());
+            }
+            _ => {}
+        }
+    }
+    // sshd ignores the keys if others can write to the directory.
+    if manages_directory
+        && let Some(directory) = host_state.path(parent(path), false)?
+        && directory.kind == PathKind::Directory
+        && (directory.mode != 0o700 || directory.owner != args.user)
+    {
+        let path = parent(path).to_owned();
+        plan.changes.insert(0, Change::SetAttributes { path, mode: Some(0o700), owner, group });
+    }
     Ok(plan)
 }
 
@@ -212,9 +261,7 @@ fn apply_edit(text: &str, wanted: &[AuthorizedKey], args: &Args, present: bool) 
             Some(existing) => match find(&existing) {
                 Some(key) if present && !seen.contains(&key) => {
                     seen.push(key);
-                    let is_unchanged = key.options == existing.options
-                        && (key.comment == existing.comment || args.comment.is_none());
-                    out.push(if is_unchanged { line } else { key.to_line() });
+                    out.push(if *key == existing { line } else { key.to_line() });
                 }
                 Some(_) => {}
                 None if args.exclusive && present => {}
@@ -248,7 +295,9 @@ mod tests {
     fn keys_are_added_idempotently() {
         let text = "# team\nssh-rsa AAA ada@home\n";
         for (args, after) in [
-            (json!({"key": "ssh-rsa AAA ada@work"}), text.to_owned()),
+            (json!({"key": "ssh-rsa AAA ada@home"}), text.to_owned()),
+            (json!({"key": "ssh-rsa AAA ada@work"}), text.replace("home", "work")),
+            (json!({"key": "ssh-rsa AAA x", "comment": "ada@home"}), text.to_owned()),
             (json!({"key": "ssh-ed25519 BBB bob"}), format!("{text}ssh-ed25519 BBB bob\n")),
             (json!({"key": "ssh-rsa AAA", "state": "absent"}), "# team\n".to_owned()),
             (json!({"key": "ssh-ed25519 BBB", "exclusive": true}), "ssh-ed25519 BBB\n".to_owned()),

@@ -1,46 +1,59 @@
 //! The `cron` module: manages a job in a user's crontab or in a separate cron file.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec};
 use serde::Deserialize;
+use serde_json::{Map, Value as Json};
 
 use crate::modules::args::State;
 use crate::modules::files::edit::{EditArgs, EditableFile};
-use crate::modules::host_commands::{change_command, query_command, text};
+use crate::modules::host_commands::{
+    change_command, observe_any_change, outputs, query_command, text,
+};
 use crate::modules::types::{
-    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
 
 /// The prefix of the comment line that names the job below it.
 const MARKER_PREFIX: &str = "#Ansible: ";
 
-pub(crate) static CRON: ModuleSpec = module_spec(
-    "cron",
-    &[
-        "name",
-        "user",
-        "job",
-        "value",
-        "cron_file",
-        "state",
-        "backup",
-        "minute",
-        "hour",
-        "day",
-        "dom",
-        "month",
-        "weekday",
-        "dow",
-        "special_time",
-        "disabled",
-        "env",
-        "insertafter",
-        "insertbefore",
-    ],
-    &["name"],
-    no_reads,
-    plan,
-);
+/// The values of `special_time`.
+const SPECIAL_TIMES: [&str; 7] =
+    ["annually", "daily", "hourly", "monthly", "reboot", "weekly", "yearly"];
+
+/// Saves its input in a private temporary file, and prints the file's path.
+const BACKUP_SCRIPT: &str = r#"file=$(mktemp -t crontabXXXXXX) && cat >"$file" && echo "$file""#;
+
+pub(crate) static CRON: ModuleSpec = ModuleSpec {
+    conclude,
+    ..module_spec(
+        "cron",
+        &[
+            "name",
+            "user",
+            "job",
+            "value",
+            "cron_file",
+            "state",
+            "backup",
+            "minute",
+            "hour",
+            "day",
+            "dom",
+            "month",
+            "weekday",
+            "dow",
+            "special_time",
+            "disabled",
+            "env",
+            "insertafter",
+            "insertbefore",
+        ],
+        &["name"],
+        observe_any_change,
+        plan,
+    )
+};
 
 #[derive(Deserialize)]
 struct Args {
@@ -109,21 +122,33 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             "`special_time` and the other time fields are mutually exclusive",
         ));
     }
-    let mut plan = if let Some(file) = &args.cron_file {
+    if let Some(time) = args.special_time.as_deref().filter(|time| !SPECIAL_TIMES.contains(time)) {
+        let choices = SPECIAL_TIMES.join(", ");
+        return Err(PlanError::failed(format!(
+            "`special_time` must be one of {choices}, not `{time}`"
+        )));
+    }
+    let anchors = args.insertafter.iter().chain(&args.insertbefore).count();
+    if anchors > 1 || (anchors == 1 && present && !args.env) {
+        return Err(PlanError::failed(
+            "use either `insertafter` or `insertbefore`, and only with `env: true`",
+        ));
+    }
+    let (mut plan, before) = if let Some(file) = &args.cron_file {
         let path = if file.starts_with('/') { file.clone() } else { format!("/etc/cron.d/{file}") };
         let table = EditableFile::open(host_state, &path)?;
         let before = table.content.clone().unwrap_or_default();
         let after = apply_edit(&before, &args, present).map_err(PlanError::Failed)?;
-        if after == before {
+        let plan = if after == before {
             ModulePlan::default()
         } else if !present && after.trim().is_empty() {
             let mut plan = ModulePlan::default();
             plan.change(Change::Remove { path: path.clone() }, format!("{path} has no other job"));
             plan
         } else {
-            let file = EditArgs { backup: args.backup, ..EditArgs::for_path(&path) };
-            table.plan_write(input, host_state, &file, after)?
-        }
+            table.plan_write(input, host_state, &EditArgs::for_path(&path), after)?
+        };
+        (plan, before)
     } else {
         let user = args.user.as_deref();
         let user_args: Vec<&str> = user.iter().flat_map(|user| ["-u", user]).collect();
@@ -145,10 +170,22 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             let write = CommandSpec { stdin: Some(Bytes::from(after)), ..write };
             plan.change(Change::Run(write), format!("the cron job {} differs", args.name));
         }
-        plan
+        (plan, before.into_owned())
     };
+    if args.backup && !plan.changes.is_empty() {
+        let backup = change_command(&["/bin/sh", "-c", BACKUP_SCRIPT]);
+        plan.changes.insert(0, Change::Run(CommandSpec { stdin: Some(before.into()), ..backup }));
+    }
     plan.set_result("name", args.name.as_str());
     Ok(plan)
+}
+
+fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    if input.decode::<Args>().is_ok_and(|args| args.backup)
+        && let Some(output) = outputs(change_results).next()
+    {
+        result.insert("backup_file".to_owned(), text(&output.stdout).into());
+    }
 }
 
 /// Returns `text` with the job or variable in its desired state.
@@ -217,7 +254,7 @@ fn edit_variable(lines: &mut Vec<String>, args: &Args, present: bool) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value as Json, json};
+    use serde_json::json;
 
     use super::*;
 

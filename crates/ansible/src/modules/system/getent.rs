@@ -49,20 +49,12 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             let is_colon_separated =
                 ["passwd", "shadow", "group", "gshadow"].contains(&args.database.as_str());
             let split = args.split.as_deref().or(is_colon_separated.then_some(":"));
-            for line in text(&output.stdout).lines() {
-                let words: Vec<&str> = match split {
-                    Some(split) => line.split(split).collect(),
-                    None => line.split_whitespace().collect(),
-                };
-                if let Some((name, rest)) = words.split_first() {
-                    entries.insert((*name).to_owned(), rest.to_vec().into());
-                }
-            }
+            entries = parse(&text(&output.stdout), split);
         }
         2 if !args.fail_key.unwrap_or(true) => drop(entries.insert(key.to_owned(), Json::Null)),
         2 => {
             return Err(PlanError::failed(format!(
-                "the {} database has no entry `{key}`",
+                "One or more supplied key could not be found in the database: {} has no entry `{key}`",
                 args.database
             )));
         }
@@ -78,4 +70,26 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     plan.facts.insert(format!("getent_{}", args.database), Json::Object(entries));
     plan.set_result("ansible_facts", Json::Object(plan.facts.clone()));
     Ok(plan)
+}
+
+/// Returns the fields by key. A key that occurs more than once gets a list of its entries.
+fn parse(output: &str, split: Option<&str>) -> Map<String, Json> {
+    let mut entries = Map::new();
+    for line in output.lines() {
+        let words: Vec<&str> = match split {
+            Some(split) => line.split(split).collect(),
+            None => line.split_whitespace().collect(),
+        };
+        if let Some((name, fields)) = words.split_first()
+            && let Json::Array(all) = entries.entry(*name).or_insert(Json::Array(Vec::new()))
+        {
+            all.push(fields.to_vec().into());
+        }
+    }
+    for all in entries.values_mut() {
+        if let Some([only]) = all.as_array().map(Vec::as_slice) {
+            *all = only.clone();
+        }
+    }
+    entries
 }

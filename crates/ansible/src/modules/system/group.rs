@@ -1,22 +1,25 @@
 //! The `group` module: manages a user group.
 
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_cluster::protocol::{ChangeResult, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use crate::modules::args::{State, text};
-use crate::modules::host_commands::{query_command, run};
+use crate::modules::host_commands::{outputs, query_command, run};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
 
-pub(crate) static GROUP: ModuleSpec = module_spec(
-    "group",
-    &["name", "state", "gid", "system", "local", "non_unique", "force"],
-    &["name"],
-    observe,
-    plan,
-);
+pub(crate) static GROUP: ModuleSpec = ModuleSpec {
+    conclude,
+    ..module_spec(
+        "group",
+        &["name", "state", "gid", "system", "non_unique", "force"],
+        &["name"],
+        observe,
+        plan,
+    )
+};
 
 #[derive(Deserialize)]
 struct Args {
@@ -63,6 +66,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             argv.extend(desired_gid.iter().flat_map(|gid| ["--gid", gid]));
             argv.extend(["--", name]);
             plan.change(run(&argv), format!("the group {name} does not exist"));
+            // Read back the GID that the host chose.
+            plan.changes.extend(args.gid.is_none().then(|| run(&["getent", "group", name])));
         }
         (Some(current_gid), _) => {
             if let Some(gid) = desired_gid.as_ref().filter(|gid| *gid != current_gid) {
@@ -82,4 +87,12 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         plan.set_result("gid", gid);
     }
     Ok(plan)
+}
+
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    let entry =
+        outputs(change_results).next_back().map(|output| String::from_utf8_lossy(&output.stdout));
+    if let Some(gid) = entry.and_then(|entry| entry.split(':').nth(2)?.parse::<u32>().ok()) {
+        result.insert("gid".to_owned(), gid.into());
+    }
 }

@@ -32,6 +32,19 @@ pub(crate) static TIMEZONE: ModuleSpec = module_spec(
 #[derive(Deserialize)]
 struct HostnameArgs {
     name: String,
+    #[serde(rename = "use")]
+    strategy: Option<Strategy>,
+}
+
+/// The way to set the host name.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Strategy {
+    /// With `hostnamectl`.
+    #[serde(alias = "debian")]
+    Systemd,
+    /// With [`STATIC_HOSTNAME_PATH`] and `hostname`.
+    Alpine,
 }
 
 fn observe_name(_: &Map<String, Json>) -> Vec<Read> {
@@ -58,7 +71,7 @@ fn write_file_change(path: &str, text: String) -> Change {
 }
 
 fn hostname(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
-    let name = input.decode::<HostnameArgs>()?.name;
+    let HostnameArgs { name, strategy } = input.decode()?;
     let (static_name, current_name) = (
         read_trimmed(host_state, STATIC_HOSTNAME_PATH)?,
         read_trimmed(host_state, CURRENT_HOSTNAME_PATH)?,
@@ -68,7 +81,8 @@ fn hostname(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, P
     if static_name != name || current_name != name {
         let reason =
             format!("the host name is {current_name}, and the static host name is {static_name}");
-        if host_state.facts()?.service_manager == "systemd" {
+        let has_systemd = host_state.facts()?.service_manager == "systemd";
+        if strategy.map_or(has_systemd, |strategy| strategy == Strategy::Systemd) {
             plan.change(run(&["hostnamectl", "set-hostname", &name]), reason);
         } else {
             plan.change(

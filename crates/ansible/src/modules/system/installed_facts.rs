@@ -10,24 +10,27 @@ use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
 
-/// A script that lists the installed packages with the available package manager.
-const LIST_PACKAGES_SCRIPT: &str = r#"
+/// A script that lists the installed packages of each package manager on the host, below a line
+/// with `@` and the manager's name.
+const LIST_PACKAGES_SCRIPT: &str = r"
+set -e
 if command -v dpkg-query >/dev/null && [ -s /var/lib/dpkg/status ]; then
-  echo apt
-  exec dpkg-query --show --showformat='${db:Status-Status}\t${Package}\t${Version}\t${Architecture}\t${Section}\n'
-elif command -v rpm >/dev/null; then
-  echo rpm
-  exec rpm --query --all --queryformat '%{NAME}\t%{VERSION}\t%{RELEASE}\t%{EPOCH}\t%{ARCH}\n'
-elif command -v pacman >/dev/null; then
-  echo pacman
-  exec pacman --query
-elif command -v apk >/dev/null; then
-  echo apk
-  exec apk list --installed 2>/dev/null
+  echo @apt
+  dpkg-query --show --showformat='${db:Status-Status}\t${Package}\t${Version}\t${Architecture}\t${Section}\n'
 fi
-echo "none of apt, rpm, pacman and apk is on the host" >&2
-exit 1
-"#;
+if command -v rpm >/dev/null; then
+  echo @rpm
+  rpm --query --all --queryformat '%{NAME}\t%{VERSION}\t%{RELEASE}\t%{EPOCH}\t%{ARCH}\n' || :
+fi
+if command -v pacman >/dev/null; then
+  echo @pacman
+  pacman --query || :
+fi
+if command -v apk >/dev/null; then
+  echo @apk
+  apk list --installed 2>/dev/null
+fi
+";
 
 /// A script that lists services with systemd, OpenRC or `SysV` init. Each line starts with a word
 /// that identifies its source.
@@ -62,6 +65,17 @@ fn observe_services(_: &Map<String, Json>) -> Vec<Read> {
 struct PackageFactsArgs {
     #[serde(default)]
     manager: Vec<String>,
+    #[serde(default)]
+    strategy: Strategy,
+}
+
+/// How many of the requested package managers are queried.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Strategy {
+    #[default]
+    First,
+    All,
 }
 
 fn script_output(host_state: &HostState, script: &str) -> Result<String, PlanError> {
@@ -83,20 +97,41 @@ fn facts(name: &str, value: Map<String, Json>) -> ModulePlan {
 fn packages(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: PackageFactsArgs = input.decode()?;
     let output = script_output(host_state, LIST_PACKAGES_SCRIPT)?;
-    let (manager, list) = output.split_once('\n').unwrap_or((&output, ""));
-    let is_requested = args.manager.iter().any(|name| name == "auto" || name == manager);
-    if !args.manager.is_empty() && !is_requested {
-        let reason =
-            format!("the host's package manager is {manager}, not {}", args.manager.join(", "));
-        return Err(PlanError::Failed(reason));
+    let output = format!("\n{output}\n");
+    let lists: Vec<(&str, &str)> = output
+        .split("\n@")
+        .skip(1)
+        .map(|list| list.split_once('\n').unwrap_or((list, "")))
+        .collect();
+    let requested = if args.manager.is_empty() { vec!["auto".to_owned()] } else { args.manager };
+    let mut selected: Vec<(&str, &str)> = Vec::new();
+    for name in requested.iter().map(|name| name.to_lowercase()) {
+        let is_rpm = matches!(name.as_str(), "dnf" | "dnf5" | "yum" | "zypper");
+        for list in &lists {
+            let is_match = name == "auto" || list.0 == if is_rpm { "rpm" } else { &name };
+            if is_match && !list.1.trim().is_empty() && !selected.contains(list) {
+                selected.push(*list);
+            }
+        }
     }
-    Ok(facts("packages", parse_packages(manager, list)))
+    if selected.is_empty() {
+        return Err(PlanError::failed(format!(
+            "Could not detect a supported package manager for `manager`: {}; the choices are apt, rpm, pacman and apk",
+            requested.join(", ")
+        )));
+    }
+    if args.strategy == Strategy::First {
+        selected.truncate(1);
+    }
+    Ok(facts("packages", parse_packages(&selected)))
 }
 
-/// Parses the installed versions, keyed by package name.
-fn parse_packages(manager: &str, list: &str) -> Map<String, Json> {
+/// Parses the installed versions in each manager's list, keyed by package name.
+fn parse_packages(lists: &[(&str, &str)]) -> Map<String, Json> {
     let mut packages: Map<String, Json> = Map::new();
-    for line in list.lines() {
+    let lines =
+        lists.iter().flat_map(|(manager, list)| list.lines().map(move |line| (*manager, line)));
+    for (manager, line) in lines {
         let fields: Vec<&str> = line.split('\t').collect();
         let (name, package) = match (manager, fields.as_slice()) {
             ("apt", ["installed", name, version, arch, category]) => (
@@ -211,10 +246,12 @@ mod tests {
     #[test]
     fn packages_are_found_by_name() {
         let apt = "installed\tcurl\t7.88\tamd64\tweb\nconfig-files\tvim\t9\tamd64\teditors\n";
-        let packages = parse_packages("apt", apt);
+        let packages = parse_packages(&[("apt", apt)]);
         assert_eq!((packages.len(), &packages["curl"][0]["version"]), (1, &"7.88".into()));
-        let apk =
-            parse_packages("apk", "ca-certificates-20240226-r0 x86_64 {ca} (MIT) [installed]\n");
+        let apk = parse_packages(&[(
+            "apk",
+            "ca-certificates-20240226-r0 x86_64 {ca} (MIT) [installed]\n",
+        )]);
         assert_eq!(apk["ca-certificates"][0]["version"], "20240226-r0");
     }
 }

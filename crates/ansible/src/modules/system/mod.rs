@@ -15,3 +15,6 @@ pub(crate) mod service;
 pub(crate) mod setup;
 pub(crate) mod sysctl;
 pub(crate) mod user;
+
+#[cfg(test)]
+mod tests;

@@ -4,30 +4,22 @@ use k3sup_rs_cluster::protocol::{Change, ReadResult};
 use serde::Deserialize;
 
 use crate::modules::files::edit::{EditArgs, EditableFile, file_read};
-use crate::modules::host_commands::{run, text};
+use crate::modules::host_commands::{observe_any_change, run, text};
 use crate::modules::types::{
-    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
-    unexpected_response,
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
+
+/// The default table of the file systems to mount at boot.
+const FSTAB: &str = "/etc/fstab";
 
 pub(crate) static MOUNT: ModuleSpec = module_spec(
     "mount",
     &[
-        "path",
-        "name",
-        "src",
-        "fstype",
-        "opts",
-        "opts_no_log",
-        "dump",
-        "passno",
-        "state",
-        "fstab",
-        "boot",
+        "path", "name", "src", "fstype", "opts", "dump", "passno", "state", "fstab", "boot",
         "backup",
     ],
     &["path|name", "state"],
-    no_reads,
+    observe_any_change,
     plan,
 );
 
@@ -100,16 +92,15 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         ReadResult::File(bytes) => text(bytes.as_deref().unwrap_or_default()),
         other => return Err(unexpected_response(other)),
     };
-    let is_mounted =
-        table.lines().filter_map(MountEntry::parse).any(|line| line.field(1) == mount_point);
+    let mut mounts = table.lines().filter_map(MountEntry::parse);
+    let mounted = mounts.rfind(|line| line.field(1) == mount_point);
     let mut options = args.opts.clone().unwrap_or_else(|| "defaults".to_owned());
     if !args.boot.unwrap_or(true) && !options.split(',').any(|option| option == "noauto") {
         options.push_str(",noauto");
     }
     let src = args.src.clone().unwrap_or_default();
     let mut plan = ModulePlan::default();
-    let fstab = args.fstab.as_deref().unwrap_or("/etc/fstab");
-    let mut fstab_changed = false;
+    let fstab = &host_state.expand_path(input, args.fstab.as_deref().unwrap_or(FSTAB))?;
     if in_fstab || matches!(args.state, State::Absent | State::AbsentFromFstab) {
         let file = EditableFile::open(host_state, fstab)?;
         let before = file.content.clone().unwrap_or_default();
@@ -118,8 +109,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         let wanted =
             [&src, mount_point, &fstype, &options, dump, passno].map(escape_field).join(" ");
         let after = edit_fstab(&before, &src, mount_point, &fstype, in_fstab.then_some(&*wanted));
-        fstab_changed = after != before;
-        if fstab_changed {
+        if after != before {
             let edit_args = EditArgs { backup: args.backup, ..EditArgs::for_path(fstab) };
             plan = file.plan_write(input, host_state, &edit_args, after)?;
         }
@@ -128,53 +118,113 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     plan.set_result("src", src.as_str());
     plan.set_result("fstype", fstype.as_str());
     plan.set_result("opts", options.as_str());
-    plan.set_result("fstab", fstab);
-    let mounted_reason = format!("{mount_point} is mounted");
-    match args.state {
-        State::Unmounted if is_mounted => {
-            plan.change(run(&["umount", mount_point]), mounted_reason);
-        }
-        State::Present | State::AbsentFromFstab | State::Unmounted => {}
-        State::Mounted | State::Ephemeral if is_mounted => {
-            if fstab_changed && fstype != "swap" {
-                let reason = format!("{mount_point} is mounted with its old settings");
-                plan.change(run(&["mount", "-o", "remount", mount_point]), reason);
-            }
-        }
-        State::Mounted | State::Ephemeral => {
-            if host_state.path(mount_point, false)?.is_none() {
-                let path = mount_point.to_owned();
-                plan.changes.push(Change::MakeDirectory {
-                    path,
-                    mode: 0o755,
-                    owner: None,
-                    group: None,
-                });
-            }
-            let reason = format!("{mount_point} is not mounted");
-            let change = if args.state == State::Ephemeral {
-                run(&["mount", "-t", &fstype, "-o", &options, &src, mount_point])
-            } else if fstab == "/etc/fstab" {
-                run(&["mount", mount_point])
-            } else {
-                run(&["mount", "-T", fstab, mount_point])
-            };
-            plan.change(change, reason);
-        }
-        State::Remounted => {
-            plan.change(run(&["mount", "-o", "remount", mount_point]), "a remount was requested");
-        }
-        State::Absent => {
-            if is_mounted {
-                plan.change(run(&["umount", mount_point]), mounted_reason);
-            }
-            if host_state.path(mount_point, false)?.is_some() {
-                // Remove the directory only if it is empty.
-                plan.change(run(&["rmdir", "--", mount_point]), format!("{mount_point} exists"));
-            }
-        }
-    }
+    plan.set_result("fstab", fstab.as_str());
+    let mount = DesiredMount { src: &src, mount_point, fstype: &fstype, options: &options, fstab };
+    mount.plan(host_state, &mut plan, args.state, mounted.as_ref())?;
     Ok(plan)
+}
+
+/// The file system that a task describes.
+struct DesiredMount<'a> {
+    src: &'a str,
+    mount_point: &'a str,
+    fstype: &'a str,
+    options: &'a str,
+    fstab: &'a str,
+}
+
+impl DesiredMount<'_> {
+    /// Adds the changes of the kernel's mounts to `plan`, which holds those of fstab. `mounted` is
+    /// what is mounted at the mount point now.
+    fn plan(
+        &self,
+        host_state: &HostState,
+        plan: &mut ModulePlan,
+        state: State,
+        mounted: Option<&MountEntry>,
+    ) -> Result<(), PlanError> {
+        let Self { src, mount_point, fstype, options, .. } = *self;
+        let fstab_changed = !plan.changes.is_empty();
+        let unmount = |plan: &mut ModulePlan| {
+            if mounted.is_some() {
+                plan.change(run(&["umount", mount_point]), format!("{mount_point} is mounted"));
+            }
+        };
+        match (state, mounted) {
+            (State::Unmounted, _) => unmount(plan),
+            (State::Mounted | State::Ephemeral, None) => {
+                let mount = if state == State::Ephemeral || fstab_changed {
+                    run(&["mount", "-t", fstype, "-o", options, src, mount_point])
+                } else {
+                    self.mount_from_fstab(&[])
+                };
+                // Mount first: an entry in fstab that does not work can keep the host from booting.
+                plan.changes.insert(0, mount);
+                plan.reasons.push(format!("{mount_point} is not mounted"));
+                if host_state.path(mount_point, false)?.is_none() {
+                    let path = mount_point.to_owned();
+                    let create =
+                        Change::MakeDirectory { path, mode: 0o755, owner: None, group: None };
+                    plan.changes.insert(0, create);
+                }
+            }
+            (State::Mounted, Some(_)) if fstab_changed && fstype != "swap" => {
+                let reason = format!("{mount_point} is mounted with its old settings");
+                plan.change(self.mount_from_fstab(&["-o", "remount"]), reason);
+            }
+            (State::Ephemeral, Some(mounted)) if !self.has_source_of(host_state, mounted)? => {
+                let other = mounted.field(0);
+                let reason =
+                    format!("{mount_point} is mounted from {other}, not {src}; unmount it first");
+                return Err(PlanError::Failed(reason));
+            }
+            (State::Remounted | State::Ephemeral, _) => {
+                let options = match options {
+                    "defaults" => "remount".to_owned(),
+                    options => format!("remount,{options}"),
+                };
+                plan.change(self.mount_from_fstab(&["-o", &options]), "a remount was requested");
+            }
+            // A mount or directory that fstab does not list is left alone.
+            (State::Absent, _) if fstab_changed => {
+                unmount(plan);
+                if mount_point.starts_with('/') && host_state.path(mount_point, false)?.is_some() {
+                    // Remove the directory only if it is empty.
+                    plan.change(
+                        run(&["rmdir", "--", mount_point]),
+                        format!("{mount_point} exists"),
+                    );
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn mount_from_fstab(&self, options: &[&str]) -> Change {
+        let table: &[&str] = if self.fstab == FSTAB { &[] } else { &["-T", self.fstab] };
+        run(&[&["mount"], table, options, &[self.mount_point]].concat())
+    }
+
+    /// Returns whether `mounted` may come from `src`. The kernel lists the device behind a bind
+    /// mount, an image file, a label or a UUID, so those cannot be compared.
+    fn has_source_of(
+        &self,
+        host_state: &HostState,
+        mounted: &MountEntry,
+    ) -> Result<bool, PlanError> {
+        let source = mounted.field(0);
+        let is_indirect = self.options.contains("bind")
+            || self.src.contains('=')
+            || source.starts_with("/dev/loop");
+        if is_indirect || source == self.src {
+            return Ok(true);
+        }
+        let are_paths = self.src.starts_with("/dev/") && source.starts_with("/dev/");
+        Ok(are_paths
+            && host_state.resolve_links(self.src, false)?.0
+                == host_state.resolve_links(source, false)?.0)
+    }
 }
 
 /// Returns `text` with the line for `mount_point` set to `wanted`, or removed. Swap has no mount

@@ -3,16 +3,17 @@
 //! The module refuses to run if `is_here` is set, which means that the host is the control node.
 //! Its waits set `through_cuts`, which lets them continue while the host is unreachable.
 
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use crate::modules::files::edit::file_read;
-use crate::modules::host_commands::{query_command, run, text};
+use crate::modules::host_commands::{probe_command, run};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, Wait, WaitCondition, module_spec,
-    unexpected_response,
+    path_read,
 };
+use crate::modules::wait_condition::text_of;
 
 /// The file with the kernel's unique boot ID (random(4)).
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
@@ -53,6 +54,44 @@ struct Args {
     reboot_timeout: Option<u64>,
     test_command: Option<String>,
     reboot_command: Option<String>,
+    #[serde(alias = "connect_timeout_sec")]
+    connect_timeout: Option<u64>,
+    msg: Option<String>,
+    search_paths: Option<Vec<String>>,
+    boot_time_command: Option<String>,
+}
+
+/// Returns the read whose result differs after a reboot.
+fn boot_read(args: &Args) -> Read {
+    match (&args.boot_time_command, args.connect_timeout) {
+        (None, None) => file_read(BOOT_ID_PATH),
+        (None, seconds) => probe_command(&format!("cat {BOOT_ID_PATH}"), seconds),
+        (Some(line), seconds) => probe_command(line, seconds),
+    }
+}
+
+/// Returns the shell line that reboots the host.
+fn reboot_line(host_state: &HostState, args: &Args) -> Result<String, PlanError> {
+    let message = shell_words::quote(args.msg.as_deref().unwrap_or("Reboot initiated by Ansible"));
+    let line = match &args.reboot_command {
+        Some(line) => line.trim().to_owned(),
+        // BusyBox has no `shutdown`.
+        None if host_state.facts()?.os_id == "alpine" => "reboot".to_owned(),
+        None => format!("shutdown -r now {message}"),
+    };
+    let Some(directories) = args.search_paths.as_ref().filter(|_| !line.starts_with('/')) else {
+        return Ok(line);
+    };
+    let (program, arguments) = line.split_once(' ').unwrap_or((&line, ""));
+    let paths: Vec<String> = directories.iter().map(|path| format!("{path}/{program}")).collect();
+    host_state.require_reads(paths.iter().map(|path| path_read(path, false)))?;
+    for path in &paths {
+        if host_state.path(path, false)?.is_some() {
+            return Ok(format!("{} {arguments}", shell_words::quote(path)));
+        }
+    }
+    let directories = directories.join(", ");
+    Err(PlanError::failed(format!("cannot find `{program}` in `search_paths`: {directories}")))
 }
 
 fn observe(_: &Map<String, Json>) -> Vec<Read> {
@@ -64,17 +103,20 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if input.is_here {
         return Err(PlanError::failed("refusing to reboot the control node"));
     }
-    let boot = match host_state.get(&file_read(BOOT_ID_PATH))? {
-        ReadResult::File(Some(boot)) => text(boot),
-        ReadResult::File(None) => {
-            return Err(PlanError::failed(format!("{BOOT_ID_PATH} does not exist")));
-        }
-        other => return Err(unexpected_response(other)),
-    };
+    let boot = text_of(host_state.get(&boot_read(&args))?);
+    if boot.is_empty() {
+        let source = args.boot_time_command.as_deref().unwrap_or(BOOT_ID_PATH);
+        return Err(PlanError::failed(format!(
+            "cannot detect a reboot: `{source}` yields nothing"
+        )));
+    }
     let delay = args.pre_reboot_delay.max(1).to_string();
-    let command = args.reboot_command.as_deref().unwrap_or("shutdown -r now");
+    let command = reboot_line(host_state, &args)?;
     let mut plan = ModulePlan::default();
-    plan.change(run(&["/bin/sh", "-c", SCRIPT, &delay, command]), "a reboot was requested");
+    plan.change(run(&["/bin/sh", "-c", SCRIPT, &delay, &command]), "a reboot was requested");
+    if args.reboot_command.is_some() {
+        plan.warn_unused(input, &["msg"], "`reboot_command` is run as it is");
+    }
     plan.set_result("rebooted", true);
     plan.set_result("elapsed", 0);
     let timeout_ms = args.reboot_timeout.unwrap_or(600) * 1000;
@@ -84,7 +126,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         through_cuts: true,
         ..Wait::new(
             format!("`{test}` to succeed"),
-            query_command(&["/bin/sh", "-c", test]),
+            probe_command(test, None),
             WaitCondition::Succeeds,
             timeout_ms,
             1000,
@@ -92,7 +134,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     };
     let boot_wait = Wait::new(
         "the host to come back up",
-        file_read(BOOT_ID_PATH),
+        boot_read(&args),
         WaitCondition::Rebooted { boot },
         timeout_ms,
         1000,

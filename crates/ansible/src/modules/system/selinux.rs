@@ -97,6 +97,7 @@ fn selinux(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, Pl
     plan.set_result("state", args.state.as_str());
     plan.set_result("configfile", path);
     plan.set_result("policy", args.policy);
+    plan.set_result("msg", plan.reasons.join(", "));
     plan.set_result("reboot_required", reboot_required);
     Ok(plan)
 }
@@ -131,37 +132,43 @@ fn seboolean(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, 
     plan.set_result("name", args.name.as_str());
     plan.set_result("state", args.state);
     plan.set_result("persistent", args.persistent);
-    let Some(output) = host_state.command_stdout(&["getsebool", &args.name])? else {
-        if args.ignore_selinux_state {
-            return Ok(plan);
+    let value = if args.state { "on" } else { "off" };
+    let reason = format!("the SELinux boolean {} is not {value}", args.name);
+    let differs_at_boot =
+        args.persistent && persistent_value(host_state, &args.name)? == Some(!args.state);
+    match host_state.command_stdout(&["getsebool", &args.name])? {
+        Some(output) if output.ends_with("on") != args.state || differs_at_boot => {
+            let persist_flag = args.persistent.then_some("-P");
+            let argv: Vec<&str> =
+                ["setsebool"].into_iter().chain(persist_flag).chain([&*args.name, value]).collect();
+            plan.change(run(&argv), reason);
         }
-        let reason = format!("SELinux is disabled on the host, or has no boolean {}", args.name);
-        return Err(PlanError::Failed(reason));
-    };
-    let is_enabled = output.trim_end().ends_with("on");
-    let mut is_up_to_date = is_enabled == args.state;
-    if args.persistent && is_up_to_date {
-        // `name (on , off) …` shows the current and the persistent value.
-        let listed =
-            host_state.command_stdout(&["semanage", "boolean", "--list", "--noheading"])?;
-        let line = listed
-            .as_deref()
-            .unwrap_or_default()
-            .lines()
-            .find(|line| line.split_whitespace().next() == Some(args.name.as_str()));
-        let persisted = line
-            .and_then(|line| line.split(['(', ')']).nth(1))
-            .map(|pair| pair.split(',').nth(1).is_some_and(|persisted| persisted.trim() == "on"));
-        is_up_to_date = persisted.is_none_or(|persisted| persisted == args.state);
-    }
-    if !is_up_to_date {
-        let value = if args.state { "on" } else { "off" };
-        let persist_flag = args.persistent.then_some("-P");
-        let argv: Vec<&str> =
-            ["setsebool"].into_iter().chain(persist_flag).chain([&*args.name, value]).collect();
-        plan.change(run(&argv), format!("the SELinux boolean {} is not {value}", args.name));
+        None if !args.ignore_selinux_state => {
+            let reason =
+                format!("SELinux is disabled on the host, or has no boolean {}", args.name);
+            return Err(PlanError::Failed(reason));
+        }
+        // Without a loaded policy, as in a chroot, only the stored value can change.
+        None if differs_at_boot => {
+            let option = format!("--{value}");
+            plan.change(
+                run(&["semanage", "boolean", "--modify", "--noreload", &option, &args.name]),
+                reason,
+            );
+        }
+        _ => {}
     }
     Ok(plan)
+}
+
+/// Returns the value that the boolean `name` has at boot, if `semanage` is installed and knows it.
+fn persistent_value(host_state: &HostState, name: &str) -> Result<Option<bool>, PlanError> {
+    let listed =
+        host_state.command_stdout(&["env", "semanage", "boolean", "--list", "--noheading"])?;
+    let mut lines = listed.as_deref().unwrap_or_default().lines();
+    // `name (on , off) …` shows the current and the persistent value.
+    let line = lines.find(|line| line.split_whitespace().next() == Some(name));
+    Ok(line.and_then(|line| line.split([',', ')']).nth(1)).map(|value| value.trim() == "on"))
 }
 
 #[cfg(test)]

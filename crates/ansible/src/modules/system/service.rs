@@ -14,36 +14,36 @@ use crate::modules::types::{
 /// takes minutes.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 300;
 
-const KEYS: &[&str] = &[
-    "name",
-    "service",
-    "unit",
-    "state",
-    "enabled",
-    "daemon_reload",
-    "daemon-reload",
-    "daemon_reexec",
-    "daemon-reexec",
-    "masked",
-    "force",
-    "no_block",
-    "scope",
-    "timeout",
-    "use",
-    "sleep",
-    "pattern",
-    "runlevel",
-    "arguments",
-    "args",
-];
+/// Runs `systemctl --user`. After `sudo`, no variable names the user's runtime directory.
+const USER_SCRIPT: &str =
+    r#"XDG_RUNTIME_DIR=${XDG_RUNTIME_DIR:-/run/user/$(id -u)} exec systemctl --user "$@""#;
+
+/// Lists the arguments of `systemd`, and the given ones.
+macro_rules! systemd_keys {
+    ($($key:literal),*) => {
+        &["name", "service", "unit", "state", "enabled", "daemon_reload", "daemon-reload",
+          "daemon_reexec", "daemon-reexec", "masked", "force", "no_block", "scope", "timeout",
+          $($key),*]
+    };
+}
+
+/// The arguments of `service` that apply only to init scripts.
+const INIT_SCRIPT_KEYS: [&str; 5] = ["sleep", "pattern", "runlevel", "arguments", "args"];
 
 const REQUIRED: &[&str] =
     &["name|service|unit|daemon_reload|daemon-reload|daemon_reexec|daemon-reexec"];
 
-pub(crate) static SERVICE: ModuleSpec = module_spec("service", KEYS, REQUIRED, observe, plan);
-pub(crate) static SYSTEMD: ModuleSpec = module_spec("systemd", KEYS, REQUIRED, observe, plan);
+pub(crate) static SERVICE: ModuleSpec = module_spec(
+    "service",
+    systemd_keys!["use", "sleep", "pattern", "runlevel", "arguments", "args"],
+    REQUIRED,
+    observe,
+    plan_service,
+);
+pub(crate) static SYSTEMD: ModuleSpec =
+    module_spec("systemd", systemd_keys![], REQUIRED, observe_unit, plan_systemd);
 pub(crate) static SYSTEMD_SERVICE: ModuleSpec =
-    module_spec("systemd_service", KEYS, REQUIRED, observe, plan);
+    module_spec("systemd_service", systemd_keys![], REQUIRED, observe_unit, plan_systemd);
 
 #[derive(Deserialize)]
 struct Args {
@@ -56,8 +56,23 @@ struct Args {
     #[serde(alias = "daemon-reexec", default)]
     daemon_reexec: bool,
     masked: Option<bool>,
-    scope: Option<String>,
+    #[serde(default)]
+    force: bool,
+    #[serde(default)]
+    no_block: bool,
+    #[serde(default)]
+    scope: Scope,
     timeout: Option<u64>,
+}
+
+/// The service manager that a unit belongs to.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Scope {
+    #[default]
+    System,
+    User,
+    Global,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -78,12 +93,87 @@ fn unit_name(name: &str) -> String {
     name.strip_suffix(".service").unwrap_or(name).to_owned()
 }
 
+fn observe_unit(args: &Map<String, Json>) -> Vec<Read> {
+    let properties = text(args, &["name", "service", "unit"]).map(properties_read);
+    observe(args).into_iter().chain(properties).collect()
+}
+
+fn properties_read(name: &str) -> Read {
+    query_command(&["systemctl", "show", "--no-pager", "--", name])
+}
+
+/// Parses the output of `systemctl show`.
+fn parse_properties(output: &[u8]) -> Map<String, Json> {
+    let output = text_of(output);
+    let pairs = output.lines().filter_map(|line| line.split_once('='));
+    pairs.map(|(name, value)| (name.to_owned(), value.into())).collect()
+}
+
+fn plan_service(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
+    let requested = text(&input.args, &["use"]).and_then(|name| name.rsplit('.').next());
+    if let Some(requested) = requested.filter(|name| !matches!(*name, "auto" | "service")) {
+        let manager = &host_state.facts()?.service_manager;
+        if requested.trim_end_matches("_service") != manager {
+            let reason = format!("`use: {requested}` is not supported: the host uses {manager}");
+            return Err(PlanError::Failed(reason));
+        }
+    }
+    if let Some(key) = INIT_SCRIPT_KEYS.iter().find(|key| input.is_set(key))
+        && host_state.facts()?.service_manager == "openrc"
+        && (*key, text(&input.args, &[*key])) != ("runlevel", Some("default"))
+    {
+        let reason =
+            format!("`{key}` is not supported with OpenRC; run `rc-service` with `command`");
+        return Err(PlanError::Failed(reason));
+    }
+    let mut plan = plan(input, host_state)?;
+    plan.warn_unused(input, &INIT_SCRIPT_KEYS, "the host's service manager does not use it");
+    Ok(plan)
+}
+
+fn plan_systemd(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
+    let mut plan = plan(input, host_state)?;
+    let args: Args = input.decode()?;
+    if let Some(name) = args.name.filter(|_| args.scope == Scope::System)
+        && host_state.facts()?.service_manager == "systemd"
+    {
+        let output = host_state.output(&properties_read(&name))?;
+        plan.set_result("status", parse_properties(&output.stdout));
+    }
+    Ok(plan)
+}
+
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let mut plan = ModulePlan::default();
-    if args.scope.as_deref().is_some_and(|scope| scope != "system") {
-        return plan_user_service(host_state, &args);
+    let mut plan = if args.scope != Scope::System || args.force || args.no_block {
+        plan_with_systemctl(input, host_state, &args)?
+    } else {
+        plan_with_executor(input, host_state, &args)?
+    };
+    // Reloading the service manager is not reported as a change.
+    let is_reload = |change: &Change| match change {
+        Change::Run(command) => command
+            .argv
+            .last()
+            .is_some_and(|word| matches!(word.as_str(), "daemon-reload" | "daemon-reexec")),
+        other => matches!(other, Change::ReloadUnits),
+    };
+    if !plan.changes.is_empty() && plan.changes.iter().all(is_reload) {
+        plan.changed = Some(false);
     }
+    if let Some(state) = args.state {
+        plan.set_result("state", if state == State::Stopped { "stopped" } else { "started" });
+    }
+    Ok(plan)
+}
+
+/// Plans a system service through the executor, which supports all service managers.
+fn plan_with_executor(
+    input: &ModuleInput,
+    host_state: &HostState,
+    args: &Args,
+) -> Result<ModulePlan, PlanError> {
+    let mut plan = ModulePlan::default();
     if args.daemon_reload {
         plan.change(Change::ReloadUnits, "a daemon reload was requested");
     }
@@ -113,7 +203,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         if stopping && !input.ones_own && args.enabled.is_none_or(|enabled| !enabled) {
             return Ok(plan);
         }
-        return Err(PlanError::failed(format!("there is no service `{name}` on the host")));
+        return Err(PlanError::failed(format!(
+            "Could not find the requested service {name}: there is no service `{name}` on the host"
+        )));
     }
     let timeout_ms = args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
     let mut add_change = |action, reason: String| {
@@ -175,41 +267,65 @@ fn status_properties(facts: &ServiceFacts) -> Json {
     })
 }
 
-/// Plans a user service, for one user or all users: `systemctl --user` and `--global`.
-fn plan_user_service(host_state: &HostState, args: &Args) -> Result<ModulePlan, PlanError> {
-    let scope = format!("--{}", args.scope.as_deref().unwrap_or("user"));
+/// Plans a unit with the options that only `systemctl` has: `scope`, `force` and `no_block`.
+fn plan_with_systemctl(
+    input: &ModuleInput,
+    host_state: &HostState,
+    args: &Args,
+) -> Result<ModulePlan, PlanError> {
+    let mut program = match args.scope {
+        Scope::System => vec!["systemctl"],
+        Scope::User => vec!["/bin/sh", "-c", USER_SCRIPT, "systemctl"],
+        Scope::Global => vec!["systemctl", "--global"],
+    };
+    program.extend(args.no_block.then_some("--no-block"));
+    program.extend(args.force.then_some("--force"));
     let mut plan = ModulePlan::default();
-    if args.daemon_reload {
-        let reload = run(&["systemctl", &scope, "daemon-reload"]);
-        plan.change(reload, "a daemon reload was requested");
+    for (is_requested, subcommand) in
+        [(args.daemon_reload, "daemon-reload"), (args.daemon_reexec, "daemon-reexec")]
+    {
+        if is_requested {
+            plan.change(
+                run(&[&program[..], &[subcommand]].concat()),
+                format!("a {subcommand} was requested"),
+            );
+        }
     }
     let Some(name) = args.name.as_deref() else { return Ok(plan) };
-    let output_equals = |subcommand: &str, word: &str| -> Result<bool, PlanError> {
-        let output =
-            host_state.output(&query_command(&["systemctl", &scope, subcommand, "--", name]))?;
-        Ok(text_of(&output.stdout) == word)
+    let argv = |subcommand| [&program[..], &[subcommand, "--", name]].concat();
+    let query = |subcommand| {
+        let mut read = query_command(&argv(subcommand));
+        // The environment may name the bus of the user's service manager.
+        if let Read::Command(command) = &mut read {
+            command.env.extend(input.environment.iter().cloned());
+        }
+        read
     };
-    if let Some(enabled) = args.enabled
-        && output_equals("is-enabled", "enabled")? != enabled
-    {
-        let subcommand = if enabled { "enable" } else { "disable" };
-        plan.change(
-            run(&["systemctl", &scope, subcommand, "--", name]),
-            format!("{subcommand} {name}"),
-        );
-    }
-    let subcommand = match args.state {
-        None => None,
-        Some(State::Restarted) => Some("restart"),
-        Some(State::Reloaded) => Some("reload-or-restart"),
-        Some(State::Started) => (!output_equals("is-active", "active")?).then_some("start"),
-        Some(State::Stopped) => output_equals("is-active", "active")?.then_some("stop"),
+    host_state.require_reads(["show", "is-enabled"].map(query).into_iter())?;
+    let status = parse_properties(&host_state.output(&query("show"))?.stdout);
+    let file_state = text_of(&host_state.output(&query("is-enabled"))?.stdout);
+    let is_running =
+        matches!(text(&status, &["ActiveState"]), Some("active" | "activating" | "reloading"));
+    let is_enabled = matches!(file_state.as_str(), "enabled" | "static" | "generated");
+    let mask = args.masked.filter(|masked| *masked != file_state.starts_with("masked"));
+    let enable = args.enabled.filter(|enabled| *enabled != is_enabled);
+    let action = match (args.state, is_running) {
+        (None, _) | (Some(State::Started), true) | (Some(State::Stopped), false) => None,
+        (Some(State::Stopped), true) => Some("stop"),
+        (Some(State::Restarted), true) => Some("restart"),
+        (Some(State::Reloaded), true) => Some("reload"),
+        (Some(_), false) => Some("start"),
     };
-    if let Some(subcommand) = subcommand {
-        plan.change(
-            run(&["systemctl", &scope, subcommand, "--", name]),
-            format!("{subcommand} {name}"),
-        );
+    let subcommands = [
+        mask.map(|masked| if masked { "mask" } else { "unmask" }),
+        enable.map(|enabled| if enabled { "enable" } else { "disable" }),
+        action,
+    ];
+    for subcommand in subcommands.into_iter().flatten() {
+        plan.change(run(&argv(subcommand)), format!("{subcommand} {name}"));
     }
+    plan.set_result("name", name);
+    plan.set_result("enabled", args.enabled);
+    plan.set_result("status", status);
     Ok(plan)
 }

@@ -131,7 +131,7 @@ fn with_parameter(text: &str, name: &str, value: Option<&str>) -> String {
     let mut seen: Vec<&str> = Vec::new();
     let mut out = String::new();
     for line in text.lines() {
-        let Some((key, existing_value)) = pair(line) else {
+        let Some((key, _)) = pair(line) else {
             out.push_str(line.trim());
             out.push('\n');
             continue;
@@ -140,7 +140,9 @@ fn with_parameter(text: &str, name: &str, value: Option<&str>) -> String {
             continue;
         }
         seen.push(key);
-        if let Some(value) = if key == name { value } else { Some(existing_value) } {
+        // Of several lines for one parameter, the last one is in effect.
+        let existing_value = configured_value(text, key);
+        if let Some(value) = if key == name { value } else { existing_value.as_deref() } {
             out.extend([key, "=", value, "\n"]);
         }
     }
@@ -163,6 +165,7 @@ mod tests {
             "# forward\nnet.ipv4.ip_forward=1\nvm.swappiness=10\n"
         );
         assert_eq!(with_parameter(text, name, None), "# forward\nvm.swappiness=10\n");
+        assert_eq!(with_parameter("a=1\na=2\n", name, None), "a=2\n");
         assert_eq!(with_parameter("", name, Some("1")), "net.ipv4.ip_forward=1\n");
         assert_eq!(proc_path("net.ipv4.conf.eth0/1.x"), "/proc/sys/net/ipv4/conf/eth0.1/x");
         assert_eq!(proc_path("net/ipv4/conf/eth0.1/x"), "/proc/sys/net/ipv4/conf/eth0.1/x");

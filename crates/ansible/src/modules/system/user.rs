@@ -1,5 +1,7 @@
 //! The `user` module: manages a user account.
 
+mod ssh_key;
+
 use bytes::Bytes;
 use chrono::DateTime;
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Read, ReadResult, UserFacts};
@@ -8,13 +10,22 @@ use serde_json::{Map, Value as Json};
 
 use crate::modules::args::{State, text as argument};
 use crate::modules::files::edit::file_read;
+use crate::modules::files::paths::observe_path;
 use crate::modules::host_commands::{change_command, outputs, run, text};
 use crate::modules::types::{
-    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
+    unexpected_response,
 };
 
-/// A script that runs a program with `$0` as its `SSH_ASKPASS` helper.
-const ASKPASS_SCRIPT: &str = r#"SSH_ASKPASS="$0" SSH_ASKPASS_REQUIRE=force exec "$@""#;
+/// A script that creates the home directory `$1` of the user `$0` from the skeleton `$2`, unless it
+/// was just moved there. `$3` is the umask, or empty for the system's.
+const CREATE_HOME_SCRIPT: &str = r#"
+[ -e "$1" ] && exit 0
+mask=${3:-$(awk '$1 == "UMASK" {print $2}' /etc/login.defs 2>/dev/null)}
+mkdir -p "$1" || exit 1
+if [ -d "$2" ]; then cp -a "$2/." "$1" || exit 1; fi
+chmod "$(printf %o $((0777 & ~0${mask:-022})))" "$1" && chown -hR "$0:" "$1"
+"#;
 
 /// The file with the password hashes (shadow(5)).
 const SHADOW: &str = "/etc/shadow";
@@ -55,7 +66,6 @@ pub(crate) static USER: ModuleSpec = ModuleSpec {
             "ssh_key_passphrase",
             "update_password",
             "expires",
-            "local",
             "umask",
             // Arguments for systems other than Linux.
             "authorization",
@@ -109,23 +119,39 @@ struct Args {
     ssh_key_file: Option<String>,
     ssh_key_comment: Option<String>,
     ssh_key_passphrase: Option<String>,
-    update_password: Option<String>,
+    #[serde(default)]
+    update_password: UpdatePassword,
     expires: Option<f64>,
     umask: Option<String>,
+}
+
+/// When `password` is applied.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum UpdatePassword {
+    #[default]
+    Always,
+    OnCreate,
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let name = argument(args, &["name", "user"]);
     let shadow = ["password", "password_lock", "expires"].iter().any(|key| args.contains_key(*key));
+    let usual_home = name.map(|name| format!("/home/{name}"));
+    let home = argument(args, &["home"]).or(usual_home.as_deref());
     let name = name.map(|name| Read::User { name: name.to_owned() });
-    name.into_iter().chain(shadow.then(|| file_read(SHADOW))).collect()
+    let home = observe_path(home, |home| vec![path_read(home, false)]);
+    name.into_iter().chain(shadow.then(|| file_read(SHADOW))).chain(home).collect()
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
-    let args: Args = input.decode()?;
+    let mut args: Args = input.decode()?;
+    args.home = args.home.map(|home| host_state.expand_user(input, &home)).transpose()?;
     let existing = host_state.user(&args.name)?;
     let mut plan = ModulePlan::default();
     plan.set_result("name", args.name.as_str());
+    let other_systems = ["authorization", "hidden", "login_class", "profile", "role"];
+    plan.warn_unused(input, &other_systems, "it does not apply to Linux");
     let present = args.state == State::Present;
     plan.set_result("state", if present { "present" } else { "absent" });
     match existing {
@@ -141,7 +167,12 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         }
         Some(existing) => {
             plan_usermod(host_state, &mut plan, &args, existing)?;
+            if input.ones_own {
+                plan_missing_home(host_state, &mut plan, &args, existing)?;
+            }
             set_user_fields(&mut plan.result, existing);
+            plan.set_result("append", args.append);
+            plan.set_result("move_home", args.move_home);
         }
         None => {
             let create_home = args.create_home.unwrap_or(true);
@@ -154,9 +185,15 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         }
     }
     if present {
+        if let Some(groups) = &args.groups {
+            plan.set_result("groups", groups.join(","));
+        }
+        if args.password.is_some() {
+            plan.set_result("password", "NOT_LOGGING_PASSWORD");
+        }
         plan_password(host_state, &mut plan, &args, existing.is_some())?;
         if args.generate_ssh_key {
-            key(host_state, &mut plan, &args, existing)?;
+            ssh_key::plan(host_state, &mut plan, &args, existing)?;
         }
         if !plan.changes.is_empty() {
             // Read the resulting account back from the host.
@@ -269,6 +306,26 @@ fn plan_usermod(
     Ok(())
 }
 
+/// Creates the home directory of an existing user if it is missing.
+fn plan_missing_home(
+    host_state: &HostState,
+    plan: &mut ModulePlan,
+    args: &Args,
+    existing: &UserFacts,
+) -> Result<(), PlanError> {
+    let home = args.home.as_deref().unwrap_or(&existing.home);
+    if args.create_home != Some(false)
+        && home.starts_with('/')
+        && host_state.path(home, false)?.is_none()
+    {
+        let skeleton = args.skeleton.as_deref().unwrap_or("/etc/skel");
+        let umask = args.umask.as_deref().unwrap_or_default();
+        let create = run(&["/bin/sh", "-c", CREATE_HOME_SCRIPT, &args.name, home, skeleton, umask]);
+        plan.change(create, format!("{home} does not exist"));
+    }
+    Ok(())
+}
+
 /// Plans the password, its lock, and the expiry of the password and the account.
 fn plan_password(
     host_state: &HostState,
@@ -281,7 +338,7 @@ fn plan_password(
     let line = if needs_shadow && exists { shadow(host_state, &args.name)? } else { Vec::new() };
     let field = |index: usize| line.get(index).map_or("", String::as_str);
     let name = args.name.as_str();
-    let should_update = args.update_password.as_deref() != Some("on_create") || !exists;
+    let should_update = args.update_password == UpdatePassword::Always || !exists;
     let mut is_locked = field(1).starts_with('!');
     if let Some(password) = args.password.as_ref().filter(|_| should_update)
         && field(1).trim_start_matches('!') != password.trim_start_matches('!')
@@ -350,63 +407,6 @@ fn shadow(host_state: &HostState, name: &str) -> Result<Vec<String>, PlanError> 
     }
 }
 
-/// Plans the generation of the user's SSH key.
-fn key(
-    host_state: &HostState,
-    plan: &mut ModulePlan,
-    args: &Args,
-    existing: Option<&UserFacts>,
-) -> Result<(), PlanError> {
-    let kind = args.ssh_key_type.as_deref().unwrap_or("rsa");
-    let default = || format!("/home/{}", args.name);
-    let home = args
-        .home
-        .clone()
-        .or(existing.map(|existing| existing.home.clone()))
-        .unwrap_or_else(default);
-    let file = args.ssh_key_file.clone().unwrap_or_else(|| format!(".ssh/id_{kind}"));
-    let path = if file.starts_with('/') { file } else { format!("{home}/{file}") };
-    let public = format!("{path}.pub");
-    plan.set_result("ssh_key_file", path.as_str());
-    if host_state.path(&path, false)?.is_some() {
-        if let ReadResult::File(Some(key)) = host_state.get(&file_read(&public))? {
-            plan.set_result("ssh_public_key", text(key));
-        }
-        return Ok(());
-    }
-    let owner = Some(args.name.clone());
-    let directory = crate::modules::files::paths::parent(&path).to_owned();
-    if host_state.path(&directory, false)?.is_none() {
-        let (path, owner) = (directory, owner.clone());
-        plan.changes.push(Change::MakeDirectory { path, mode: 0o700, owner, group: None });
-    }
-    let bits = args.ssh_key_bits.filter(|bits| *bits > 0).map(|bits| bits.to_string());
-    let comment = args.ssh_key_comment.as_deref().unwrap_or("ansible-generated");
-    let mut argv = vec!["ssh-keygen", "-q", "-t", kind, "-C", comment, "-f", &path];
-    argv.extend(bits.iter().flat_map(|bits| ["-b", bits.as_str()]));
-    let keygen = match args.ssh_key_passphrase.as_deref().filter(|secret| !secret.is_empty()) {
-        None => {
-            argv.extend(["-N", ""]);
-            change_command(&argv)
-        }
-        // Pass the passphrase through a private helper program, because all users can read
-        // arguments (ssh(1), SSH_ASKPASS).
-        Some(secret) => {
-            let mut askpass_argv = vec!["/bin/sh", "-c", ASKPASS_SCRIPT, "%s"];
-            askpass_argv.extend(argv);
-            let askpass = format!("#!/bin/sh\nprintf '%s\\n' {}\n", shell_words::quote(secret));
-            CommandSpec { script: Some(Bytes::from(askpass)), ..change_command(&askpass_argv) }
-        }
-    };
-    plan.change(Change::Run(keygen), format!("{path} does not exist"));
-    for path in [&path, &public] {
-        let (path, owner) = (path.clone(), owner.clone());
-        plan.changes.push(Change::SetAttributes { path, mode: None, owner, group: None });
-    }
-    plan.changes.push(run(&["cat", &public]));
-    Ok(())
-}
-
 fn set_user_fields(result: &mut Map<String, Json>, user: &UserFacts) {
     let mut set = |key: &str, value: Json| result.insert(key.to_owned(), value);
     set("uid", user.uid.into());
@@ -432,7 +432,14 @@ fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[C
             set_user_fields(result, &user);
         } else if output_line.starts_with("ssh-") || output_line.starts_with("ecdsa-") {
             result.insert("ssh_public_key".to_owned(), output_line.as_str().into());
+        } else if output_line.contains(" SHA256:") {
+            result.insert("ssh_fingerprint".to_owned(), output_line.as_str().into());
         }
+    }
+    // The first command is the one that adds, modifies or removes the account.
+    if let Some(output) = outputs(change_results).next() {
+        result.insert("stdout".to_owned(), text(&output.stdout).into());
+        result.insert("stderr".to_owned(), text(&output.stderr).into());
     }
 }
 
@@ -462,6 +469,7 @@ mod tests {
             Read::File { .. } => {
                 ReadResult::File(Some(Bytes::from_static(b"ada:!$6$x:1:0:99999:7:::\n")))
             }
+            Read::Path { .. } => ReadResult::Path(None),
             Read::Command(_) => ReadResult::Output(Output { status: 2, ..Output::default() }),
             other => panic!("{other:?}"),
         });

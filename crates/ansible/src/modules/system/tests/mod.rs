@@ -1,0 +1,4 @@
+mod accounts;
+mod facts;
+mod machine;
+mod services;
