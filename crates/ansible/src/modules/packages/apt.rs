@@ -1,26 +1,31 @@
 //! The `apt` module: manages packages on Debian and its derivatives.
 
-use k3sup_rs_cluster::protocol::{Change, CommandSpec};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, DownloadTarget, HttpRequest, Read};
 use serde::Deserialize;
+use serde_json::{Map, Value as Json};
 
 use super::package::{PackageArgs, conclude};
-use crate::modules::host_commands::{change_command, query_command, text};
+use super::{apt_lists, dpkg};
+use crate::modules::coerce::CoercingDeserializer;
+use crate::modules::host_commands::change_command;
 use crate::modules::types::{
-    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads, path_read,
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
 
-/// Runs apt, updating the package lists first if the first argument is `1`. Otherwise it updates
-/// them and retries only after a failure: a new host has no lists yet, and stale lists name
-/// packages that the mirror has dropped.
+/// Runs apt. The first argument is `1` if the package lists were just updated. Otherwise it updates
+/// them and retries after a failure: a new host has no lists yet, and stale lists name packages
+/// that the mirror has dropped.
 const SCRIPT: &str = r#"
-update=$1; shift
-if [ "$update" = 1 ]; then apt-get --quiet update || exit 1; fi
+updated=$1; shift
 "$@" && exit 0
 code=$?
-[ "$update" = 1 ] && exit $code
+[ "$updated" = 1 ] && exit $code
 apt-get --quiet update >/dev/null 2>&1 && exec "$@"
 exit $code
 "#;
+
+/// Where a package that `deb` names by URL is kept until it is installed.
+const DOWNLOAD_PATH: &str = "/var/cache/apt/k3sup-rs-download.deb";
 
 /// The default dpkg options for locally modified configuration files.
 const DPKG_OPTIONS: &str = "force-confdef,force-confold";
@@ -62,10 +67,10 @@ pub(crate) static APT: ModuleSpec = ModuleSpec {
             "update_cache_retries",
             "update_cache_retry_max_delay",
             "auto_install_module_deps",
-            "use",
+            "fail_on_autoremove",
         ],
         &[],
-        no_reads,
+        observe,
         plan,
     )
 };
@@ -83,7 +88,9 @@ struct Args {
     install_recommends: Option<bool>,
     #[serde(default)]
     force: bool,
-    upgrade: Option<String>,
+    upgrade: Option<Upgrade>,
+    #[serde(default)]
+    fail_on_autoremove: bool,
     dpkg_options: Option<String>,
     #[serde(default)]
     autoremove: bool,
@@ -119,12 +126,25 @@ enum State {
     Fixed,
 }
 
+/// The kind of system upgrade.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Upgrade {
+    #[serde(alias = "False", alias = "false")]
+    No,
+    #[serde(alias = "yes", alias = "True", alias = "true")]
+    Safe,
+    #[serde(alias = "full")]
+    Dist,
+}
+
 impl Args {
     /// Returns the `apt-get` command line with the options common to all operations.
     fn base_argv(&self) -> Vec<String> {
         let mut words = vec!["apt-get".to_owned(), "--quiet".to_owned(), "--yes".to_owned()];
         let mut option = |text: String| words.extend(["-o".to_owned(), text]);
-        for dpkg_option in self.dpkg_options.as_deref().unwrap_or(DPKG_OPTIONS).split(',') {
+        let dpkg_options = self.dpkg_options.as_deref().unwrap_or(DPKG_OPTIONS).split(',');
+        for dpkg_option in dpkg_options.map(str::trim).filter(|name| !name.is_empty()) {
             option(format!("Dpkg::Options::=--{dpkg_option}"));
         }
         option(format!("DPkg::Lock::Timeout={}", self.lock_timeout.unwrap_or(60)));
@@ -136,6 +156,7 @@ impl Args {
             (self.force || self.allow_change_held_packages, "--allow-change-held-packages"),
             (self.only_upgrade, "--only-upgrade"),
             (self.autoremove, "--auto-remove"),
+            (self.fail_on_autoremove, "--no-remove"),
             (self.purge, "--purge"),
         ];
         words.extend(
@@ -148,239 +169,165 @@ impl Args {
     }
 }
 
+fn observe(args: &Map<String, Json>) -> Vec<Read> {
+    let request = PackageArgs::<State>::deserialize(CoercingDeserializer(args.clone().into()));
+    request.map_or_else(|_| Vec::new(), |request| reads(&named_packages(&request)).collect())
+}
+
+fn reads(names: &[&str]) -> impl Iterator<Item = Read> + use<> {
+    apt_lists::reads().chain((!names.is_empty()).then(|| dpkg::query(names)))
+}
+
+/// Returns the packages of `request` without `*`, which stands for those that are installed.
+fn named_packages(request: &PackageArgs<State>) -> Vec<&str> {
+    request.names().into_iter().filter(|name| *name != "*").collect()
+}
+
+/// Builds the `apt-get` commands of a task.
+struct AptPlan<'a> {
+    input: &'a ModuleInput,
+    args: &'a Args,
+    lists_updated: bool,
+    plan: ModulePlan,
+}
+
+impl AptPlan<'_> {
+    fn run(&mut self, subcommand: &[&str], names: &[&str], reason: impl Into<String>) {
+        let base = self.args.base_argv();
+        let base: Vec<&str> = base.iter().map(String::as_str).collect();
+        let script = ["/bin/sh", "-c", SCRIPT, "apt", if self.lists_updated { "1" } else { "0" }];
+        let command = change_command(&[&script[..], &base, subcommand, names].concat());
+        let frontend = ("DEBIAN_FRONTEND".to_owned(), "noninteractive".to_owned());
+        let env = [&command.env[..], &[frontend], &self.input.environment].concat();
+        self.plan.change(Change::Run(CommandSpec { env, ..command }), reason);
+    }
+
+    fn install_file(&mut self, host_state: &HostState, deb: &str) -> Result<(), PlanError> {
+        if deb.contains("://") {
+            let path = DOWNLOAD_PATH.to_owned();
+            let request = HttpRequest {
+                url: deb.to_owned(),
+                method: "GET".to_owned(),
+                follow: "all".to_owned(),
+                use_proxy: true,
+                env: self.input.environment.clone(),
+                save: Some(DownloadTarget {
+                    path: path.clone(),
+                    statuses: vec![200],
+                    ..DownloadTarget::default()
+                }),
+                ..HttpRequest::default()
+            };
+            // An earlier download must not be installed if this one fails.
+            self.plan
+                .changes
+                .extend([Change::Remove { path: path.clone() }, Change::Http(Box::new(request))]);
+            self.run(&["install"], &[DOWNLOAD_PATH], format!("{deb} may not be installed"));
+            self.plan.changes.push(Change::Remove { path });
+            return Ok(());
+        }
+        let path = host_state.expand_path(self.input, deb)?;
+        if !dpkg::is_deb_installed(host_state, &path)? {
+            self.run(&["install"], &[&path], format!("{deb} is not installed"));
+        }
+        Ok(())
+    }
+
+    fn set_state(
+        &mut self,
+        host_state: &HostState,
+        names: &[&str],
+        state: State,
+    ) -> Result<(), PlanError> {
+        let entries = dpkg::installed(host_state, names)?;
+        let has = |name: &str, status| entries.iter().any(|entry| entry.matches(name, status));
+        let mut names = names.to_vec();
+        match state {
+            State::Present if !self.args.only_upgrade => {
+                // Only apt knows whether a pattern matches further packages.
+                let is_pattern =
+                    |name: &str| name.split('=').next().is_some_and(|name| name.contains('*'));
+                names.retain(|name| !has(name, "installed") || is_pattern(name));
+                if !names.is_empty() {
+                    self.run(
+                        &["install"],
+                        &names,
+                        format!("{} is not installed", names.join(", ")),
+                    );
+                }
+            }
+            State::Present | State::Latest => {
+                self.run(&["install"], &names, "a newer version of the packages may be available");
+            }
+            State::BuildDep => {
+                self.run(&["build-dep"], &names, "build dependencies may be missing")
+            }
+            State::Fixed => {
+                self.run(&["--fix-broken", "install"], &names, "dependencies may be broken")
+            }
+            State::Absent => {
+                names.retain(|name| {
+                    has(name, "installed") || (self.args.purge && has(name, "config-files"))
+                });
+                if !names.is_empty() {
+                    self.run(&["remove"], &names, format!("{} is installed", names.join(", ")));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
 pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let request: PackageArgs<State> = input.decode()?;
     let state = request.state.unwrap_or(State::Present);
-    let update = request.update_cache && !is_cache_fresh(host_state, args.cache_valid_time)?;
-    let mut plan = ModulePlan::default();
-    let mut lists_updated = false;
-    let mut run = |plan: &mut ModulePlan, subcommand: &[&str], names: &[String], reason: String| {
-        let mut argv = args.base_argv();
-        argv.extend(subcommand.iter().map(ToString::to_string));
-        argv.extend(names.iter().cloned());
-        // Update the package lists only once.
-        let update_flag = if update && !lists_updated { "1" } else { "0" };
-        lists_updated = true;
-        plan.change(apt_change(input, update_flag, &argv), reason);
+    let names = named_packages(&request);
+    if args.deb.is_some() && state != State::Present {
+        return Err(PlanError::failed("deb only supports state=present"));
+    }
+    host_state.require_reads(reads(&names))?;
+    let now = host_state.facts()?.clock_unix_ms / 1000;
+    let updated_at = apt_lists::updated_at(host_state)?;
+    let update = match args.cache_valid_time {
+        0 => request.update_cache,
+        seconds => updated_at + seconds <= now,
     };
-    if let Some(upgrade) =
-        args.upgrade.as_deref().filter(|upgrade| !matches!(*upgrade, "no" | "False"))
+    let mut apt =
+        AptPlan { input, args: &args, lists_updated: update, plan: ModulePlan::default() };
+    let upgrades_all = state == State::Latest && request.names().contains(&"*");
+    match args
+        .upgrade
+        .filter(|upgrade| *upgrade != Upgrade::No)
+        .or(upgrades_all.then_some(Upgrade::Safe))
     {
-        let subcommand: &[&str] = match upgrade {
-            "dist" | "full" => &["dist-upgrade"],
-            _ => &["upgrade", "--with-new-pkgs"],
-        };
-        run(&mut plan, subcommand, &[], "packages may be outdated".to_owned());
+        Some(Upgrade::Dist) => apt.run(&["dist-upgrade"], &[], "packages may be outdated"),
+        Some(_) => apt.run(&["upgrade", "--with-new-pkgs"], &[], "packages may be outdated"),
+        None => {}
     }
     if let Some(deb) = &args.deb {
-        let names = [deb.clone()];
-        if !is_deb_installed(host_state, deb)? {
-            run(&mut plan, &["install"], &names, format!("{deb} is not installed"));
-        }
+        apt.install_file(host_state, deb)?;
     }
-    let names: Vec<String> = request.names().into_iter().map(str::to_owned).collect();
-    let has_no_names = names.is_empty();
-    if !has_no_names {
-        let installed = installed(host_state, &names)?;
-        let is_installed =
-            |name: &String| installed.iter().any(|package| package.matches(name, "installed"));
-        match state {
-            State::Present => {
-                let missing: Vec<String> =
-                    names.into_iter().filter(|name| !is_installed(name)).collect();
-                if !missing.is_empty() {
-                    let reason = format!("{} is not installed", missing.join(", "));
-                    run(&mut plan, &["install"], &missing, reason);
-                }
-            }
-            State::Latest => {
-                run(
-                    &mut plan,
-                    &["install"],
-                    &names,
-                    "a newer version of the packages may be available".to_owned(),
-                );
-            }
-            State::BuildDep => {
-                run(
-                    &mut plan,
-                    &["build-dep"],
-                    &names,
-                    "build dependencies may be missing".to_owned(),
-                );
-            }
-            State::Fixed => {
-                run(
-                    &mut plan,
-                    &["--fix-broken", "install"],
-                    &names,
-                    "dependencies may be broken".to_owned(),
-                );
-            }
-            State::Absent => {
-                let has_leftover_config = |name: &String| {
-                    args.purge
-                        && installed.iter().any(|package| package.matches(name, "config-files"))
-                };
-                let to_remove: Vec<String> = names
-                    .into_iter()
-                    .filter(|name| is_installed(name) || has_leftover_config(name))
-                    .collect();
-                if !to_remove.is_empty() {
-                    let reason = format!("{} is installed", to_remove.join(", "));
-                    run(&mut plan, &["remove"], &to_remove, reason);
-                }
-            }
-        }
+    if !names.is_empty() {
+        apt.set_state(host_state, &names, state)?;
+    } else if state == State::Fixed {
+        apt.run(&["--fix-broken", "install"], &[], "dependencies may be broken");
     } else if args.autoremove {
-        run(&mut plan, &["autoremove"], &[], "some packages may no longer be needed".to_owned());
+        apt.run(&["autoremove"], &[], "some packages may no longer be needed");
     }
     if args.clean || args.autoclean {
         let subcommand = if args.clean { "clean" } else { "autoclean" };
-        run(&mut plan, &[subcommand], &[], "the cache may contain downloaded packages".to_owned());
+        apt.run(&[subcommand], &[], "the cache may contain downloaded packages");
     }
-    if update && has_no_names && plan.changes.is_empty() {
-        let argv = ["apt-get", "--quiet", "update"].map(str::to_owned);
-        plan.change(apt_change(input, "0", &argv), "the package lists may be outdated");
+    let mut plan = apt.plan;
+    // Updating the lists counts as a change only if the task asks for nothing else.
+    let is_incidental = plan.changes.is_empty() && (!names.is_empty() || args.deb.is_some());
+    if update && !(is_incidental && input.check) {
+        plan.changes.insert(0, apt_lists::update(input)?);
+        plan.reasons.insert(0, "the package lists may be outdated".to_owned());
+        plan.changed = is_incidental.then_some(false);
     }
-    plan.set_result("cache_updated", update && !plan.changes.is_empty());
+    plan.set_result("cache_updated", update);
+    plan.set_result("cache_update_time", if update { now } else { updated_at });
     Ok(plan)
-}
-
-fn apt_change(input: &ModuleInput, update: &str, words: &[String]) -> Change {
-    let mut argv = vec!["/bin/sh", "-c", SCRIPT, "apt", update];
-    argv.extend(words.iter().map(String::as_str));
-    let command = change_command(&argv);
-    let defaults =
-        [("DEBIAN_FRONTEND", "noninteractive")].map(|(name, value)| (name.into(), value.into()));
-    let env = command
-        .env
-        .iter()
-        .cloned()
-        .chain(defaults)
-        .chain(input.environment.iter().cloned())
-        .collect();
-    Change::Run(CommandSpec { env, ..command })
-}
-
-/// Returns whether the package lists were updated less than `seconds` ago.
-fn is_cache_fresh(host_state: &HostState, seconds: u64) -> Result<bool, PlanError> {
-    if seconds == 0 {
-        return Ok(false);
-    }
-    let now = host_state.facts()?.clock_unix_ms / 1000;
-    let paths = ["/var/lib/apt/periodic/update-success-stamp", "/var/lib/apt/lists"];
-    host_state.require_reads(paths.iter().map(|path| path_read(path, false)))?;
-    for path in paths {
-        if let Some(facts) = host_state.path(path, false)? {
-            let updated_at =
-                u64::try_from(facts.inode.modified_ns / 1_000_000_000).unwrap_or_default();
-            return Ok(updated_at + seconds > now);
-        }
-    }
-    Ok(false)
-}
-
-/// A package's entry in the dpkg database.
-struct DpkgPackage {
-    status: String,
-    name: String,
-    architecture: String,
-    version: String,
-}
-
-impl DpkgPackage {
-    /// Returns whether the package has `status` and matches `wanted`, a name with an optional
-    /// architecture and version.
-    fn matches(&self, wanted: &str, status: &str) -> bool {
-        let (name, version) = wanted.split_once('=').map_or((wanted, "*"), |pair| pair);
-        let (name, architecture) = name.split_once(':').map_or((name, None), |(a, b)| (a, Some(b)));
-        self.status == status
-            && wildcard_matches(name, &self.name)
-            && architecture.is_none_or(|wanted| wanted == self.architecture)
-            && wildcard_matches(version, &self.version)
-    }
-}
-
-/// Returns whether `text` matches `pattern`, in which `*` matches any string.
-fn wildcard_matches(pattern: &str, text: &str) -> bool {
-    let Some((head, tail)) = pattern.split_once('*') else { return pattern == text };
-    let Some(rest) = text.strip_prefix(head) else { return false };
-    if tail.is_empty() {
-        return true;
-    }
-    rest.char_indices()
-        .any(|(index, _)| rest.get(index..).is_some_and(|rest| wildcard_matches(tail, rest)))
-}
-
-fn installed(host_state: &HostState, names: &[String]) -> Result<Vec<DpkgPackage>, PlanError> {
-    let format = "--showformat=${db:Status-Status}\\t${Package}\\t${Architecture}\\t${Version}\\n";
-    let unversioned = names.iter().map(|name| name.split('=').next().unwrap_or_default());
-    let argv: Vec<&str> =
-        ["dpkg-query", "--show", format, "--"].into_iter().chain(unversioned).collect();
-    // A non-zero exit status only means that a package is unknown.
-    let output = text(&host_state.output(&query_command(&argv))?.stdout);
-    let packages = output.lines().filter_map(|line| {
-        let fields: Vec<&str> = line.split('\t').collect();
-        let [status, name, architecture, version] = fields.as_slice() else { return None };
-        let [status, name, architecture, version] =
-            [status, name, architecture, version].map(|field| (*field).to_owned());
-        Some(DpkgPackage { status, name, architecture, version })
-    });
-    Ok(packages.collect())
-}
-
-/// Returns whether the package file at `path` is installed in the same version.
-fn is_deb_installed(host_state: &HostState, path: &str) -> Result<bool, PlanError> {
-    let format = "--showformat=${Package}=${Version}";
-    let Some(name) = host_state.command_stdout(&["dpkg-deb", "--show", format, path])? else {
-        return Ok(false);
-    };
-    Ok(installed(host_state, std::slice::from_ref(&name))?
-        .iter()
-        .any(|package| package.matches(&name, "installed")))
-}
-
-#[cfg(test)]
-mod tests {
-    use k3sup_rs_cluster::protocol::{Change, Output, Read, ReadResult};
-    use serde_json::{Value as Json, json};
-
-    use crate::modules::tests::{input, plan_with};
-
-    fn command(args: Json) -> Option<String> {
-        let output = "installed\tcurl\tamd64\t7.88.1-10\nconfig-files\tvim\tamd64\t9\n";
-        let plan = plan_with("apt", &input(args), |read| match read {
-            Read::Command(_) => ReadResult::Output(Output {
-                stdout: output.as_bytes().to_vec().into(),
-                ..Output::default()
-            }),
-            other => panic!("{other:?}"),
-        });
-        let plan = plan.unwrap();
-        let Some(Change::Run(spec)) = plan.changes.first() else { return None };
-        let words: Vec<&str> = spec.argv.iter().map(String::as_str).collect();
-        let plain = words.iter().skip(4).filter(|word| !word.contains("::") && **word != "-o");
-        Some(plain.copied().collect::<Vec<_>>().join(" "))
-    }
-
-    #[test]
-    fn only_missing_packages_are_installed() {
-        let apt = |rest: &str| Some(format!("0 apt-get --quiet --yes {rest}"));
-        for (args, wanted) in [
-            (json!({"name": "curl"}), None),
-            (json!({"name": ["curl", "vim"]}), apt("install vim")),
-            (json!({"name": "curl=7.88*"}), None),
-            (json!({"name": "curl=8.0"}), apt("install curl=8.0")),
-            (json!({"name": "curl", "state": "absent"}), apt("remove curl")),
-            (json!({"name": "vim", "state": "absent"}), None),
-            (json!({"name": "vim", "state": "absent", "purge": true}), apt("--purge remove vim")),
-            (json!({"name": "curl", "state": "latest"}), apt("install curl")),
-            (json!({"upgrade": "dist"}), apt("dist-upgrade")),
-            (json!({"update_cache": true}), Some("0 apt-get --quiet update".to_owned())),
-        ] {
-            assert_eq!(command(args.clone()), wanted, "{args}");
-        }
-    }
 }

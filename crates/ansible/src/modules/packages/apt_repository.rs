@@ -3,12 +3,12 @@
 use k3sup_rs_cluster::protocol::{Change, Read, ReadResult};
 use serde::Deserialize;
 
+use super::apt_lists;
 use crate::modules::args::State;
-use crate::modules::files::edit::{EditArgs, EditableFile, file_read};
-use crate::modules::host_commands::run;
+use crate::modules::files::edit::{EditArgs, EditableFile, ensure_final_newline, file_read, lines};
+use crate::modules::host_commands::{observe_any_change, run};
 use crate::modules::types::{
-    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
-    unexpected_response,
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
 
 /// The main apt sources list.
@@ -23,14 +23,13 @@ pub(crate) static APT_REPOSITORY: ModuleSpec = module_spec(
         "update_cache",
         "update-cache",
         "filename",
-        "codename",
         "install_python_apt",
         "validate_certs",
         "update_cache_retries",
         "update_cache_retry_max_delay",
     ],
     &["repo"],
-    no_reads,
+    observe_any_change,
     plan,
 );
 
@@ -80,21 +79,55 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     plan.set_result("repo", args.repo.as_str());
     plan.set_result("state", if present { "present" } else { "absent" });
     let lists = lists(host_state)?;
-    if args.repo.starts_with("ppa:") {
-        let name = args.repo.trim_start_matches("ppa:");
+    if let Some(name) = args.repo.strip_prefix("ppa:") {
         let exists = lists.iter().any(|(_, text)| {
             text.lines().filter_map(source).any(|(enabled, line)| enabled && line.contains(name))
         });
         if exists != present {
             let remove = if present { &[][..] } else { &["--remove"] };
-            let argv = [&["add-apt-repository", "--yes"], remove, &[args.repo.as_str()]].concat();
+            let argv =
+                [&["add-apt-repository", "--yes", "--no-update"], remove, &[args.repo.as_str()]]
+                    .concat();
             plan.change(
                 run(&argv),
                 format!("{} is {}present", args.repo, if exists { "" } else { "not " }),
             );
         }
-        return Ok(plan);
+        let unused = ["filename", "mode", "validate_certs"];
+        plan.warn_unused(input, &unused, "add-apt-repository manages a PPA");
+    } else {
+        plan_source(input, host_state, &args, &lists, &mut plan)?;
     }
+    let paths = |is_removed: bool| -> Vec<String> {
+        let changed = plan.changes.iter().filter_map(|change| match change {
+            Change::Remove { path } if is_removed => Some(path),
+            Change::PutFile { path, .. }
+                if !is_removed && lists.iter().all(|(old, _)| old != path) =>
+            {
+                Some(path)
+            }
+            _ => None,
+        });
+        changed.cloned().collect()
+    };
+    let (added, removed) = (paths(false), paths(true));
+    plan.set_result("sources_added", added);
+    plan.set_result("sources_removed", removed);
+    if !plan.changes.is_empty() && args.update_cache.unwrap_or(true) {
+        plan.changes.push(apt_lists::update(input)?);
+    }
+    Ok(plan)
+}
+
+/// Adds the changes to `lists` that make a `deb` line present or absent.
+fn plan_source(
+    input: &ModuleInput,
+    host_state: &HostState,
+    args: &Args,
+    lists: &[(String, String)],
+    plan: &mut ModulePlan,
+) -> Result<(), PlanError> {
+    let present = args.state == State::Present;
     let Some((_, wanted)) = source(&args.repo).filter(|(enabled, _)| *enabled) else {
         let reason =
             format!("`{}` is not a valid source: expected `deb URL SUITE COMPONENT…`", args.repo);
@@ -102,7 +135,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     };
     let matching_source = |line: &str| source(line).filter(|(_, source)| *source == wanted);
     let mut is_listed = false;
-    for (path, text) in &lists {
+    for (path, text) in lists {
         let mut lines: Vec<String> = Vec::new();
         for line in text.lines() {
             match matching_source(line) {
@@ -134,18 +167,17 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         }
     }
     if present && !is_listed {
-        let name = args.filename.unwrap_or_else(|| list_file_name(&wanted));
+        let name = args.filename.clone().unwrap_or_else(|| list_file_name(&wanted));
         let path = if name.starts_with('/') { name } else { format!("{SOURCES}.d/{name}") };
         let path = format!("{}.list", path.trim_end_matches(".list"));
         let file = EditableFile::open(host_state, &path)?;
-        let after = format!("{}{wanted}\n", file.content.clone().unwrap_or_default());
+        let mut lines = lines(file.content.as_deref().unwrap_or_default());
+        ensure_final_newline(&mut lines);
+        let after = format!("{}{wanted}\n", lines.concat());
         let file_plan = file.plan_write(input, host_state, &EditArgs::for_path(&path), after)?;
         plan.merge(file_plan);
     }
-    if !plan.changes.is_empty() && args.update_cache.unwrap_or(true) {
-        plan.changes.push(run(&["apt-get", "--quiet", "update"]));
-    }
-    Ok(plan)
+    Ok(())
 }
 
 /// Returns the path and content of every sources list.

@@ -1,16 +1,18 @@
 //! The `dnf` and `yum` modules: manage packages on RHEL, Fedora and their derivatives.
 
-use k3sup_rs_cluster::protocol::{Change, CommandSpec};
+use k3sup_rs_cluster::protocol::ChangeResult;
 use serde::Deserialize;
+use serde_json::{Map, Value as Json};
 
-use super::package::{PackageArgs, State, conclude};
-use crate::modules::host_commands::{change_command, query_command, text};
+use super::package::{self, PackageArgs, State};
+use crate::modules::host_commands::{outputs, query_command, run, text};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-/// Runs `dnf`, or `yum` if `dnf` is not installed.
-const SCRIPT: &str = r#"exec "$(command -v dnf || command -v yum || echo dnf)" "$@""#;
+/// Runs the program `$0`, or else `dnf` or `yum`, whichever is installed.
+const SCRIPT: &str =
+    r#"exec "$(command -v "$0" || command -v dnf || command -v yum || echo dnf)" "$@""#;
 
 const KEYS: &[&str] = &[
     "name",
@@ -42,7 +44,6 @@ const KEYS: &[&str] = &[
     "allow_downgrade",
     "update_only",
     "use_backend",
-    "use",
 ];
 
 pub(crate) static DNF: ModuleSpec =
@@ -68,8 +69,8 @@ struct Args {
     install_weak_deps: Option<bool>,
     #[serde(default)]
     allowerasing: bool,
-    #[serde(default)]
-    nobest: bool,
+    nobest: Option<bool>,
+    best: Option<bool>,
     #[serde(default)]
     skip_broken: bool,
     #[serde(default)]
@@ -84,14 +85,34 @@ struct Args {
     #[serde(default)]
     cacheonly: bool,
     sslverify: Option<bool>,
-    #[serde(default)]
-    allow_downgrade: bool,
+    validate_certs: Option<bool>,
+    use_backend: Option<Backend>,
+    allow_downgrade: Option<bool>,
     #[serde(default)]
     update_only: bool,
 }
 
+/// The generation of dnf to run.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Backend {
+    #[serde(alias = "dnf", alias = "yum")]
+    Auto,
+    #[serde(alias = "yum4")]
+    Dnf4,
+    Dnf5,
+}
+
 impl Args {
-    fn options(&self) -> Vec<String> {
+    fn program(&self) -> &'static str {
+        match self.use_backend {
+            None | Some(Backend::Auto) => "dnf",
+            Some(Backend::Dnf4) => "dnf-3",
+            Some(Backend::Dnf5) => "dnf5",
+        }
+    }
+
+    fn options(&self, names: &[&str]) -> Vec<String> {
         let mut words = vec!["--assumeyes".to_owned()];
         let list = |name: &str, values: &[String]| {
             let values = values.iter().filter(|value| !value.is_empty());
@@ -112,17 +133,22 @@ impl Args {
                 value.as_ref().map(|value| format!("--{name}={value}"))
             }),
         );
+        let best = self.best.or(self.nobest.map(|nobest| !nobest));
+        // `validate_certs` applies only to packages that are named by URL.
+        let skips_verification =
+            self.validate_certs == Some(false) && names.iter().any(|name| name.contains("://"));
         let flags = [
             (self.disable_gpg_check, "--nogpgcheck"),
             (self.install_weak_deps == Some(false), "--setopt=install_weak_deps=False"),
             (self.allowerasing, "--allowerasing"),
-            (self.nobest, "--nobest"),
+            (best == Some(true), "--best"),
+            (best == Some(false), "--nobest"),
             (self.skip_broken, "--skip-broken"),
             (self.security, "--security"),
             (self.bugfix, "--bugfix"),
             (self.download_only, "--downloadonly"),
             (self.cacheonly, "--cacheonly"),
-            (self.sslverify == Some(false), "--setopt=sslverify=False"),
+            (self.sslverify == Some(false) || skips_verification, "--setopt=sslverify=False"),
         ];
         words.extend(
             flags.iter().filter(|(enabled, _)| *enabled).map(|(_, flag)| (*flag).to_owned()),
@@ -134,110 +160,125 @@ impl Args {
 pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let request: PackageArgs = input.decode()?;
-    let mut plan = ModulePlan::default();
-    let run = |plan: &mut ModulePlan, subcommand: &str, names: &[&str], reason: String| {
-        let options = args.options();
-        let mut argv = vec!["/bin/sh", "-c", SCRIPT, "dnf"];
-        argv.extend(options.iter().map(String::as_str));
-        argv.push(subcommand);
-        argv.extend(names);
-        let command = change_command(&argv);
-        let env = command.env.iter().chain(&input.environment).cloned().collect();
-        plan.change(Change::Run(CommandSpec { env, ..command }), reason);
-    };
     let names = request.names();
+    let state =
+        request.state.unwrap_or(if args.autoremove { State::Absent } else { State::Present });
+    let has_version = |name: &&str| {
+        name.split('-').skip(1).any(|part| part.starts_with(|c: char| c.is_ascii_digit()))
+    };
+    if args.allow_downgrade == Some(false)
+        && state != State::Absent
+        && names.iter().any(has_version)
+    {
+        return Err(PlanError::failed(
+            "`allow_downgrade: false` is not supported with a version in `name`: dnf installs that version even if it is older",
+        ));
+    }
+    let mut plan = ModulePlan::default();
+    plan.warn_unused(input, &["lock_timeout"], "dnf waits until it gets the lock");
+    let add = |plan: &mut ModulePlan, subcommand: &str, names: &[&str], reason: &str| {
+        let options = args.options(names);
+        let options: Vec<&str> = options.iter().map(String::as_str).collect();
+        let script = ["/bin/sh", "-c", SCRIPT, args.program()];
+        plan.change(run(&[&script[..], &options, &[subcommand], names].concat()), reason);
+    };
+    if request.update_cache && !input.check {
+        // `makecache` alone keeps lists that have not expired.
+        add(&mut plan, "clean", &["expire-cache"], "the package lists may be outdated");
+        if names.is_empty() {
+            add(&mut plan, "makecache", &[], "the package lists are needed");
+        }
+    }
+    let update_count = plan.changes.len();
     // Groups, files and URLs are left to the package manager to check.
     let is_plain =
         |name: &&str| !name.starts_with('@') && !name.contains(['/', '*', '?', '>', '<', '=']);
     let queryable: Vec<&str> = names.iter().copied().filter(is_plain).collect();
-    let installed = installed(host_state, &queryable)?;
-    let is_installed =
-        |name: &&str| is_plain(name) && installed.iter().any(|queryable| queryable == name);
-    let state =
-        request.state.unwrap_or(if args.autoremove { State::Absent } else { State::Present });
-    match state {
-        State::Present => {
-            let missing: Vec<&str> =
-                names.iter().copied().filter(|name| !is_installed(name)).collect();
-            if !missing.is_empty() {
-                if request.update_cache {
-                    run(
-                        &mut plan,
-                        "makecache",
-                        &[],
-                        "the package lists may be outdated".to_owned(),
-                    );
-                }
-                let reason = format!("{} is not installed", missing.join(", "));
-                let subcommand = if args.update_only { "upgrade" } else { "install" };
-                run(&mut plan, subcommand, &missing, reason);
-                if args.allow_downgrade && missing.iter().any(|name| name.contains('-')) {
-                    plan.reasons.push("an older version may have been requested".to_owned());
-                }
-            } else if request.update_cache && names.is_empty() {
-                run(&mut plan, "makecache", &[], "the package lists may be outdated".to_owned());
-                plan.changed = Some(false);
-            }
+    let installed = installed(host_state, &args, &queryable)?;
+    let is_installed = |name: &&str| installed.iter().any(|queryable| queryable == name);
+    let select = |keep: &dyn Fn(&&str) -> bool| -> Vec<&str> {
+        names.iter().copied().filter(keep).collect()
+    };
+    if state == State::Absent {
+        let to_remove = select(&|name| is_installed(name) || !is_plain(name));
+        if !to_remove.is_empty() {
+            add(&mut plan, "remove", &to_remove, &format!("{} is installed", to_remove.join(", ")));
         }
-        State::Latest => {
-            let to_install: Vec<&str> = names
-                .iter()
-                .copied()
-                .filter(|name| !is_installed(name) && *name != "*" && !args.update_only)
-                .collect();
-            if !to_install.is_empty() {
-                run(
-                    &mut plan,
-                    "install",
-                    &to_install,
-                    format!("{} may not be installed", to_install.join(", ")),
-                );
-            }
-            let to_upgrade: Vec<&str> =
-                names.iter().copied().filter(|name| !to_install.contains(name)).collect();
-            if !to_upgrade.is_empty() {
-                let to_upgrade: &[&str] = if to_upgrade.contains(&"*") { &[] } else { &to_upgrade };
-                run(
-                    &mut plan,
-                    "upgrade",
-                    to_upgrade,
-                    "a newer version of the packages may be available".to_owned(),
-                );
-            }
+        if args.autoremove {
+            add(&mut plan, "autoremove", &[], "some packages may no longer be needed");
         }
-        State::Absent => {
-            let to_remove: Vec<&str> = names
-                .iter()
-                .copied()
-                .filter(|name| is_installed(name) || !is_plain(name))
-                .collect();
-            if !to_remove.is_empty() {
-                run(
-                    &mut plan,
-                    "remove",
-                    &to_remove,
-                    format!("{} is installed", to_remove.join(", ")),
-                );
-            }
-            if args.autoremove {
-                run(
-                    &mut plan,
-                    "autoremove",
-                    &[],
-                    "some packages may no longer be needed".to_owned(),
-                );
-            }
+    } else {
+        let is_latest = state == State::Latest;
+        let to_install = select(&|name| {
+            !(is_installed(name) || (is_latest && (args.update_only || *name == "*")))
+        });
+        if !to_install.is_empty() {
+            add(
+                &mut plan,
+                "install",
+                &to_install,
+                &format!("{} is not installed", to_install.join(", ")),
+            );
+        }
+        let to_upgrade = select(&|name| {
+            is_latest && !to_install.contains(name) && (is_installed(name) || !is_plain(name))
+        });
+        if !to_upgrade.is_empty() {
+            let to_upgrade: &[&str] = if to_upgrade.contains(&"*") { &[] } else { &to_upgrade };
+            add(
+                &mut plan,
+                "upgrade",
+                to_upgrade,
+                "a newer version of the packages may be available",
+            );
         }
     }
+    if plan.changes.len() == update_count {
+        plan.changed = Some(false);
+        plan.set_result("msg", "Nothing to do");
+    }
+    plan.set_result("rc", 0);
+    plan.set_result("results", Vec::<Json>::new());
+    plan.set_result("failures", Vec::<Json>::new());
     Ok(plan)
 }
 
+fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    package::conclude(input, result, change_results);
+    let results = outputs(change_results).flat_map(|output| transaction(&text(&output.stdout)));
+    result.insert("results".to_owned(), results.collect());
+    result.entry("msg").or_insert_with(|| "".into());
+}
+
+/// Returns a line such as `Installed: vim-9.0-1.x86_64` for each package in dnf's transaction table.
+fn transaction(output: &str) -> Vec<String> {
+    let mut verb = None;
+    let mut results = Vec::new();
+    for line in output.lines().take_while(|line| !line.starts_with("Transaction Summary")) {
+        match (line.starts_with(' '), line.split_whitespace().collect::<Vec<_>>().as_slice()) {
+            (false, [heading, ..]) if line.ends_with(':') => {
+                verb = Some(if heading.starts_with("Removing") { "Removed" } else { "Installed" });
+            }
+            (true, [name, architecture, version, _, ..]) if *name != "replacing" => {
+                results.extend(verb.map(|verb| format!("{verb}: {name}-{version}.{architecture}")));
+            }
+            _ => {}
+        }
+    }
+    results
+}
+
 /// Returns those of `names` that are installed or provided by an installed package.
-fn installed(host_state: &HostState, names: &[&str]) -> Result<Vec<String>, PlanError> {
+fn installed(
+    host_state: &HostState,
+    args: &Args,
+    names: &[&str],
+) -> Result<Vec<String>, PlanError> {
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    let argv = [&["rpm", "--query", "--whatprovides", "--"], names].concat();
+    let root = args.installroot.as_deref().unwrap_or("/");
+    let argv = [&["rpm", "--root", root, "--query", "--whatprovides", "--"], names].concat();
     let output = text(&host_state.output(&query_command(&argv))?.stdout);
     // rpm prints one line per name, in order: the providing package, or that there is none.
     let is_missing = |name: &&&str| {

@@ -7,8 +7,9 @@ use k3sup_rs_cluster::protocol::{Change, ChangeResult, PackageAction, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::{apt, dnf};
-use crate::modules::host_commands::{outputs, text};
+use super::{apt, dnf, pacman};
+use crate::modules::args::text as argument;
+use crate::modules::host_commands::{outputs, run, text};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
@@ -60,10 +61,39 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let names = request.name;
     let facts = host_state.packages(&names)?;
     if input.ones_own {
-        match facts.manager.as_deref() {
-            Some("apt") => return apt::plan(input, host_state),
-            Some("dnf") => return dnf::plan(input, host_state),
-            _ => {}
+        let requested = argument(&input.args, &["use"]).and_then(|name| name.rsplit('.').next());
+        let manager = requested.filter(|name| *name != "auto").or(facts.manager.as_deref());
+        let spec = match manager {
+            Some("apt") => Some(&apt::APT),
+            Some("dnf" | "dnf5" | "yum") => Some(&dnf::DNF),
+            Some("pacman") => Some(&pacman::PACMAN),
+            Some(other) if manager != facts.manager.as_deref() => {
+                let reason = format!(
+                    "`use: {other}` is not supported on this host; call that module directly"
+                );
+                return Err(PlanError::Failed(reason));
+            }
+            _ => None,
+        };
+        let is_known = |key: &str| {
+            PACKAGE.keys.contains(&key) || spec.is_some_and(|spec| spec.keys.contains(&key))
+        };
+        if let Some(key) = input.args.keys().find(|key| !is_known(key)) {
+            let manager = manager.unwrap_or("package manager's");
+            return Err(PlanError::failed(format!(
+                "Unsupported parameters for (package) module: {key}. If the {manager} module has it, call that module directly"
+            )));
+        }
+        if let Some(spec) = spec {
+            return (spec.plan)(input, host_state);
+        }
+        if manager == Some("apk") && request.state == Some(State::Latest) {
+            let mut argv = vec!["apk", "add", "--upgrade"];
+            argv.extend(request.update_cache.then_some("--update-cache"));
+            argv.extend(names.iter().map(String::as_str));
+            let mut plan = ModulePlan::default();
+            plan.change(run(&argv), "a newer version of the packages may be available");
+            return Ok(plan);
         }
     }
     if names.is_empty() {
@@ -92,7 +122,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     Ok(plan)
 }
 
-/// Sets `changed` from the summary that apt or dnf prints.
+/// Sets `changed` from the summary that the package manager prints.
 pub(crate) fn conclude(
     _: &ModuleInput,
     result: &mut Map<String, Json>,
@@ -128,6 +158,16 @@ fn is_changed(stdout: &str) -> Option<bool> {
         };
         return Some(summaries.iter().any(has_changes));
     }
+    // apk ends with `OK: 9 MiB in 20 packages`, after a line such as `(1/2) Upgrading musl`.
+    if stdout.lines().last().is_some_and(|line| line.starts_with("OK: ")) {
+        return Some(stdout.lines().any(|line| line.starts_with('(')));
+    }
+    if stdout.lines().any(|line| line.trim() == "there is nothing to do") {
+        return Some(false);
+    }
+    if stdout.contains(":: Processing package changes") {
+        return Some(true);
+    }
     let no_op_count = stdout.lines().filter(|line| line.starts_with("Nothing to do")).count();
     let complete_count = stdout.lines().filter(|line| line.starts_with("Complete!")).count();
     (no_op_count + complete_count > 0)
@@ -148,6 +188,10 @@ mod tests {
             ),
             ("Dependencies resolved.\nNothing to do.\nComplete!", Some(false)),
             ("Transaction Summary\nInstall 1 Package\nComplete!", Some(true)),
+            ("(1/1) Upgrading musl (1.2.4-r0 -> 1.2.5-r0)\nOK: 9 MiB in 20 packages", Some(true)),
+            ("OK: 9 MiB in 20 packages", Some(false)),
+            (":: Starting full system upgrade...\n there is nothing to do", Some(false)),
+            (":: Processing package changes...\ninstalling vim...", Some(true)),
             ("Hit:1 http://deb", None),
         ] {
             assert_eq!(is_changed(stdout), changed, "{stdout}");

@@ -2,19 +2,22 @@
 
 use serde::Deserialize;
 
-use super::package::{PackageArgs, State};
+use super::package::{PackageArgs, State, conclude};
 use crate::modules::host_commands::{query_command, run, text};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-pub(crate) static PACMAN: ModuleSpec = module_spec(
-    "pacman",
-    &["name", "pkg", "package", "state", "force", "update_cache", "upgrade", "extra_args"],
-    &["name|pkg|package|update_cache|upgrade"],
-    no_reads,
-    plan,
-);
+pub(crate) static PACMAN: ModuleSpec = ModuleSpec {
+    conclude,
+    ..module_spec(
+        "pacman",
+        &["name", "pkg", "package", "state", "force", "update_cache", "upgrade", "extra_args"],
+        &["name|pkg|package|update_cache|upgrade"],
+        no_reads,
+        plan,
+    )
+};
 
 #[derive(Deserialize)]
 struct Args {
@@ -35,16 +38,27 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         .map_err(|error| PlanError::failed(format!("argument `extra_args`: {error}")))?;
     let mut plan = ModulePlan::default();
     let add_change = |plan: &mut ModulePlan, operation: &[&str], names: &[&str], reason: String| {
-        let extra_args: Vec<&str> = extra_args.iter().map(String::as_str).collect();
+        // `extra_args` applies only to installing and removing packages.
+        let extra_args: Vec<&str> =
+            extra_args.iter().map(String::as_str).filter(|_| !names.is_empty()).collect();
+        if !names.is_empty() {
+            plan.set_result("packages", names.to_vec());
+        }
         plan.change(
             run(&[&["pacman"], operation, &["--noconfirm"], &extra_args, names].concat()),
             reason,
         );
     };
+    plan.set_result("cache_updated", request.update_cache);
+    plan.set_result("packages", Vec::<String>::new());
     if request.update_cache {
         add_change(
             &mut plan,
-            &["--sync", "--refresh"],
+            if args.force {
+                &["--sync", "--refresh", "--refresh"]
+            } else {
+                &["--sync", "--refresh"]
+            },
             &[],
             "the package lists may be outdated".to_owned(),
         );

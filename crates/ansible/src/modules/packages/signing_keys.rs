@@ -1,8 +1,11 @@
 //! The `apt_key` and `rpm_key` modules: manage trusted package signing keys.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, HttpRequest, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{
+    Change, ChangeResult, CommandSpec, HttpRequest, Read, ReadResult,
+};
 use serde::Deserialize;
+use serde_json::{Map, Value as Json};
 
 use crate::modules::files::edit::file_read;
 use crate::modules::host_commands::{change_command, conclude_self_reported};
@@ -12,7 +15,7 @@ use crate::modules::types::{
 };
 
 /// The `apt_key` script. Its arguments are `present` or `absent`, the key ID, a key server and a
-/// keyring. It reads the key from stdin.
+/// keyring. It reads the key from stdin, and prints the IDs of the keys before and after.
 const APT_KEY_SCRIPT: &str = r#"
 state=$1 id=$2 server=$3 ring=$4
 command -v apt-key >/dev/null || {
@@ -33,7 +36,9 @@ elif [ -n "$server" ]; then
 else
   apt-key "$@" add - >/dev/null 2>&1 || { echo "the file is not a key" >&2; exit 1; }
 fi
-if [ "$(list "$@")" = "$before" ]; then echo unchanged; else echo changed; fi
+after=$(list "$@")
+for keys in "$before" "$after"; do echo "ids" $(echo "$keys" | awk -F: '/^pub/ {print $5}'); done
+if [ "$after" = "$before" ]; then echo unchanged; else echo changed; fi
 "#;
 
 /// The `rpm_key` script. Its arguments are `present` or `absent`, and the key ID if only the ID was
@@ -61,7 +66,7 @@ fi
 "#;
 
 pub(crate) static APT_KEY: ModuleSpec = ModuleSpec {
-    conclude: conclude_self_reported,
+    conclude: conclude_apt_key,
     ..module_spec(
         "apt_key",
         &["id", "url", "data", "file", "keyring", "keyserver", "state", "validate_certs"],
@@ -142,6 +147,11 @@ fn file(input: &ModuleInput, host_state: &HostState, path: &str) -> Result<Bytes
 fn plan_apt_key(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let state = args.state()?;
+    if !input.is_set("id") && (state == "absent" || args.keyserver.is_some()) {
+        return Err(PlanError::failed(
+            "`id` is required with `keyserver` and with `state: absent`",
+        ));
+    }
     let key = match (&args.data, &args.url, &args.file) {
         _ if state == "absent" => None,
         (Some(data), ..) => Some(Bytes::from(data.clone())),
@@ -158,6 +168,28 @@ fn plan_apt_key(input: &ModuleInput, host_state: &HostState) -> Result<ModulePla
     let change = Change::Run(CommandSpec { stdin: key, ..spec });
     plan.change(change, "the host's trusted keys may differ");
     Ok(plan)
+}
+
+fn conclude_apt_key(
+    input: &ModuleInput,
+    result: &mut Map<String, Json>,
+    change_results: &[ChangeResult],
+) {
+    conclude_self_reported(input, result, change_results);
+    let Some(Json::String(stdout)) = result.remove("stdout") else { return };
+    let lists = stdout.lines().filter_map(|line| line.strip_prefix("ids"));
+    let lists: Vec<Vec<&str>> = lists.map(|line| line.split_whitespace().collect()).collect();
+    let [before, after] = lists.as_slice() else { return };
+    result.insert("before".to_owned(), before.clone().into());
+    result.insert("after".to_owned(), after.clone().into());
+    let given = input.decode::<Args>().ok().and_then(|args| args.id);
+    let added = after.iter().find(|id| !before.contains(id));
+    let Some(id) = given.as_deref().or(added.copied()) else { return };
+    let id = id.to_uppercase().replace(' ', "");
+    let id = id.trim_start_matches("0X");
+    for (key, length) in [("id", id.len()), ("key_id", id.len()), ("fp", 16), ("short_id", 8)] {
+        result.insert(key.to_owned(), id.get(id.len().saturating_sub(length)..).into());
+    }
 }
 
 fn plan_rpm_key(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {

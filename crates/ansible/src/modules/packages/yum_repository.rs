@@ -5,9 +5,11 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use crate::modules::args::{State, file_keys};
+use crate::modules::coerce::CoercingDeserializer;
 use crate::modules::files::edit::{EditArgs, EditableFile};
+use crate::modules::host_commands::observe_any_change;
 use crate::modules::types::{
-    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
 
 /// The keys of a repository section (yum.conf(5)), in the order in which Ansible writes them.
@@ -48,6 +50,29 @@ const KEYS: &[&str] = &[
     "throttle",
     "timeout",
     "username",
+];
+
+/// The keys whose values are booleans.
+const FLAGS: &[&str] = &[
+    "async",
+    "countme",
+    "enabled",
+    "enablegroups",
+    "gpgcheck",
+    "module_hotfixes",
+    "repo_gpgcheck",
+    "s3_enabled",
+    "skip_if_unavailable",
+    "sslverify",
+];
+
+/// The keys that have an alias.
+const ALIASES: &[(&str, &str)] = &[
+    ("exclude", "excludepkgs"),
+    ("sslcacert", "ca_cert"),
+    ("sslclientcert", "client_cert"),
+    ("sslclientkey", "client_key"),
+    ("sslverify", "validate_certs"),
 ];
 
 pub(crate) static YUM_REPOSITORY: ModuleSpec = module_spec(
@@ -92,12 +117,15 @@ pub(crate) static YUM_REPOSITORY: ModuleSpec = module_spec(
         "sslclientkey",
         "sslverify",
         "validate_certs",
+        "ca_cert",
+        "client_cert",
+        "client_key",
         "throttle",
         "timeout",
         "username"
     ],
     &["name"],
-    no_reads,
+    observe_any_change,
     plan,
 );
 
@@ -117,12 +145,16 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if present && args.description.is_none() {
         return Err(PlanError::failed("argument `description` is missing"));
     }
-    let directory = args.reposdir.as_deref().unwrap_or("/etc/yum.repos.d");
+    if present && !["baseurl", "mirrorlist", "metalink"].iter().any(|key| input.is_set(key)) {
+        return Err(PlanError::failed("one of `baseurl`, `mirrorlist` and `metalink` is required"));
+    }
+    let directory =
+        host_state.expand_path(input, args.reposdir.as_deref().unwrap_or("/etc/yum.repos.d"))?;
     let file = args.file.as_deref().unwrap_or(&args.name);
     let path = format!("{}/{file}.repo", directory.trim_end_matches('/'));
     let editable = EditableFile::open(host_state, &path)?;
     let before = editable.content.clone().unwrap_or_default();
-    let section = present.then(|| section(&args, &input.args));
+    let section = present.then(|| section(&args, &input.args)).transpose()?;
     let after = with_section(&before, &args.name, section.as_deref());
     let mut plan = if after == before {
         editable.plan_unchanged(input, host_state)?
@@ -136,38 +168,39 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     } else {
         editable.plan_write(input, host_state, &EditArgs::for_path(&path), after)?
     };
+    if input.is_set("password") || input.is_set("proxy_password") {
+        plan.diffs.clear();
+    }
+    plan.set_result("dest", path);
     plan.set_result("repo", args.name);
     plan.set_result("state", if present { "present" } else { "absent" });
     Ok(plan)
 }
 
-fn section(args: &Args, raw_args: &Map<String, Json>) -> String {
-    let value = |key: &str| {
-        let value = match key {
-            "name" => return args.description.clone(),
-            "exclude" => raw_args.get(key).or(raw_args.get("excludepkgs")),
-            "sslverify" => raw_args.get(key).or(raw_args.get("validate_certs")),
-            key => raw_args.get(key),
+fn section(args: &Args, raw_args: &Map<String, Json>) -> Result<String, PlanError> {
+    let mut section = format!("[{}]\n", args.name);
+    for key in KEYS {
+        let argument = if *key == "name" { "description" } else { key };
+        let alias = ALIASES.iter().find(|(name, _)| name == key).map(|(_, alias)| *alias);
+        let value = raw_args.get(argument).or_else(|| raw_args.get(alias?));
+        let Some(value) = value.filter(|value| !value.is_null()) else { continue };
+        let value = CoercingDeserializer(value.clone());
+        let text = match *key {
+            "baseurl" | "gpgkey" => Vec::<String>::deserialize(value).map(|urls| urls.join("\n")),
+            "exclude" | "includepkgs" => {
+                Vec::<String>::deserialize(value).map(|names| names.join(" "))
+            }
+            key if FLAGS.contains(&key) => {
+                bool::deserialize(value).map(|flag| u8::from(flag).to_string())
+            }
+            _ => String::deserialize(value),
         };
-        Some(match value? {
-            Json::Bool(value) => u8::from(*value).to_string(),
-            // URLs go on separate lines.
-            Json::Array(items) => {
-                let items: Vec<&str> = items.iter().filter_map(Json::as_str).collect();
-                items.join(if matches!(key, "baseurl" | "gpgkey") { "\n\t" } else { " " })
-            }
-            Json::String(text) => {
-                match (text.as_str(), key.contains("check") || key == "enabled") {
-                    ("yes" | "True" | "true", true) => "1".to_owned(),
-                    ("no" | "False" | "false", true) => "0".to_owned(),
-                    _ => text.clone(),
-                }
-            }
-            other => other.to_string(),
-        })
-    };
-    let line = |key: &&str| value(key).map(|value| format!("{key} = {value}\n"));
-    format!("[{}]\n{}\n", args.name, KEYS.iter().filter_map(line).collect::<String>())
+        let text =
+            text.map_err(|error| PlanError::failed(format!("argument `{argument}`: {error}")))?;
+        // An indented line continues the value.
+        section.extend([key, " = ", &text.trim_end().replace('\n', "\n\t"), "\n"]);
+    }
+    Ok(section + "\n")
 }
 
 /// Returns `text` with the section moved to the end or removed, unless it already matches `wanted`.
@@ -203,7 +236,7 @@ mod tests {
             panic!()
         };
         let input = ModuleInput { args, ..ModuleInput::default() };
-        let text = section(&input.decode().unwrap(), &input.args);
+        let text = section(&input.decode().unwrap(), &input.args).unwrap();
         assert_eq!(
             text,
             "[epel]\nbaseurl = https://a/\n\thttps://b/\ngpgcheck = 1\nname = EPEL\n\n"

@@ -1,0 +1,51 @@
+//! Updates apt's package lists, for `apt` and `apt_repository`.
+
+use k3sup_rs_cluster::protocol::{Change, Read};
+use serde::Deserialize;
+
+use crate::modules::host_commands::run;
+use crate::modules::types::{HostState, ModuleInput, PlanError, path_read};
+
+/// Updates the lists in at most `$1` attempts. The delay between them doubles, up to `$2` seconds.
+const UPDATE_SCRIPT: &str = r#"
+left=$1 delay=1
+until apt-get --quiet update; do
+  left=$((left - 1))
+  [ "$left" -gt 0 ] || exit 1
+  [ "$delay" -le "$2" ] || delay=$2
+  sleep "$delay"
+  delay=$((delay * 2))
+done
+"#;
+
+/// The paths whose modification time tells when the lists were updated, in order of preference.
+const STAMPS: [&str; 2] = ["/var/lib/apt/periodic/update-success-stamp", "/var/lib/apt/lists"];
+
+#[derive(Deserialize)]
+struct Args {
+    update_cache_retries: Option<u32>,
+    update_cache_retry_max_delay: Option<u32>,
+}
+
+/// Returns the change that updates the lists.
+pub(super) fn update(input: &ModuleInput) -> Result<Change, PlanError> {
+    let args: Args = input.decode()?;
+    let attempts = args.update_cache_retries.unwrap_or(5).to_string();
+    let delay_max = args.update_cache_retry_max_delay.unwrap_or(12).to_string();
+    Ok(run(&["/bin/sh", "-c", UPDATE_SCRIPT, "apt-update", &attempts, &delay_max]))
+}
+
+/// Returns the reads that [`updated_at`] needs.
+pub(super) fn reads() -> impl Iterator<Item = Read> {
+    STAMPS.into_iter().map(|path| path_read(path, false))
+}
+
+/// Returns the time of the last update in seconds since the Unix epoch, or 0 if there was none.
+pub(super) fn updated_at(host_state: &HostState) -> Result<u64, PlanError> {
+    for path in STAMPS {
+        if let Some(facts) = host_state.path(path, false)? {
+            return Ok(u64::try_from(facts.inode.modified_ns / 1_000_000_000).unwrap_or_default());
+        }
+    }
+    Ok(0)
+}
