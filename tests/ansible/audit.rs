@@ -9,6 +9,7 @@ mod lists;
 
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::playbook::{self, PlaybookSource, SourceFile};
+use k3sup_rs_ops::ansible_cfg;
 
 use self::lists::{Audit, FREE_FORM_NAMES};
 
@@ -58,7 +59,18 @@ fn keywords() {
 #[test]
 #[ignore = "needs ansible-core: run `cargo xtask test`"]
 fn configuration_keys() {
-    lists::assert_complete(&[Audit::new("config", &documentation::configuration())]);
+    let documented = documentation::configuration();
+    let mut audit = Audit::new("config", &documented);
+    let honoured: Vec<(&str, &str)> = ansible_cfg::honoured_keys().collect();
+    let sections = documented.keys().map(String::as_str).chain(honoured.iter().map(|key| key.0));
+    for section in sections {
+        let warned = audit.warned(section);
+        // A key is either honoured or reported.
+        let accepts =
+            |key: &str| honoured.contains(&(section, key)) != warned.iter().any(|name| name == key);
+        audit.compare(section, honoured.iter().map(|key| key.1), accepts);
+    }
+    lists::assert_complete(&[audit]);
 }
 
 /// A project in which every role exists and is empty.

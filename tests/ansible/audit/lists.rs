@@ -75,6 +75,15 @@ impl<'a> Audit<'a> {
         self.lines.get(&(subject.to_owned(), name.to_owned()))
     }
 
+    /// Returns the names of `subject` that are listed as `warned`.
+    pub(super) fn warned(&self, subject: &str) -> Vec<String> {
+        let lines = self
+            .lines
+            .iter()
+            .filter(|(key, line)| key.0 == subject && line.status == Status::Warned);
+        lines.map(|((_, name), _)| name.clone()).collect()
+    }
+
     fn add(&mut self, text: &str, position: &str) -> Result<(), String> {
         let (subjects, name, status, test) = match text.split_whitespace().collect::<Vec<_>>()[..] {
             [] => return Ok(()),

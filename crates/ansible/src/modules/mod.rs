@@ -23,8 +23,8 @@ mod types;
 mod wait_condition;
 mod warnings;
 
-pub use cluster::needs_full_program;
 pub use cluster::labels::plan;
+pub use cluster::needs_full_program;
 pub use control::async_status::in_background;
 pub use control::command::split_script_line;
 pub use control::python::external_module;

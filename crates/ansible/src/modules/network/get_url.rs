@@ -58,6 +58,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let mut plan = ModulePlan::default();
     plan.set_result("dest", dest.as_str());
     plan.set_result("url", request.url.as_str());
+    plan.warn_unused(input, &["unsafe_writes"], "a download always replaces `dest` atomically");
     plan.warn_unused(input, &["tmp_dest"], "the download is kept next to `dest`");
     plan.set_result("checksum_src", Json::Null);
     plan.set_result("checksum_dest", Json::Null);

@@ -347,6 +347,7 @@ mod tests {
         let command = |args, status| {
             let plan = plan_with("iptables", &input(args), |read| match read {
                 Read::Command(_) => ReadResult::Output(Output { status, ..Output::default() }),
+                Read::Path { .. } => ReadResult::Path(None),
                 other => panic!("{other:?}"),
             });
             let changes = plan.unwrap().changes;

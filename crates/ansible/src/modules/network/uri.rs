@@ -144,6 +144,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let reason = format!("the request {} {} is always sent", request.method, request.url);
     plan.change(Change::Http(Box::new(request)), reason);
     plan.merge(corrections);
+    plan.warn_unused(input, &["unsafe_writes"], "a download always replaces `dest` atomically");
     Ok(plan)
 }
 

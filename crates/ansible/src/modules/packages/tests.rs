@@ -13,7 +13,7 @@ fn debian() -> TestHost {
 }
 
 #[test]
-fn only_missing_packages_are_installed() {
+fn apt_changes_only_packages_whose_state_differs() {
     let command = |args: &Json| {
         let plan = debian().plan("apt", args);
         let Some(Change::Run(spec)) = plan.changes.first() else { return None };

@@ -1,8 +1,9 @@
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, HostHttpResponse, HttpRequest};
 use serde_json::{Value as Json, json};
 
-use crate::modules::test_host::{TestHost, assert_fields};
-use crate::modules::tests::file_facts;
+use crate::modules::test_host::{TestHost, assert_fields, outline};
+use crate::modules::tests::{file_facts, input};
+use crate::modules::{HostState, PlanError, find, plan};
 
 fn host() -> TestHost {
     TestHost::default().with_file("/srv/old", "old").with_file(
@@ -73,6 +74,8 @@ fn http_arguments() {
         let save = request.save.unwrap();
         assert_eq!((&*save.path, save.mode), ("/srv/", Some(0o600)));
         assert_eq!((save.owner.unwrap(), save.group.unwrap()), ("ada".into(), "ops".into()));
+        let args = json!({"url": "https://a/", "dest": "/srv/old", "unsafe_writes": true});
+        host().assert_plans(module, &[(args, "`unsafe_writes` has no effect")]);
         for decompress in [true, false] {
             let args = json!({"url": "https://a/", "dest": "/srv/old", "decompress": decompress});
             let result =
@@ -142,6 +145,44 @@ fn get_url_arguments_and_results() {
             "msg": "OK (unknown bytes)", "status_code": 200, "url": "https://b/",
         }),
     );
+}
+
+#[test]
+fn written_files_are_labelled() {
+    let mut host = host();
+    host.facts.selinux = "enforcing".to_owned();
+    let download = json!({"url": "https://a/", "dest": "/etc/yum.repos.d/a.repo"});
+    let repository = json!({"name": "a", "description": "A", "baseurl": "https://a/"});
+    for (module, args) in
+        [("uri", &download), ("get_url", &download), ("yum_repository", &repository)]
+    {
+        let mut input = input(args.clone());
+        let labels = [
+            ("seuser", "u"),
+            ("serole", "r"),
+            ("setype", "t"),
+            ("selevel", "s0"),
+            ("attributes", "+i"),
+        ];
+        input.args.extend(labels.map(|(key, value)| (key.to_owned(), value.into())));
+        let mut host_state = HostState::default();
+        let plan = loop {
+            match plan(find(module).unwrap(), &input, &host_state) {
+                Err(PlanError::Missing(reads)) => {
+                    for read in reads {
+                        host_state.insert(read.clone(), Ok(host.answer(&read)));
+                    }
+                }
+                result => break outline(&result.unwrap()),
+            }
+        };
+        assert!(
+            plan.contains(
+                "chcon --user=u --role=r --type=t --range=s0 -- /etc/yum.repos.d/a.repo; chattr +i"
+            ),
+            "{plan}"
+        );
+    }
 }
 
 #[test]
