@@ -259,21 +259,27 @@ fn time_zone() -> (String, i32) {
 /// Returns the zone abbreviation for the UTC `offset`, using the rule at the end of a zone file
 /// (tzfile(5)), such as `CET-1CEST,M3.5.0,M10.5.0/3`.
 fn abbreviation(rule: &str, offset: i32) -> String {
-    let name =
-        |text: &str| -> String { text.chars().take_while(char::is_ascii_alphabetic).collect() };
-    let standard = name(rule);
-    let rest = rule.get(standard.len()..).unwrap_or_default();
-    let end = rest.find(|c: char| c.is_ascii_alphabetic() || c == ',').unwrap_or(rest.len());
-    let (offset_text, rest) = rest.split_at(end);
-    let hours = offset_text.split(':').next().and_then(|hours| hours.parse::<i32>().ok());
+    let (standard, rest) = split_zone_name(rule);
+    let is_offset = |c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | ':');
+    let (offset_text, rest) = rest.split_at(rest.find(|c| !is_offset(c)).unwrap_or(rest.len()));
+    let parts = offset_text.trim_start_matches(['+', '-']).split(':').zip([3600, 60, 1]);
+    let seconds: i32 =
+        parts.map(|(part, unit)| part.parse::<u8>().map_or(0, i32::from) * unit).sum();
     // In these rules, offsets west of Greenwich are positive.
-    let is_standard = hours.is_none_or(|hours| -hours * 3600 == offset);
-    let summer = name(rest);
-    match (is_standard, standard.is_empty()) {
-        (_, true) => if offset == 0 { "UTC" } else { "" }.to_owned(),
-        (true, false) => standard,
-        (false, false) => summer,
+    let standard_offset = if offset_text.starts_with('-') { seconds } else { -seconds };
+    match (standard, split_zone_name(rest).0) {
+        ("", _) if offset == 0 => "UTC",
+        (_, summer) if offset != standard_offset && !summer.is_empty() => summer,
+        _ => standard,
     }
+    .to_owned()
+}
+
+/// Splits off the abbreviation at the start of `rule`: letters, or any text in angle brackets.
+fn split_zone_name(rule: &str) -> (&str, &str) {
+    let quoted = rule.strip_prefix('<').and_then(|rest| rest.split_once('>'));
+    let end = rule.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rule.len());
+    quoted.unwrap_or(rule.split_at(end))
 }
 
 /// Returns the virtualization or container type, as far as it can be detected from files.
@@ -368,6 +374,10 @@ mod tests {
             (berlin, 7200, "CEST"),
             ("UTC0", 0, "UTC"),
             ("EST5EDT,M3.2.0,M11.1.0", -18_000, "EST"),
+            ("IST-5:30", 19_800, "IST"),
+            ("NST3:30NDT,M3.2.0,M11.1.0", -12_600, "NST"),
+            ("NST3:30NDT,M3.2.0,M11.1.0", -9_000, "NDT"),
+            ("<+0545>-5:45", 20_700, "+0545"),
             ("", 0, "UTC"),
         ] {
             assert_eq!(abbreviation(rule, offset), name, "{rule} {offset}");

@@ -12,7 +12,7 @@ const LABEL_PARTS: [(&str, &str); 4] =
     [("seuser", "--user"), ("serole", "--role"), ("setype", "--type"), ("selevel", "--range")];
 
 /// Returns the plan of `spec` for `input`, extended with the requested labels. Its commands run in
-/// the task's working directory.
+/// the task's working directory and environment.
 pub fn plan(
     spec: &ModuleSpec,
     input: &ModuleInput,
@@ -20,6 +20,7 @@ pub fn plan(
 ) -> Result<ModulePlan, PlanError> {
     let mut plan = plan_with_labels(spec, input, host_state)?;
     host_state.set_working_directory(input, &mut plan)?;
+    plan.add_environment(input);
     Ok(plan)
 }
 
