@@ -1,15 +1,16 @@
-//! Compares Ansible and this program on the same hosts: a playbook of 20 tasks, on clean hosts and
-//! with nothing to change, and the upload of a 64 MiB file against `scp`. "First run" uses hosts
-//! without an executor; "first run of a build" also compresses the executor.
+//! Compares this program with Ansible, Ansible with Mitogen, and pyinfra on the same hosts. Each
+//! applies two workloads, to clean hosts and with nothing to change, and must leave the same state.
+//! The upload of a 64 MiB file is compared with `scp`.
 //!
-//! Run `K3SUP_TEST_HOSTS=$(cargo xtask host-image hosts-python python3) cargo bench --bench ansible
-//! [-- ROUNDS
-//! hosts=1,5,10]` as root; the recorded results are in docs/benchmarks.md. `BENCH_BINARY` overrides
-//! the program to measure. The hosts are systemd-nspawn machines with Debian's OpenSSH and systemd.
-//! In each round, both tools must leave the hosts in the same state.
+//! Run as root; the recorded results are in docs/benchmarks.md:
 //!
-//! CPU time is measured only if this process is in its own cgroup: run `mkdir
-//! /sys/fs/cgroup/cpuacct/bench; echo $$ >/sys/fs/cgroup/cpuacct/bench/cgroup.procs` in the shell.
+//! ```text
+//! K3SUP_TEST_HOSTS=$(cargo xtask tools ansible-bench) cargo bench --bench ansible -- \
+//!     [rounds=3] [hosts=3] [rtt=0,50] [work=notes,nginx,file] [peers=Ansible,Mitogen,pyinfra]
+//! ```
+//!
+//! `rtt` is the added round-trip time in milliseconds. `BENCH_BINARY` overrides the program to
+//! measure. The hosts are systemd-nspawn machines with Debian's OpenSSH and systemd.
 
 #![allow(
     clippy::expect_used,
@@ -24,6 +25,7 @@
 #[allow(dead_code, reason = "the benchmark uses only part of this test module")]
 #[path = "../../tests/hosts/cgroups.rs"]
 mod cgroups;
+mod link;
 #[expect(dead_code, reason = "the benchmark uses only part of this test module")]
 #[path = "../../tests/hosts/machines.rs"]
 mod machines;
@@ -31,65 +33,77 @@ mod site;
 #[path = "../../tests/support/mod.rs"]
 mod support;
 mod table;
-mod timing;
+mod workload;
+
+use std::str::FromStr;
+use std::time::Duration;
 
 use site::{Site, Tool};
 use table::Row;
+use workload::{NGINX, NOTES, Workload};
 
 fn main() {
-    let rounds = std::env::args().skip(1).find_map(|word| word.parse().ok()).unwrap_or(3);
-    let hosts = std::env::args().find_map(|word| word.strip_prefix("hosts=").map(str::to_owned));
-    let hosts = hosts.unwrap_or_else(|| "1,5,10".to_owned());
-    let counts: Vec<usize> =
-        hosts.split(',').map(|word| word.parse().expect("hosts=1,5")).collect();
-    let most = counts.iter().max().copied().unwrap_or(1);
-    let site = Site::boot(u8::try_from(most).expect("at most 255 hosts"));
-    println!("{}\n", site.tool_versions());
-    for count in counts {
-        table::head("Ansible");
-        playbook(&site, count, rounds);
-        table::head("scp");
-        file(&site, count, rounds);
+    let rounds = option("rounds", "3")[0];
+    let work: Vec<String> = option("work", "notes,nginx,file");
+    let peers: Vec<Tool> = option("peers", "Ansible,Mitogen,pyinfra");
+    for hosts in option("hosts", "3") {
+        for round_trip in option("rtt", "0,50") {
+            let site = Site::boot(hosts, Duration::from_millis(round_trip));
+            println!("\n{hosts} hosts, {round_trip} ms; {}\n", site.tool_versions());
+            table::head(&peers);
+            for workload in [NOTES, NGINX] {
+                if work.iter().any(|name| name == workload.name) {
+                    compare_workload(&site, &workload, &peers, rounds);
+                }
+            }
+            if work.iter().any(|name| name == "file") {
+                println!();
+                table::head(&[Tool::Scp]);
+                compare_upload(&site, rounds);
+            }
+        }
     }
 }
 
-/// Measures first runs and runs with nothing to change.
-fn playbook(site: &Site, count: usize, rounds: usize) {
-    let [mut fresh, mut first, mut known, mut quiet] =
-        ["first run of a build", "first run", "first run, pushed before", "no change"]
-            .map(|what| Row::new(what, count));
+/// Returns the comma-separated values of the argument `name=…`.
+fn option<T: FromStr>(name: &str, default: &str) -> Vec<T> {
+    let prefix = format!("{name}=");
+    let given = std::env::args().find_map(|word| word.strip_prefix(&prefix).map(str::to_owned));
+    let parse = |value: &str| value.parse().unwrap_or_else(|_| panic!("bad {name}: {value}"));
+    given.as_deref().unwrap_or(default).split(',').map(parse).collect()
+}
+
+/// Measures first runs, on hosts that have no executor, and runs with nothing to change.
+fn compare_workload(site: &Site, workload: &Workload, peers: &[Tool], rounds: usize) {
+    let (mut first, mut unchanged) = (Row::default(), Row::default());
+    let mut expected = None;
     for _ in 0..rounds {
-        site.clean(count, true);
-        let theirs = site.play(Tool::Ansible, count, true);
-        let made = site.state(count);
-        let theirs_quiet = site.play(Tool::Ansible, count, false);
-        site.clean(count, true);
-        site.clear_cache();
-        fresh.add(theirs, site.play(Tool::Ours, count, true));
-        site.clean(count, true);
-        first.add(theirs, site.play(Tool::Ours, count, true));
-        assert_eq!(
-            made,
-            site.state(count),
-            "the hosts differ from the state that Ansible produced"
-        );
-        quiet.add(theirs_quiet, site.play(Tool::Ours, count, false));
-        site.clean(count, false);
-        known.add(theirs, site.play(Tool::Ours, count, true));
+        for &tool in peers.iter().chain(&[Tool::Ours]) {
+            site.reset(workload);
+            first.add(tool, site.apply(tool, workload));
+            let state = site.on_all(&workload.state_script());
+            assert_eq!(
+                &state,
+                expected.get_or_insert(state.clone()),
+                "{tool:?} left another state"
+            );
+            let before = site.on_all(&workload.activity_script());
+            unchanged.add(tool, site.apply(tool, workload));
+            assert_eq!(before, site.on_all(&workload.activity_script()), "{tool:?} made changes");
+        }
     }
-    for row in [fresh, first, known, quiet] {
-        row.print();
-    }
+    first.print(&format!("`{}`, first run", workload.name), peers);
+    unchanged.print(&format!("`{}`, no changes", workload.name), peers);
 }
 
 /// Measures a file upload to hosts that already have the executor.
-fn file(site: &Site, count: usize, rounds: usize) {
-    let mut row = Row::new("64 MiB", count);
+fn compare_upload(site: &Site, rounds: usize) {
+    site.upload(Tool::Ours);
+    let mut row = Row::default();
     for _ in 0..rounds {
-        site.clean(count, false);
-        let theirs = site.push(Tool::Scp, count);
-        site.clean(count, false);
-        row.add(theirs, site.push(Tool::Ours, count));
+        for tool in [Tool::Scp, Tool::Ours] {
+            row.add(tool, site.upload(tool));
+        }
     }
-    row.print();
+    row.print("64 MiB", &[Tool::Scp]);
 }

@@ -1,58 +1,66 @@
 //! The benchmark's hosts and the tools that configure them.
 
-use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::str::FromStr;
+use std::time::{Duration, Instant};
 
+use serde_json::json;
+
+use crate::link::DelayedLink;
 use crate::machines::{Login, Machine, Network, tree};
 use crate::support::{BINARY, shown};
-use crate::timing::{RunDuration, Stopwatch};
+use crate::workload::Workload;
 
-/// The playbook with its templates and files.
-const PLAYBOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/ansible/web/notes.yml");
-
-/// The directory in which `cargo xtask tools` installs Ansible.
-const ANSIBLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/ansible/bin");
+/// The directory in which `cargo xtask tools ansible-bench` installs the peers.
+const PEERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/ansible-bench/bin");
 
 /// The size of the uploaded file.
 const FILE_BYTES: usize = 64 * 1024 * 1024;
 
-/// A script that undoes the playbook and the upload on a host.
-const CLEAN: &str = "\
-systemctl disable --now -q notes.service 2>/dev/null
-rm -rf /etc/notes /srv/notes /var/log/notes /usr/local/bin/notes /etc/systemd/system/notes.service \
-/root/.ansible /srv/big
-: >/etc/motd
-systemctl daemon-reload; systemctl reset-failed -q notes.service 2>/dev/null; true";
-
-/// A script that prints the state that the playbook manages.
-const STATE: &str = "\
-cd / && find etc/notes srv/notes var/log/notes usr/local/bin/notes etc/motd \
-etc/systemd/system/notes.service -printf '%M %u %g %p %l\n' | sort
-find etc/notes srv/notes var/log/notes usr/local/bin/notes etc/motd \
-etc/systemd/system/notes.service -type f -exec sha256sum {} + | sort
-systemctl is-enabled notes; systemctl is-active notes";
-
 /// The tool being measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tool {
     Ansible,
+    Mitogen,
+    Pyinfra,
     Scp,
     Ours,
 }
 
+impl Tool {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ansible => "Ansible",
+            Self::Mitogen => "Mitogen",
+            Self::Pyinfra => "pyinfra",
+            Self::Scp => "scp",
+            Self::Ours => "k3sup-rs",
+        }
+    }
+}
+
+impl FromStr for Tool {
+    type Err = ();
+
+    fn from_str(name: &str) -> Result<Self, ()> {
+        let peers = [Self::Ansible, Self::Mitogen, Self::Pyinfra];
+        peers.into_iter().find(|peer| peer.name().eq_ignore_ascii_case(name)).ok_or(())
+    }
+}
+
 /// The hosts, in a private network.
 pub struct Site {
-    // The machines must drop before their network.
+    // The machines and the link must drop before their network.
     machines: Vec<Machine>,
+    link: Option<DelayedLink>,
     network: Network,
-    binary: PathBuf,
 }
 
 impl Site {
-    /// Boots hosts and waits until all are up.
-    pub fn boot(count: u8) -> Self {
+    /// Boots hosts that are `round_trip` away from the control node, and waits until all are up.
+    pub fn boot(count: u8, round_trip: Duration) -> Self {
         let network = Network::new(tree());
         let machines: Vec<Machine> = (1..=count)
             .map(|number| network.boot(&format!("web{number}"), 10 + number, Login::Root))
@@ -60,15 +68,11 @@ impl Site {
         for machine in &machines {
             network.wait(machine);
         }
-        let binary = network.dir.path().join("k3sup-rs");
-        let from = std::env::var_os("BENCH_BINARY").unwrap_or_else(|| BINARY.into());
-        let small = |path: &Path| path.with_file_name("k3sup-rs-executor");
-        for (from, to) in [(small(Path::new(&from)), small(&binary)), (from.into(), binary.clone())]
-        {
-            run_checked("strip", Command::new("strip").arg(from).arg("-o").arg(to));
-        }
-        let site = Self { machines, network, binary };
-        site.prepare();
+        let link = (!round_trip.is_zero()).then(|| DelayedLink::connect(&network, round_trip));
+        let site = Self { machines, link, network };
+        site.install_program();
+        site.write_inventories();
+        site.write_inputs();
         site
     }
 
@@ -76,94 +80,125 @@ impl Site {
         self.network.dir.path().join(name)
     }
 
-    /// Writes the tools' configuration and input files.
-    fn prepare(&self) {
-        let known: String = self.machines.iter().map(known_host).collect();
-        fs::write(self.path("known_hosts"), known).expect("a file");
-        let bytes: Vec<u8> = (0..FILE_BYTES).map(|_| rand::random()).collect();
-        fs::write(self.path("big"), bytes).expect("a file");
-        let push = format!(
-            "- hosts: web\n  tasks:\n    - copy: {{src: {}, dest: /srv/big, mode: '0644'}}\n",
-            self.path("big").display()
-        );
-        fs::write(self.path("push.yml"), push).expect("a file");
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        fs::write(self.path(name), content).expect("a file");
+    }
+
+    /// Copies the program and its executor without their symbols, as an installation has them.
+    fn install_program(&self) {
+        let program = PathBuf::from(std::env::var_os("BENCH_BINARY").unwrap_or(BINARY.into()));
+        for name in ["k3sup-rs", "k3sup-rs-executor"] {
+            let mut strip = Command::new("strip");
+            run_checked(
+                "strip",
+                strip.arg(program.with_file_name(name)).arg("-o").arg(self.path(name)),
+            );
+        }
+    }
+
+    /// Writes the inventory in Ansible's format and in pyinfra's.
+    fn write_inventories(&self) {
+        self.write("known_hosts", self.machines.iter().map(known_host).collect::<String>());
+        let (key, known_hosts) = (self.network.key(), self.path("known_hosts"));
+        let ssh_args = "-F none -o StrictHostKeyChecking=yes -o UserKnownHostsFile";
+        let vars = json!({
+            "ansible_user": "root",
+            "ansible_ssh_private_key_file": key,
+            "ansible_ssh_common_args": format!("{ssh_args}={}", known_hosts.display()),
+        });
+        let host = |host: &Machine| (host.name.clone(), json!({"ansible_host": host.address}));
+        let hosts: serde_json::Map<_, _> = self.machines.iter().map(host).collect();
+        self.write("inventory.json", json!({"web": {"vars": vars, "hosts": hosts}}).to_string());
+
+        let host = |host: &Machine| {
+            let data = json!({
+                "ssh_hostname": host.address,
+                "ssh_user": "root",
+                "ssh_key": key,
+                "ssh_known_hosts_file": known_hosts,
+                "ssh_strict_host_key_checking": "yes",
+            });
+            format!("({:?}, {data}), ", host.name)
+        };
+        let hosts: String = self.machines.iter().map(host).collect();
+        self.write("inventory.py", format!("web = [{hosts}]\n"));
+    }
+
+    /// Writes Ansible's configuration, and the large file with its playbook.
+    fn write_inputs(&self) {
+        self.write("big", (0..FILE_BYTES).map(|_| rand::random()).collect::<Vec<u8>>());
+        let copy = json!({"copy": {"src": self.path("big"), "dest": "/srv/big", "mode": "0644"}});
+        self.write("upload.yml", json!([{"hosts": "web", "tasks": [copy]}]).to_string());
+        let find_mitogen = "import ansible_mitogen as m; print(m.__path__[0], end='')";
+        let mitogen = run_checked("Mitogen", self.command("python").args(["-c", find_mitogen]));
         let config = format!(
             "[defaults]\nforks = 10\ninterpreter_python = /usr/bin/python3\nlocal_tmp = {dir}/tmp\n\
+             strategy_plugins = {mitogen}/plugins/strategy\n\
              [ssh_connection]\npipelining = True\ncontrol_path_dir = {dir}/cp\n\
              ssh_args = -o ControlMaster=auto -o ControlPersist=60s\n",
-            dir = self.network.dir.path().display()
+            dir = self.network.dir.path().display(),
+            mitogen = String::from_utf8_lossy(&mitogen.stdout),
         );
-        fs::write(self.path("ansible.cfg"), config).expect("a file");
+        self.write("peers.cfg", config);
     }
 
-    /// Writes an inventory of the first `count` hosts for both tools, and returns its path.
-    fn inventory(&self, count: usize) -> PathBuf {
-        let mut text = format!(
-            "web:\n  vars:\n    ansible_user: root\n    ansible_ssh_private_key_file: {}\n    \
-             ansible_ssh_common_args: -F none -o StrictHostKeyChecking=yes -o UserKnownHostsFile={}\n  hosts:\n",
-            self.network.key().display(),
-            self.path("known_hosts").display(),
-        );
-        for machine in &self.machines[..count] {
-            writeln!(text, "    {}: {{ansible_host: {}}}", machine.name, machine.address)
-                .expect("text");
-        }
-        let path = self.path("inventory.yaml");
-        fs::write(&path, text).expect("a file");
-        path
-    }
-
-    /// Returns a command that runs on the control node, in the hosts' network.
+    /// Returns a command that runs on the control node.
     fn command(&self, program: impl AsRef<Path>) -> Command {
-        let mut command = self.network.command("env");
+        let network = self.link.as_ref().map_or(&self.network, |link| &link.control);
+        let mut command = network.command("env");
         command.current_dir(self.network.home()).args(["-i", "LANG=C.UTF-8", "NO_COLOR=1"]);
-        command.arg(format!("PATH={ANSIBLE}:/usr/sbin:/usr/bin:/sbin:/bin"));
+        command.arg(format!("PATH={PEERS}:/usr/sbin:/usr/bin:/sbin:/bin"));
         command.arg(format!("HOME={}", self.network.home().display()));
-        command.arg(format!("ANSIBLE_CONFIG={}", self.path("ansible.cfg").display()));
         command.arg(program.as_ref());
         command
     }
 
-    /// Runs the playbook. Asserts that every host changed if `changes` is set, and that none did
-    /// otherwise.
-    pub fn play(&self, tool: Tool, count: usize, changes: bool) -> RunDuration {
-        let inventory = self.inventory(count);
-        let mut command = match tool {
-            Tool::Ansible => self.command("ansible-playbook"),
-            _ => self.command(&self.binary),
-        };
+    /// Returns the command with which `tool` runs a playbook.
+    fn play(&self, tool: Tool, playbook: &Path) -> Command {
+        let mut command;
         if tool == Tool::Ours {
+            command = self.command(self.path("k3sup-rs"));
             command.args(["play", "--yes", "--forks", "10"]);
+        } else {
+            let strategy = if tool == Tool::Mitogen { "mitogen_linear" } else { "linear" };
+            command = self.command(format!("ANSIBLE_CONFIG={}", self.path("peers.cfg").display()));
+            command.arg(format!("ANSIBLE_STRATEGY={strategy}")).arg("ansible-playbook");
         }
-        command.arg("-i").arg(inventory).arg(PLAYBOOK);
-        let watch = Stopwatch::start();
-        let output = run_checked("the playbook", &mut command);
-        let took = watch.stop();
-        let output_text = String::from_utf8_lossy(&output.stdout);
-        let quiet = output_text.lines().filter(|line| line.contains("changed=0 ")).count();
-        assert_eq!(quiet, if changes { 0 } else { count }, "{tool:?}: {}", shown(&output));
-        took
+        command.arg("-i").arg(self.path("inventory.json")).arg(playbook);
+        command
     }
 
-    /// Uploads the large file and verifies its checksum.
-    pub fn push(&self, tool: Tool, count: usize) -> RunDuration {
-        let mut commands = Vec::new();
-        if tool == Tool::Ours {
-            let mut command = self.command(&self.binary);
-            command.args(["play", "--yes", "--forks", "10", "-i"]).arg(self.inventory(count));
-            command.arg(self.path("push.yml"));
-            commands.push(command);
+    /// Applies a workload with `tool`, and returns how long that took.
+    pub fn apply(&self, tool: Tool, workload: &Workload) -> Duration {
+        let mut command;
+        if tool == Tool::Pyinfra {
+            command = self.command("pyinfra");
+            command.current_dir(workload.directory());
+            command.arg("-y").arg(self.path("inventory.py")).arg("deploy.py");
         } else {
-            for machine in &self.machines[..count] {
-                let mut command = self.command("scp");
-                command.args(["-q", "-F", "none", "-o", "StrictHostKeyChecking=yes", "-o"]);
-                command.arg(format!("UserKnownHostsFile={}", self.path("known_hosts").display()));
-                command.arg("-i").arg(self.network.key()).arg(self.path("big"));
-                command.arg(format!("root@{}:/srv/big", machine.address));
-                commands.push(command);
-            }
+            command = self.play(tool, &workload.directory().join("site.yml"));
         }
-        let watch = Stopwatch::start();
+        let started_at = Instant::now();
+        run_checked(tool.name(), &mut command);
+        started_at.elapsed()
+    }
+
+    /// Uploads the large file, verifies its checksum, and returns how long the upload took.
+    pub fn upload(&self, tool: Tool) -> Duration {
+        self.on_all("rm -f /srv/big");
+        let scp = |machine: &Machine| {
+            let mut command = self.command("scp");
+            command.args(["-q", "-F", "none", "-o", "StrictHostKeyChecking=yes", "-o"]);
+            command.arg(format!("UserKnownHostsFile={}", self.path("known_hosts").display()));
+            command.arg("-i").arg(self.network.key()).arg(self.path("big"));
+            command.arg(format!("root@{}:/srv/big", machine.address));
+            command
+        };
+        let mut commands = match tool {
+            Tool::Scp => self.machines.iter().map(scp).collect(),
+            _ => vec![self.play(tool, &self.path("upload.yml"))],
+        };
+        let started_at = Instant::now();
         let all: Vec<_> = commands
             .iter_mut()
             .map(|command| command.stdout(Stdio::null()).spawn().expect("a process"))
@@ -171,26 +206,20 @@ impl Site {
         for mut process in all {
             assert!(process.wait().expect("a process").success(), "{tool:?} fails");
         }
-        let took = watch.stop();
+        let took = started_at.elapsed();
         let here = run_checked("cksum", Command::new("cksum").arg(self.path("big"))).stdout;
         let sum = String::from_utf8_lossy(&here);
         let sum = sum.split(' ').next().expect("a sum");
-        for machine in &self.machines[..count] {
-            let there = self.network.must_on(machine, "cksum /srv/big");
+        for there in self.on_all("cksum /srv/big") {
             assert!(there.starts_with(sum), "{tool:?}: {there}");
         }
         took
     }
 
-    /// Cleans the hosts and closes Ansible's connections. With `executor`, also removes the
-    /// executor.
-    pub fn clean(&self, count: usize, executor: bool) {
-        for machine in &self.machines[..count] {
-            self.network.must_on(machine, CLEAN);
-            if executor {
-                self.network.must_on(machine, "rm -rf /root/.cache/k3sup-rs");
-            }
-        }
+    /// Undoes a workload, removes what the tools cache on the hosts, and closes Ansible's
+    /// connections.
+    pub fn reset(&self, workload: &Workload) {
+        self.on_all(&format!("{}\nrm -rf /root/.ansible /root/.cache/k3sup-rs", workload.undo));
         let sockets = fs::read_dir(self.path("cp")).into_iter().flatten().flatten();
         for socket in sockets {
             let mut ssh = self.command("ssh");
@@ -200,32 +229,18 @@ impl Site {
         }
     }
 
-    /// Clears the control node's cache, so that the next run compresses the executor again.
-    pub fn clear_cache(&self) {
-        // The cache does not exist before the first run.
-        let _ = fs::remove_dir_all(self.network.home().join(".cache/k3sup-rs"));
-    }
-
-    /// Returns the state of each host.
-    pub fn state(&self, count: usize) -> Vec<String> {
-        let machines = &self.machines[..count];
-        machines.iter().map(|machine| self.network.must_on(machine, STATE)).collect()
+    /// Runs a script on each host, and returns the outputs.
+    pub fn on_all(&self, script: &str) -> Vec<String> {
+        self.machines.iter().map(|machine| self.network.must_on(machine, script)).collect()
     }
 
     /// Returns the versions of the compared tools.
     pub fn tool_versions(&self) -> String {
-        let version = |program: &str, argument: &str| {
-            let output = run_checked(program, self.command(program).arg(argument));
-            let output_text = [output.stdout, output.stderr].concat();
-            String::from_utf8_lossy(&output_text).lines().next().unwrap_or_default().to_owned()
-        };
-        let size = fs::metadata(&self.binary).expect("the binary").len() >> 20;
-        format!(
-            "{}; {}; {}, {size} MiB",
-            version("ansible", "--version"),
-            version("ssh", "-V"),
-            version(self.binary.to_str().expect("UTF-8 path"), "version")
-        )
+        let print = "from importlib.metadata import version\n\
+                     for name in 'ansible-core', 'mitogen', 'pyinfra': print(name, version(name), end='; ')";
+        let peers = run_checked("python", self.command("python").args(["-c", print])).stdout;
+        let kib = fs::metadata(self.path("k3sup-rs-executor")).expect("the executor").len() >> 10;
+        format!("{}executor {kib} KiB", String::from_utf8_lossy(&peers))
     }
 }
 

@@ -1,59 +1,41 @@
 //! Result tables, with medians over the rounds.
 
-use crate::timing::RunDuration;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-/// The measurements of one scenario over all rounds.
-pub(crate) struct Row {
-    what: &'static str,
-    hosts: usize,
-    theirs: Vec<RunDuration>,
-    ours: Vec<RunDuration>,
-}
+use crate::site::Tool;
+
+/// The durations of one scenario, by tool and round.
+#[derive(Default)]
+pub struct Row(BTreeMap<Tool, Vec<f64>>);
 
 impl Row {
-    pub(crate) fn new(what: &'static str, hosts: usize) -> Self {
-        Self { what, hosts, theirs: Vec::new(), ours: Vec::new() }
+    /// Records one run.
+    pub fn add(&mut self, tool: Tool, took: Duration) {
+        self.0.entry(tool).or_default().push(took.as_secs_f64());
     }
 
-    /// Records one round.
-    pub(crate) fn add(&mut self, theirs: RunDuration, ours: RunDuration) {
-        self.theirs.push(theirs);
-        self.ours.push(ours);
-    }
-
-    /// Prints the row. Its ratio is the median of the per-round ratios.
-    pub(crate) fn print(self) {
-        let wall = |took: &RunDuration| took.wall.as_secs_f64();
-        let ratios = self.theirs.iter().zip(&self.ours);
-        let ratios = ratios.map(|(theirs, ours)| wall(theirs) / wall(ours));
-        println!(
-            "| {:<24} | {:>5} | {:>6} | {:>9.2} | {:>9} | {:>8.2} | {:>8} | {:>5.1} |",
-            self.what,
-            self.hosts,
-            self.ours.len(),
-            median(self.theirs.iter().map(wall)),
-            cpu(&self.theirs),
-            median(self.ours.iter().map(wall)),
-            cpu(&self.ours),
-            median(ratios),
-        );
+    /// Prints each tool's median, and how many times as fast as each of `peers` this program is.
+    /// A ratio is the median of the per-round ratios.
+    pub fn print(&self, label: &str, peers: &[Tool]) {
+        let ours = &self.0[&Tool::Ours];
+        let seconds = |tool: &Tool| format!("{:.2}", median(self.0[tool].iter().copied()));
+        let ratio = |peer: &Tool| {
+            let ratios = self.0[peer].iter().zip(ours).map(|(theirs, ours)| theirs / ours);
+            format!("{:.1}", median(ratios))
+        };
+        let seconds = peers.iter().chain(&[Tool::Ours]).map(seconds);
+        let cells: Vec<String> = seconds.chain(peers.iter().map(ratio)).collect();
+        println!("| {label} | {} |", cells.join(" | "));
     }
 }
 
-/// Prints the header of a table that compares `other` with this program.
-pub(crate) fn head(other: &str) {
-    println!(
-        "| {:<24} | hosts | rounds | {other:>7} s |     CPU s |   ours s |    CPU s |     × |",
-        "run"
-    );
-    println!(
-        "|:-------------------------|------:|-------:|----------:|----------:|---------:|---------:|------:|"
-    );
-}
-
-fn cpu(all: &[RunDuration]) -> String {
-    let all: Option<Vec<f64>> = all.iter().map(|took| Some(took.cpu?.as_secs_f64())).collect();
-    all.map_or_else(|| "-".to_owned(), |all| format!("{:.2}", median(all)))
+/// Prints the header of a table that compares `peers` with this program.
+pub fn head(peers: &[Tool]) {
+    let seconds = peers.iter().chain(&[Tool::Ours]).map(|tool| format!("{} s", tool.name()));
+    let ratios = peers.iter().map(|peer| format!("× {}", peer.name()));
+    let cells: Vec<String> = seconds.chain(ratios).collect();
+    println!("| Run | {} |\n|:--|{}", cells.join(" | "), "--:|".repeat(cells.len()));
 }
 
 fn median(values: impl IntoIterator<Item = f64>) -> f64 {

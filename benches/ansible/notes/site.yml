@@ -1,4 +1,4 @@
-# Twenty typical tasks: directories, files, templates, a command, a service. Both tools run this same file.
+# Twenty typical tasks: directories, files, templates, a command, a service. deploy.py does the same with pyinfra.
 - name: Notes
   hosts: web
   vars:

@@ -1,0 +1,1 @@
+nginx_packages: [nginx, logrotate]
