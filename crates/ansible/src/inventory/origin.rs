@@ -2,7 +2,7 @@
 //! the implicit `localhost`, and for `meta: refresh_inventory`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k3sup_rs_core::yaml::{Document, Entry, Node, SourceDiagnostic, SourcePosition, Value};
@@ -11,7 +11,7 @@ use super::load::{InventoryRequest, load_more_vars_files};
 use super::model::{Host, Inventory};
 use super::names::{group_name_problem, host_name_problem};
 use super::resolve::ValidationLevel;
-use super::source::{InventoryDocument, InventorySources};
+use super::source::{InventoryDocument, InventorySources, VarsFiles};
 use super::tree::{ALL, GroupTree};
 use crate::template::Var;
 
@@ -61,6 +61,40 @@ impl InventoryOrigin {
     /// Returns all diagnostics if the inventory is no longer valid.
     pub fn read_again(&self) -> Result<Inventory, Vec<SourceDiagnostic>> {
         Inventory::read(self.request.clone())
+    }
+
+    /// Returns this origin with the variable files next to a playbook in `directory` instead of the
+    /// current ones, or `None` if that makes no difference.
+    ///
+    /// # Errors
+    /// Returns all diagnostics if a variable file is invalid.
+    pub fn for_playbook_dir(
+        &self,
+        directory: &Path,
+    ) -> Result<Option<Self>, Vec<SourceDiagnostic>> {
+        let count = self.sources.beside_inventory.len().min(self.directories.len());
+        let (of_inventory, of_playbook) = self.directories.split_at(count);
+        // Returns the real path of a directory that has variable files of its own.
+        let source = |path: &Path| {
+            let real = |path: &Path| Path::new(".").join(path).canonicalize().ok();
+            let has_files = ["group_vars", "host_vars"].iter().any(|it| path.join(it).is_dir());
+            real(path).filter(|path| {
+                has_files && !of_inventory.iter().any(|it| real(it).as_ref() == Some(path))
+            })
+        };
+        let new = source(directory);
+        if new == of_playbook.first().and_then(|path| source(path)) {
+            return Ok(None);
+        }
+        let directories: Vec<PathBuf> = of_inventory.iter().cloned().chain(new).collect();
+        let mut sources =
+            InventorySources { beside_playbook: VarsFiles::default(), ..self.sources.clone() };
+        let tree = GroupTree::read(&sources.inventory);
+        let hosts: Vec<String> = tree.hosts.into_iter().map(|host| host.name).collect();
+        load_more_vars_files(&mut sources, &directories, &tree.order, &hosts)?;
+        let request =
+            InventoryRequest { playbook_dir: Some(directory.to_owned()), ..self.request.clone() };
+        Ok(Some(Self { request, sources, directories }))
     }
 
     /// Returns the hosts as they are with `additions`, whose `group_vars` and `host_vars` are loaded.

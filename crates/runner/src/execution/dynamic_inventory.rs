@@ -4,12 +4,13 @@
 //! `implicit` host is in the run only as the control node or as the target of a delegation.
 
 use std::collections::{BTreeSet, HashMap};
+use std::path::Path;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::{CONNECTION_VARIABLES, Host, InventoryAdditions};
 use k3sup_rs_ansible::plan::keywords;
-use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::playbook::{Play, VarLayer};
 use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::{SourceDiagnostic, report};
@@ -159,7 +160,9 @@ impl Run<'_> {
             additions.host_vars.insert(LOCALHOST.to_owned(), local_vars());
         }
         let mut changed: HashMap<String, FleetHost> = HashMap::new();
-        let hosts = self.fleet.origin.as_ref().map(|origin| origin.hosts_with(&additions));
+        // A built-in playbook keeps the cluster's variables as they were validated.
+        let origin = self.fleet.origin.as_ref().filter(|_| self.context.library.is_user_playbook());
+        let hosts = origin.map(|origin| origin.hosts_with(&additions));
         for host in hosts.transpose().map_err(|errors| invalid(&errors))?.unwrap_or_default() {
             changed.insert(host.name.clone(), definition(host));
         }
@@ -220,6 +223,17 @@ impl Run<'_> {
         self.limit.extend(names.map(str::to_owned));
     }
 
+    /// Switches to the `group_vars` and `host_vars` next to the playbook that defines `play`.
+    pub(crate) fn use_variable_files_of(&mut self, play: &Play) -> Result<(), Failure> {
+        let Some(origin) = &self.fleet.origin else { return Ok(()) };
+        let origin = origin.for_playbook_dir(Path::new(&play.place.directory));
+        let Some(origin) = origin.map_err(|errors| invalid(&errors))? else { return Ok(()) };
+        self.fleet.origin = Some(Arc::new(origin));
+        self.inventory_changes.is_unresolved = true;
+        self.resolve_inventory_changes()?;
+        self.load_localhost_vars()
+    }
+
     /// Gives the implicit `localhost` the variables of the group `all` and its `host_vars`.
     pub(crate) fn load_localhost_vars(&mut self) -> Result<(), Failure> {
         let localhost =
@@ -229,6 +243,7 @@ impl Run<'_> {
         if let Some(resolved) = resolved.map_err(|errors| invalid(&errors))? {
             host.fleet.vars = resolved.vars;
         }
+        self.hostvars_cache.take();
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::gathering::Gathering;
 use super::pending;
+use super::play_keywords::ResolvedKeywords;
 use super::selection::wave_sizes;
 use crate::Run;
 use crate::event::Event;
@@ -59,6 +60,9 @@ impl Run<'_> {
     /// Runs `play` on those of its hosts that are still in the run.
     pub(crate) async fn run_play(&mut self, play: &Play) -> Result<PlayEnd, Failure> {
         let is_user_defined = self.context.library.is_user_playbook();
+        if is_user_defined {
+            self.use_variable_files_of(play)?;
+        }
         let vars = self.play_vars(play, &[])?;
         let keywords = self.resolve_keywords(play, &vars)?;
         let pattern = self.host_pattern(play, &vars)?;
@@ -105,6 +109,17 @@ impl Run<'_> {
         }
         self.begin_play(&mut play_state, names, &hosts)?;
         self.sort_hosts(keywords.order, &mut hosts);
+        self.run_waves(play_state, &keywords, &gathering, hosts).await
+    }
+
+    /// Runs the play on `hosts`, one wave after the other.
+    async fn run_waves(
+        &mut self,
+        mut play_state: PlayState<'_>,
+        keywords: &ResolvedKeywords,
+        gathering: &Gathering,
+        mut hosts: Vec<usize>,
+    ) -> Result<PlayEnd, Failure> {
         let count = hosts.len();
         for size in wave_sizes(&keywords.serial, count) {
             if keywords.order == HostOrder::Rolling {
@@ -119,7 +134,7 @@ impl Run<'_> {
                 _ => keywords.name.clone(),
             };
             self.context.emit(&Event::Play { name, hosts: names });
-            self.run_wave(&mut play_state, &gathering, &wave).await?;
+            self.run_wave(&mut play_state, gathering, &wave).await?;
             if wave.iter().all(|host_index| self.is_out(*host_index))
                 || self.too_many_failed(&play_state, &wave)
             {

@@ -1,0 +1,2 @@
+colour: all
+shape: all

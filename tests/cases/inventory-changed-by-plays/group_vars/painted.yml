@@ -1,0 +1,2 @@
+colour: painted
+shape: painted
