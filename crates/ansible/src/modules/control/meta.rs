@@ -47,14 +47,18 @@ fn meta(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PauseArgs {
-    seconds: Option<u64>,
-    minutes: Option<u64>,
+    seconds: Option<f64>,
+    minutes: Option<f64>,
     prompt: Option<String>,
     echo: Option<bool>,
 }
 
 fn pause(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     let args: PauseArgs = input.decode()?;
+    if args.seconds.is_some() && args.minutes.is_some() {
+        let message = "parameters are mutually exclusive: minutes|seconds";
+        return Err(PlanError::Failed(message.to_owned()));
+    }
     let mut plan = ModulePlan::default();
     let echo = args.echo.unwrap_or(true);
     plan.set_result("echo", echo);
@@ -63,7 +67,10 @@ fn pause(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
         let prompt = args.prompt.unwrap_or_else(|| "Press enter to continue".to_owned());
         Wait::new(prompt, Read::Facts, WaitCondition::Entered { echo }, 0, 0)
     } else {
-        let seconds = args.seconds.unwrap_or(0) + 60 * args.minutes.unwrap_or(0);
+        // Ansible drops fractions.
+        let whole = |value: Option<f64>| value.unwrap_or_default().trunc();
+        let seconds = (whole(args.seconds) + 60.0 * whole(args.minutes)).clamp(0.0, 1e9);
+        let seconds = std::time::Duration::from_secs_f64(seconds).as_secs();
         let description = args.prompt.unwrap_or_else(|| format!("{seconds} seconds to pass"));
         Wait::new(description, Read::Facts, WaitCondition::Elapsed, seconds * 1000, 0)
     });

@@ -15,7 +15,9 @@ const fn runner_module(
     module_spec(name, keys, required, no_reads, empty_plan)
 }
 
-const ROLE: &[&str] = &[
+/// The arguments of `include_role`.
+const INCLUDE_ROLE_KEYS: &[&str] = &[
+    "apply",
     "name",
     "role",
     "tasks_from",
@@ -25,8 +27,10 @@ const ROLE: &[&str] = &[
     "allow_duplicates",
     "public",
     "rolespec_validate",
-    "apply",
 ];
+
+/// The arguments of `import_role`, which has no `apply`.
+const IMPORT_ROLE_KEYS: &[&str] = INCLUDE_ROLE_KEYS.split_at(1).1;
 
 /// Expanded by the playbook parser; never reaches a host.
 pub(crate) static IMPORT_TASKS: ModuleSpec =
@@ -39,10 +43,12 @@ pub(crate) static INCLUDE_TASKS: ModuleSpec = ModuleSpec {
 };
 
 /// Like [`IMPORT_TASKS`].
-pub(crate) static IMPORT_ROLE: ModuleSpec = runner_module("import_role", ROLE, &["name|role"]);
+pub(crate) static IMPORT_ROLE: ModuleSpec =
+    runner_module("import_role", IMPORT_ROLE_KEYS, &["name|role"]);
 
 /// Like [`INCLUDE_TASKS`].
-pub(crate) static INCLUDE_ROLE: ModuleSpec = runner_module("include_role", ROLE, &["name|role"]);
+pub(crate) static INCLUDE_ROLE: ModuleSpec =
+    runner_module("include_role", INCLUDE_ROLE_KEYS, &["name|role"]);
 
 /// Loads variables from files on the control node.
 pub(crate) static INCLUDE_VARS: ModuleSpec = ModuleSpec {
