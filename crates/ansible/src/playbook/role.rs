@@ -93,10 +93,6 @@ impl TaskParser<'_> {
     /// Expands `import_role` to the role's tasks with the import's keywords.
     pub(super) fn import_role(&mut self, task: Task) -> Option<Block> {
         self.reject_import_loop(&task);
-        if task.args.contains_key("apply") {
-            let diagnostic = task.mark.finding("`import_role` does not take `apply`");
-            self.diagnostics.add(diagnostic.hint("set the keywords on the task itself"));
-        }
         let args = self.evaluate_statically(&Json::Object(task.args.clone()));
         let args = match args {
             Ok(Json::Object(args)) if task.more_args.is_none() && !self.scope.in_handlers => args,

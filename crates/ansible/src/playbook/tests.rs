@@ -30,7 +30,10 @@ impl PlaybookSource for Files {
     }
 }
 
-fn read_with(text: &str, files: &[(&'static str, &'static str)]) -> Result<Playbook, String> {
+pub(super) fn read_with(
+    text: &str,
+    files: &[(&'static str, &'static str)],
+) -> Result<Playbook, String> {
     let name = "site.yml".to_owned();
     let file = SourceFile { name, text: text.to_owned(), directory: ".".to_owned() };
     parse(&file, &Files(files.iter().copied().collect())).map_err(|findings| report(&findings))
@@ -171,7 +174,9 @@ fn names(playbook: &Playbook) -> Vec<String> {
     let mut flow = HostFlow::default();
     let steps = program.tasks().filter(|step| {
         let runs = flow.runs(step);
-        flow.record_task_run(step);
+        if runs {
+            flow.record_task_run(step);
+        }
         runs
     });
     steps.map(|step| step.full_name(&step.task.name)).collect()

@@ -104,18 +104,16 @@ impl Run<'_> {
                 self.record_task_result(program, step, name, host_index, jobs, &hosts);
                 self.update_hosts(&[host_index], |host| host.recap.ok -= u32::from(!is_counted));
             }
-            // A host's groups keep the order of its items.
-            let mut first = 0;
             for (args, loop_vars) in includes {
-                let is_same =
-                    |group: &IncludeGroup| group.args == args && group.loop_vars == loop_vars;
-                let found = groups.iter().skip(first).position(is_same);
-                let index = found.map_or(groups.len(), |offset| first + offset);
-                match groups.get_mut(index) {
+                let is_same = |group: &&mut IncludeGroup| {
+                    group.args == args
+                        && group.loop_vars == loop_vars
+                        && group.hosts.last() != Some(&host_index)
+                };
+                match groups.iter_mut().find(is_same) {
                     Some(group) => group.hosts.push(host_index),
                     None => groups.push(IncludeGroup { args, loop_vars, hosts: vec![host_index] }),
                 }
-                first = index + 1;
             }
         }
         groups

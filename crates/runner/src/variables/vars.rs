@@ -59,14 +59,15 @@ impl PlayVars {
 
     /// Adds `roles` to those of the play, and exposes the variables of the public ones.
     pub(crate) fn add_roles(&mut self, roles: &[Arc<PlaybookRole>]) {
-        for role in roles {
-            // An include in a loop brings the same role each time.
-            self.loaded_roles.retain(|old| old.key != role.key || old.is_public != role.is_public);
-            self.loaded_roles.push(Arc::clone(role));
-        }
-        let public = self.loaded_roles.iter().filter(|role| role.is_public);
-        (self.defaults, self.roles) =
-            public.map(|role| (Arc::clone(&role.defaults), Arc::clone(&role.vars))).unzip();
+        self.loaded_roles.extend(roles.iter().cloned());
+        // An include in a loop brings the same role each time. Its last copy takes precedence.
+        let mut seen = BTreeSet::new();
+        let newest_first = self.loaded_roles.iter().rev();
+        let public: Vec<_> =
+            newest_first.filter(|role| role.is_public && seen.insert(&role.key)).collect();
+        let layers =
+            |role: &Arc<PlaybookRole>| (Arc::clone(&role.defaults), Arc::clone(&role.vars));
+        (self.defaults, self.roles) = public.into_iter().rev().map(layers).unzip();
         let own: Vec<&String> = self.loaded_roles.iter().map(|role| &role.full_name).collect();
         let dependencies = self.loaded_roles.iter().flat_map(|role| &role.dependencies);
         let dependencies: BTreeSet<&String> = dependencies.map(|role| &role.full_name).collect();
@@ -166,7 +167,9 @@ fn task_location_vars(step: &TaskStep) -> VarLayer {
     if !search.is_empty() {
         set("ansible_search_path", search.iter().map(absolute).collect());
     }
-    let roles = location.roles();
+    // A role that includes itself occurs once per inclusion.
+    let mut roles: Vec<_> = location.chain().filter_map(|it| it.role.as_ref()).collect();
+    roles.dedup_by(|one, other| Arc::ptr_eq(one, other));
     if let Some(role) = roles.first() {
         set("role_name", role.name.as_str().into());
         set("ansible_role_name", role.full_name.as_str().into());

@@ -24,6 +24,8 @@ pub(super) struct RoleRun {
     /// The number of the role's block.
     pub(super) block: usize,
     pub(super) role: Arc<PlaybookRole>,
+    /// The loop variables of the role's `include_role`. Other values make it a different role.
+    pub(super) loop_vars: Arc<VarLayer>,
 }
 
 /// Everything that surrounds a list of tasks.
@@ -35,6 +37,8 @@ pub(super) struct Enclosing {
     pub(super) scopes: Vec<BlockScope>,
     /// The innermost role.
     pub(super) role_run: Option<RoleRun>,
+    /// The loop variables of the `include_role` whose role comes next.
+    pub(super) loop_vars: Arc<VarLayer>,
     /// The roles that led here, outermost first.
     roles: Vec<Arc<PlaybookRole>>,
     /// The number of parameter layers that belong to roles.
@@ -53,6 +57,7 @@ impl Enclosing {
             layers,
             scopes: self.scopes.clone(),
             role_run: self.role_run.clone(),
+            loop_vars: Arc::clone(&self.loop_vars),
             roles: self.roles.clone(),
             role_params_count: self.role_params_count,
         }
@@ -64,7 +69,8 @@ impl Enclosing {
         inner.scopes.push(BlockScope { block: number, section: BlockSection::Body });
         if let Some(role) = &block.role {
             inner.enter_role(role);
-            inner.role_run = Some(RoleRun { block: number, role: Arc::clone(role) });
+            let loop_vars = std::mem::take(&mut inner.loop_vars);
+            inner.role_run = Some(RoleRun { block: number, role: Arc::clone(role), loop_vars });
         }
         if !block.params.is_empty() {
             inner.layers.params.insert(inner.role_params_count, Arc::new(layer(&block.params)));

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::enclosing::RoleRun;
 use super::{BlockScope, BlockSection, FlushScope, PlayProgram, TaskStep};
 
 /// The failure state of one host, which determines its path through a [`PlayProgram`].
@@ -10,8 +11,8 @@ pub struct HostFlow {
     entered: BTreeSet<usize>,
     /// The blocks of the roles that ended early.
     ended_roles: BTreeSet<usize>,
-    /// For each role's key, the block in which the role first ran a task.
-    roles_run: BTreeMap<String, usize>,
+    /// The occurrences of roles that have run a task, by the numbers of their blocks.
+    roles_run: BTreeMap<usize, RoleRun>,
     body_failed: BTreeSet<usize>,
     rescue_failed: BTreeSet<usize>,
     always_failed: BTreeSet<usize>,
@@ -41,10 +42,8 @@ impl HostFlow {
     /// Records that `step` was not skipped. Its role then counts as run, and later copies of the
     /// role are skipped unless they allow duplicates.
     pub fn record_task_run(&mut self, step: &TaskStep) {
-        if let Some(run) = &step.role_run
-            && !self.roles_run.contains_key(&run.role.key)
-        {
-            self.roles_run.insert(run.role.key.clone(), run.block);
+        if let Some(run) = &step.role_run {
+            self.roles_run.entry(run.block).or_insert_with(|| run.clone());
         }
     }
 
@@ -90,7 +89,7 @@ impl HostFlow {
         let depth = step.scopes.iter().take_while(is_inside).count();
         for scope in step.scopes.iter().take(depth).rev() {
             // A role that did not reach its end runs again.
-            self.roles_run.retain(|_, block| *block != scope.block);
+            self.roles_run.remove(&scope.block);
             match scope.section {
                 BlockSection::Body => {
                     self.body_failed.insert(scope.block);
@@ -114,8 +113,12 @@ impl HostFlow {
     /// Returns whether this host runs the task of `step`.
     pub fn runs(&self, step: &TaskStep) -> bool {
         let is_duplicate = step.role_run.as_ref().is_some_and(|run| {
+            let is_same = |other: &RoleRun| {
+                other.role.key == run.role.key && other.loop_vars == run.loop_vars
+            };
             !run.role.allows_duplicates
-                && self.roles_run.get(&run.role.key).is_some_and(|block| *block != run.block)
+                && !self.roles_run.contains_key(&run.block)
+                && self.roles_run.values().any(is_same)
         });
         if is_duplicate || step.scopes.iter().any(|scope| self.ended_roles.contains(&scope.block)) {
             return false;

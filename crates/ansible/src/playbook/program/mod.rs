@@ -15,6 +15,7 @@ use std::sync::{Arc, OnceLock};
 pub use enclosing::TaskVarLayers;
 use enclosing::{Enclosing, RoleRun};
 pub use flow::{FailureOutcome, HostFlow};
+use k3sup_rs_core::yaml::SourcePosition;
 
 use super::inherited::Inherited;
 use super::location::{PlaybookRole, VarLayer};
@@ -30,6 +31,8 @@ pub struct PlayProgram {
     rescues: Vec<bool>,
     /// Whether included tasks are also listed, where they are known in advance.
     ahead: bool,
+    /// For each handler from an include: the positions of both, and the handler's parameters.
+    included_handlers: Vec<([SourcePosition; 2], Vec<Arc<VarLayer>>)>,
 }
 
 /// One entry of a [`PlayProgram`].
@@ -126,7 +129,11 @@ impl TaskStep {
         if !matches!(include.from, IncludeSource::Module(_)) {
             outer.layers.params.push(Arc::new(layer(&self.task.inherited.vars)));
         }
-        outer.layers.params.push(Arc::new(params));
+        let params = Arc::new(params);
+        if include.from == IncludeSource::Role {
+            outer.loop_vars = Arc::clone(&params);
+        }
+        outer.layers.params.push(params);
         Some(outer.with_keywords(&include.apply))
     }
 }
@@ -171,18 +178,21 @@ impl PlayProgram {
     }
 
     /// Appends the handlers that the include `step` has loaded with the loop variables `params`,
-    /// unless this program already has them with the same parameters.
+    /// unless it has already added them with the same parameters, as it does for each host of a free
+    /// strategy.
     pub fn include_handlers(&mut self, step: &TaskStep, handlers: &[TaskItem], params: VarLayer) {
         let Some(mut outer) = step.included_surroundings(params) else { return };
         outer.inherited.notify = None;
         let first = self.steps.len();
         self.add(handlers, &outer);
         let mut added = self.steps.split_off(first);
-        added.retain(|new| {
-            let ProgramStep::Task(new) = new else { return false };
-            !self
-                .tasks()
-                .any(|old| old.task.mark == new.task.mark && old.layers.params == new.layers.params)
+        added.retain(|handler| {
+            let ProgramStep::Task(handler) = handler else { return false };
+            let marks = [step.task.mark.clone(), handler.task.mark.clone()];
+            let origin = (marks, handler.layers.params.clone());
+            let is_new = !self.included_handlers.contains(&origin);
+            self.included_handlers.extend(is_new.then_some(origin));
+            is_new
         });
         self.steps.append(&mut added);
     }

@@ -1,0 +1,1 @@
+- {name: app, listen: all handlers, set_fact: {log: "{{ log | default([]) + ['app ' ~ flavour] }}"}}

@@ -1,0 +1,2 @@
+- set_fact: {ready: true}
+- set_fact: {log: "{{ log | default([]) + [[shared, fallback, ansible_parent_role_names | default('no parent')]] }}"}

@@ -1,0 +1,1 @@
+- set_fact: {log: "{{ log | default([]) + [[shared, flavour, ansible_parent_role_names | default('no parent')]] }}"}

@@ -1,0 +1,3 @@
+- set_fact: {log: "{{ log | default([]) + ['short ' ~ flavour | default('')] }}"}
+- meta: end_role
+- set_fact: {log: "{{ log | default([]) + ['not reached'] }}"}

@@ -1,0 +1,1 @@
+- {name: side, listen: all handlers, set_fact: {log: "{{ log | default([]) + ['side ' ~ flavour] }}"}}
