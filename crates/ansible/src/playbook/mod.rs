@@ -45,4 +45,6 @@ pub use types::{
 pub(crate) use value::is_variable_name;
 
 #[cfg(test)]
+mod keyword_tests;
+#[cfg(test)]
 mod tests;

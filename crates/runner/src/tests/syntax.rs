@@ -388,3 +388,48 @@ fn refused_become_counts_as_failed_not_unreachable() {
         assert_eq!(stage.up().await.unwrap_err().code, ExitCode::HostFailed);
     });
 }
+
+#[test]
+fn a_host_that_ignores_being_unreachable_stays_in_the_play() {
+    let playbook = "- hosts: agents
+  gather_facts: false
+  tasks:
+    - {name: a, command: id, ignore_unreachable: true, register: a}
+    - {name: b, assert: {that: a.unreachable}}
+";
+    let mut stage = TestCluster { is_user_defined: true, ..TestCluster::new(1, 1) };
+    stage.world.lock().host("agent1").unreachable = true;
+    let summary = block_on(run_on(&mut stage, playbook)).unwrap();
+    assert_eq!((summary.unreachable.len(), summary.failed.len()), (0, 0));
+    assert!(stage.results().any(|result| result.task == "b" && result.status == Status::Ok));
+}
+
+#[test]
+fn a_keyword_that_cannot_be_evaluated_is_refused_before_any_change() {
+    for keyword in ["serial", "order", "strategy", "max_fail_percentage", "force_handlers"] {
+        for value in ["'{{ undefined_name }}'", "\"{{ 'neither' }}\""] {
+            let playbook = format!(
+                "- {{hosts: all, tasks: [{{command: id}}]}}\n- {{hosts: all, {keyword}: {value}}}\n"
+            );
+            let mut stage = TestCluster::new(1, 0);
+            let failure = block_on(run_on(&mut stage, &playbook)).unwrap_err();
+            assert!(failure.message.contains("play.yml:2:"), "{keyword}: {}", failure.message);
+            assert_eq!(stage.world.lock().changes, 0);
+        }
+    }
+}
+
+#[test]
+fn an_unknown_handler_ends_the_run_when_it_is_notified() {
+    let playbook = "- hosts: all
+  vars: {service: wbe}
+  handlers: [{name: restart web, command: id}]
+  tasks:
+    - {name: a, command: id, notify: 'restart {{ service }}'}
+    - {name: b, command: id}
+";
+    let mut stage = TestCluster::new(1, 0);
+    let failure = block_on(run_on(&mut stage, playbook)).unwrap_err();
+    assert!(failure.message.contains("play.yml:5:7: the requested handler 'restart wbe'"));
+    assert_eq!(stage.results().map(|result| &result.task).collect::<Vec<_>>(), ["a"]);
+}

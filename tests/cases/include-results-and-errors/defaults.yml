@@ -1,0 +1,2 @@
+- {set_stats: {data: {runs: 1}}, register: stats}
+- set_fact: {log: "{{ log | default([]) + [stats.ansible_stats] }}"}

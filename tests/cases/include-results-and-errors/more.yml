@@ -1,0 +1,1 @@
+loaded: {merged: 3}

@@ -1,0 +1,1 @@
+- set_fact: {log: "{{ log | default([]) + [what] }}"}

@@ -1,0 +1,1 @@
+- command: sh -c 'echo "$LEVEL {{ source }} $(pwd)" >> {{ out }}/log; exit 1'

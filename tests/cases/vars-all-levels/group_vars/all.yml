@@ -1,0 +1,14 @@
+all_file_wins: all_file
+group_file_wins: all_file
+inventory_host_wins: all_file
+host_file_wins: all_file
+play_wins: all_file
+vars_file_wins: all_file
+role_wins: all_file
+block_wins: all_file
+task_wins: all_file
+included_wins: all_file
+fact_wins: all_file
+role_param_wins: all_file
+include_param_wins: all_file
+extra_wins: all_file

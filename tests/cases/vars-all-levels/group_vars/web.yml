@@ -1,0 +1,13 @@
+group_file_wins: group_file
+inventory_host_wins: group_file
+host_file_wins: group_file
+play_wins: group_file
+vars_file_wins: group_file
+role_wins: group_file
+block_wins: group_file
+task_wins: group_file
+included_wins: group_file
+fact_wins: group_file
+role_param_wins: group_file
+include_param_wins: group_file
+extra_wins: group_file

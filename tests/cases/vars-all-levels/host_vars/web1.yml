@@ -1,0 +1,11 @@
+host_file_wins: host_file
+play_wins: host_file
+vars_file_wins: host_file
+role_wins: host_file
+block_wins: host_file
+task_wins: host_file
+included_wins: host_file
+fact_wins: host_file
+role_param_wins: host_file
+include_param_wins: host_file
+extra_wins: host_file

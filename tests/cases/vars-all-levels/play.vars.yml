@@ -1,0 +1,9 @@
+vars_file_wins: vars_file
+role_wins: vars_file
+block_wins: vars_file
+task_wins: vars_file
+included_wins: vars_file
+fact_wins: vars_file
+role_param_wins: vars_file
+include_param_wins: vars_file
+extra_wins: vars_file

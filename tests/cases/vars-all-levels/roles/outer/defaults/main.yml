@@ -1,0 +1,16 @@
+defaults_wins: defaults
+inventory_group_wins: defaults
+all_file_wins: defaults
+group_file_wins: defaults
+inventory_host_wins: defaults
+host_file_wins: defaults
+play_wins: defaults
+vars_file_wins: defaults
+role_wins: defaults
+block_wins: defaults
+task_wins: defaults
+included_wins: defaults
+fact_wins: defaults
+role_param_wins: defaults
+include_param_wins: defaults
+extra_wins: defaults
