@@ -188,6 +188,8 @@ impl AnsibleConfig {
 mod tests {
     use std::path::Path;
 
+    use k3sup_rs_ansible::inventory::Connection;
+
     use super::*;
 
     fn config(text: &str, environment: &[(&str, &str)]) -> AnsibleConfig {
@@ -228,6 +230,33 @@ remote_user = other
             (options.user.as_deref(), options.host_keys),
             (Some("ops"), Some(HostKeys::Off))
         );
+    }
+
+    #[test]
+    fn former_keys_and_keys_of_plugins_are_read() {
+        let text = "[defaults]
+hostfile = hosts
+collections_paths = collections
+timeout = 7
+[ssh_connection]
+host_key_checking = no
+ssh_extra_args = -4
+[sudo_become_plugin]
+user = app
+password = secret
+";
+        let config = config(text, &[]);
+        assert_eq!(config.inventories(), [Path::new("/site/hosts")]);
+        assert_eq!(config.shared().collections, ["/site/collections"]);
+        assert_eq!(config.plays.become_user.as_deref(), Some("app"));
+        assert!(!format!("{config:?}").contains("secret"));
+        let options = config.login(LoginOptions::default());
+        assert_eq!(options.host_keys, Some(HostKeys::Off));
+        assert_eq!(options.become_password.unwrap().expose(), "secret");
+        let vars = Vars::new().with(options.connection_vars);
+        let Connection::Ssh(ssh) = resolve_connection("a", &vars).unwrap().0 else { panic!() };
+        assert_eq!(ssh.timeout, Some(std::time::Duration::from_secs(7)));
+        assert_eq!(ssh.options, [("addressfamily".to_owned(), "inet".to_owned())]);
     }
 
     #[test]
