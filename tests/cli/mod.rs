@@ -1,8 +1,12 @@
 //! The command line: input validation, rendering, everyday commands and the shipped examples.
 
+mod ansible_options;
 mod bad_input;
 mod everyday_commands;
 mod examples;
+mod kubeconfig;
+mod options;
 mod preflight;
+mod project;
 mod render;
 mod run_journal;

@@ -21,6 +21,7 @@ pub mod control;
 mod distribution;
 pub mod event;
 mod execution;
+mod fact_cache;
 #[cfg(test)]
 mod fake;
 mod files;
@@ -197,6 +198,7 @@ async fn run(mut job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, F
     job.options.plays.apply_to(&mut playbook);
     inspect::check_start_task(&playbook, &job.options)?;
     let name = job.playbook.to_owned();
+    let mut fact_cache = fact_cache::FactCache::open(&job.options.plays.config)?;
     let mut run = Run::new(job, sink)?;
     run.context.emit(&Event::Run {
         id: run.context.id.clone(),
@@ -207,7 +209,13 @@ async fn run(mut job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, F
         run.context
             .warn(format!("{name} is read from {}, not the built-in one", library_file.origin));
     }
+    if let Some(cache) = &mut fact_cache {
+        run.load_facts(cache);
+    }
     let result = run.run_playbook(&playbook, &starts).await;
+    if let Some(cache) = &fact_cache {
+        run.save_facts(cache);
+    }
     run.lock.release(&run.context, &mut run.hosts).await;
     let elapsed_ms = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
     if result.is_err() {

@@ -125,6 +125,8 @@ impl<'a> Audit<'a> {
         let name = if FREE_FORM_NAMES.contains(&name) { subject } else { name };
         let is_spelling =
             |word: &str| word == name || aliases.is_some_and(|all| all.contains(&word.into()));
+        // In a Rust string, a name may follow the escape for a line break.
+        let text = text.replace("\\n", " ");
         let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
         words.any(is_spelling).then_some(()).ok_or_else(|| format!("`{test}` does not mention it"))
     }
