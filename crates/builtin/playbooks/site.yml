@@ -221,7 +221,7 @@
       meta: flush_handlers
     - name: Wait for the load balancer ports
       wait_for:
-        host: "{{ node_ip }}"
+        host: "{{ node_ip | first_address }}"
         port: "{{ item }}"
         timeout: 30
       loop: "{{ loadbalancer_ports | default([6443, 2379]) }}"

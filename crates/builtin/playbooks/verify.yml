@@ -76,9 +76,9 @@
     # Only the node's own process: the service manager sees a crash, and starts it again.
     - name: Kill
       tags: [verify_kill]
-      shell: "{{ 'kill -KILL $(cut -d\" \" -f1 ' ~ ansible_facts.lab_root ~ '/run/' ~ layout.service ~ '.pid)' if ansible_facts.lab_root
-        else ('kill -KILL $(pgrep -P $(cat /run/' ~ layout.service ~ '.pid))' if ansible_facts.service_mgr == 'openrc'
-        else 'systemctl kill --signal=SIGKILL ' ~ layout.service) }}"
+      shell: "{{ 'kill -KILL $(cut -d\" \" -f1 ' ~ ansible_facts.lab_root | quote ~ '/run/' ~ layout.service | quote ~ '.pid)' if ansible_facts.lab_root
+        else ('kill -KILL $(pgrep -P $(cat /run/' ~ layout.service | quote ~ '.pid))' if ansible_facts.service_mgr == 'openrc'
+        else 'systemctl kill --signal=SIGKILL ' ~ layout.service | quote) }}"
     - name: Clients go on without it
       pause:
         seconds: "{{ verify_seconds }}"
@@ -121,6 +121,6 @@
     - name: Back
       tags: [verify_recovered]
       wait_for:
-        host: "{{ loadbalancer_bind | default(node_ip) }}"
+        host: "{{ [loadbalancer_bind | default('*')] | reject('in', ['*', '0.0.0.0', '::', '[::]']) | first | default(node_ip) | first_address | trim('[]') }}"
         port: "{{ (loadbalancer_ports | default([6443, 2379])) | first }}"
         timeout: 60

@@ -5,7 +5,7 @@
     that:
       - "':' in loadbalancer_vip or loadbalancer_vip_password is defined"
       - "':' in loadbalancer_vip or loadbalancer_vip_password | default('') | length in [1, 2, 3, 4, 5, 6, 7, 8]"
-      - "(':' in loadbalancer_vip) == (':' in node_ip)"
+      - "(':' in loadbalancer_vip) == (':' in node_ip | first_address)"
       - root | length == 0
     fail_msg: >-
       loadbalancer_vip needs load balancers that are not lab hosts and whose addresses (node_ip) are of the same IP

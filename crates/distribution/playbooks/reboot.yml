@@ -32,8 +32,8 @@
       import_tasks: machine.yml
     - name: Wait for the load balancer ports
       wait_for:
-        host: "{{ node_ip }}"
+        host: "{{ node_ip | first_address }}"
         port: "{{ item }}"
         timeout: 120
-      loop: "{{ loadbalancer_ports | default([6443, 2379]) }}"
+      loop: "{{ loadbalancer_ports | default([6443] if distribution == 'k3s' else [6443, 2379]) }}"
       when: loadbalancer_bind is not defined and due

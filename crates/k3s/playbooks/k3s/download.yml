@@ -13,18 +13,20 @@
       get() {
         if command -v curl >/dev/null 2>&1; then curl -fsSL -o "$2" "$1"; else wget -q -O "$2" "$1"; fi
       }
-      part='{{ layout.binary }}-{{ k3s_source.version }}.part'
-      get '{{ k3s_source.url }}' "$part"
-      get '{{ k3s_source.sums_url }}' "$part.sums"
-      wanted=$(awk -v name='{{ k3s_source.file }}' '$2 == name || $2 == "*" name { print $1 }' "$part.sums")
+      release={{ (layout.binary ~ '-' ~ k3s_source.version) | quote }}
+      part=$release.part
+      url={{ k3s_source.url | quote }}
+      get "$url" "$part"
+      get {{ k3s_source.sums_url | quote }} "$part.sums"
+      wanted=$(awk -v name={{ k3s_source.file | quote }} '$2 == name || $2 == "*" name { print $1 }' "$part.sums")
       found=$(sha256sum "$part" | cut -d ' ' -f 1)
       rm -f "$part.sums"
       if [ -z "$wanted" ] || [ "$wanted" != "$found" ]; then
         rm -f "$part"
-        echo "the SHA-256 of {{ k3s_source.url }} is $found, expected ${wanted:-one in the list, which has none}" >&2
+        echo "the SHA-256 of $url is $found, expected ${wanted:-one in the list, which has none}" >&2
         exit 1
       fi
       chmod 0755 "$part"
-      mv "$part" '{{ layout.binary }}-{{ k3s_source.version }}'
+      mv "$part" "$release"
     creates: "{{ layout.binary }}-{{ k3s_source.version }}"
     timeout: 1800

@@ -52,7 +52,7 @@
   import_tasks: k3s/images.yml
 - name: Write the registry configuration
   copy:
-    content: "{{ k3s_registries if k3s_registries is string else k3s_registries | to_nice_yaml }}"
+    content: "{{ k3s_registries if k3s_registries is string else k3s_registries | to_config_yaml }}"
     dest: "{{ layout.config_dir }}/registries.yaml"
     mode: "{{ omit if k3s_kept else '0600' }}"
   when: k3s_registries is defined

@@ -10,7 +10,7 @@
   when: k3s_changes | length > 0
 - name: Write the setting overrides
   copy:
-    content: "# Written by k3sup-rs: what the inventory says and the files of this K3s do not.\n{{ k3s_changes | to_nice_yaml }}"
+    content: "# Written by k3sup-rs: what the inventory says and the files of this K3s do not.\n{{ k3s_changes | to_config_yaml }}"
     dest: "{{ layout.config_file }}.d/zz-k3sup-rs.yaml"
     mode: "0600"
   when: k3s_changes | length > 0

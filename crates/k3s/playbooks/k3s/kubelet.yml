@@ -6,7 +6,7 @@
   when: kubelet_config is defined
 - name: Write the kubelet configuration
   copy:
-    content: "{{ {'apiVersion': 'kubelet.config.k8s.io/v1beta1', 'kind': 'KubeletConfiguration'} | combine(kubelet_config) | to_nice_yaml }}"
+    content: "{{ {'apiVersion': 'kubelet.config.k8s.io/v1beta1', 'kind': 'KubeletConfiguration'} | combine(kubelet_config) | to_config_yaml }}"
     dest: "{{ layout.data_dir }}/agent/etc/kubelet.conf.d/50-k3sup.conf"
     mode: "0600"
   when: kubelet_config is defined

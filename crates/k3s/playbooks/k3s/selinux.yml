@@ -19,11 +19,11 @@
         content: |
           [rancher-k3s-common-stable]
           name=Rancher K3s Common (stable)
-          baseurl={{ k3s_selinux_url | default('https://rpm.rancher.io/k3s/stable/common/centos/' ~ release ~ '/noarch') }}
+          baseurl={{ k3s_selinux_url | default('https://rpm.rancher.io/k3s/stable/common/centos/' ~ release ~ '/noarch') | single_line('k3s_selinux_url') }}
           enabled=1
           gpgcheck=1
           repo_gpgcheck=0
-          gpgkey={{ k3s_selinux_key | default('https://rpm.rancher.io/public.key') }}
+          gpgkey={{ k3s_selinux_key | default('https://rpm.rancher.io/public.key') | single_line('k3s_selinux_key') }}
         dest: /etc/yum.repos.d/rancher-k3s-common.repo
         mode: "0644"
       vars:

@@ -15,7 +15,7 @@
     mode: "0600"
 - name: Point the configuration at the token file
   copy:
-    content: "# Written by k3sup-rs: the token in the installer's files is an older one.\ntoken-file: {{ layout.token_file }}\n"
+    content: "# Written by k3sup-rs: the token in the installer's files is an older one.\ntoken-file: {{ layout.token_file | quote_setting }}\n"
     dest: "{{ layout.config_file }}.d/zz-k3sup-rs-token.yaml"
     mode: "0600"
   when: k3s_kept

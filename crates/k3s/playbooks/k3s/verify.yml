@@ -78,9 +78,9 @@
     # Only K3s's own process, as in a crash: pods are in its control group and go on. The service manager starts it again.
     - name: Kill
       tags: [verify_kill]
-      shell: "{{ 'kill -KILL $(cut -d\" \" -f1 ' ~ ansible_facts.lab_root ~ '/run/' ~ layout.service ~ '.pid)' if ansible_facts.lab_root
-        else ('kill -KILL $(pgrep -P $(cat /run/' ~ layout.service ~ '.pid))' if ansible_facts.service_mgr == 'openrc'
-        else 'pid=$(systemctl show --property=MainPID --value ' ~ layout.service ~ ') && test \"$pid\" -gt 0 && kill -KILL \"$pid\"') }}"
+      shell: "{{ 'kill -KILL $(cut -d\" \" -f1 ' ~ ansible_facts.lab_root | quote ~ '/run/' ~ layout.service | quote ~ '.pid)' if ansible_facts.lab_root
+        else ('kill -KILL $(pgrep -P $(cat /run/' ~ layout.service | quote ~ '.pid))' if ansible_facts.service_mgr == 'openrc'
+        else 'pid=$(systemctl show --property=MainPID --value ' ~ layout.service | quote ~ ') && test \"$pid\" -gt 0 && kill -KILL \"$pid\"') }}"
     - name: Clients go on without it
       pause:
         seconds: "{{ verify_seconds }}"
@@ -124,6 +124,6 @@
     - name: Back
       tags: [verify_recovered]
       wait_for:
-        host: "{{ loadbalancer_bind | default(node_ip) }}"
+        host: "{{ [loadbalancer_bind | default('*')] | reject('in', ['*', '0.0.0.0', '::', '[::]']) | first | default(node_ip) | first_address | trim('[]') }}"
         port: "{{ (loadbalancer_ports | default([6443, 2379])) | first }}"
         timeout: 60
