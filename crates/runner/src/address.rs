@@ -3,14 +3,16 @@
 //! This module performs no I/O and does not interpret responses. It is shared by runs and read-only
 //! commands, so that both query the same node.
 
-use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, Role};
+use k3sup_rs_ansible::modules;
+use k3sup_rs_ansible::playbook::VarLayer;
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{Facts, Read};
 use k3sup_rs_core::limits::AGENT_HEALTH_PORT;
 use k3sup_rs_distribution::NodeInputs;
-use k3sup_rs_distribution::settings::{
-    bracketed, configured_address, eval_host_var, server_port, server_url,
-};
+use k3sup_rs_distribution::network::NodeNetwork;
+use k3sup_rs_distribution::settings::{bracketed, configured_address, server_port, server_url};
+use serde_json::Value as Json;
 
 use crate::distribution::{node_reads, provisioner};
 
@@ -21,6 +23,9 @@ pub struct NodeLocation {
     pub layout: Layout,
     /// The host's address in the cluster.
     pub(crate) node_ip: String,
+    /// The address at which other nodes reach a server's supervisor: `node_ip`, unless the server
+    /// listens only on another one.
+    pub(crate) server_address: String,
     /// Address and port of the supervisor, or of an agent's health endpoint.
     pub supervisor: String,
     /// The port on which other nodes reach a server's supervisor.
@@ -41,9 +46,22 @@ impl NodeLocation {
         facts: &Facts,
         distribution: Distribution,
     ) -> Self {
-        let address = facts.default_address.clone().or_else(|| facts.addresses.first().cloned());
-        let node_ip = eval_host_var(engine, vars, "node_ip")
-            .or(address)
+        let provisioner = provisioner(distribution);
+        let default_address = facts.default_address.as_ref().or_else(|| facts.addresses.first());
+        let with_facts;
+        let (network, vars) = if let Ok(network) = NodeNetwork::configured(engine, vars) {
+            (network, vars)
+        } else {
+            with_facts = vars_with_facts(vars, facts, default_address);
+            (NodeNetwork::configured(engine, &with_facts).unwrap_or_default(), &with_facts)
+        };
+        let bind_address =
+            network.bind_address.filter(|_| role == Role::Server && facts.lab_root.is_none());
+        let node_ip = network
+            .node_ip
+            .or_else(|| bind_address.clone().filter(|_| provisioner.binds_node_address()))
+            .or_else(|| adopted_address(distribution, role, facts))
+            .or_else(|| default_address.cloned())
             .unwrap_or_else(|| configured_address(engine, name, vars));
         let port = server_port(engine, vars);
         let url = server_url(&node_ip, port);
@@ -55,12 +73,12 @@ impl NodeLocation {
             Role::Server | Role::LoadBalancer => url.trim_start_matches("https://").to_owned(),
         };
         let layout = Layout::on_host(distribution, role, facts);
-        let provisioner = provisioner(distribution);
         let node =
             NodeInputs { engine, vars, facts, name, role, node_ip: &node_ip, layout: &layout };
         Self {
             k3s: provisioner.k3s_node(node),
             listeners: provisioner.listeners(node),
+            server_address: bind_address.unwrap_or_else(|| node_ip.clone()),
             layout,
             supervisor,
             port,
@@ -92,4 +110,27 @@ impl NodeLocation {
     pub fn cluster_read(&self) -> Read {
         node_reads(self).cluster()
     }
+}
+
+/// Returns `vars` above the facts, for addresses such as `{{ ansible_eth1.ipv4.address }}`.
+fn vars_with_facts(vars: &Vars, facts: &Facts, default_address: Option<&String>) -> Vars {
+    let mut values = modules::facts(facts);
+    let unprefixed = |(name, value): (&String, &Json)| {
+        (name.trim_start_matches("ansible_").to_owned(), value.clone())
+    };
+    values
+        .insert("ansible_facts".to_owned(), Json::Object(values.iter().map(unprefixed).collect()));
+    values.extend(default_address.map(|address| ("node_ip".to_owned(), address.as_str().into())));
+    let mut vars = vars.clone();
+    vars.push_below(
+        values.into_iter().map(|(name, value)| (name, Var::Plain(value))).collect::<VarLayer>(),
+    );
+    vars
+}
+
+/// Returns the `node-ip` of a K3s that another tool installed, if the host has that address.
+fn adopted_address(distribution: Distribution, role: Role, facts: &Facts) -> Option<String> {
+    let addresses = external_installation(distribution, role, facts)?.settings.get("node-ip")?;
+    let first = addresses.first()?.split(',').next()?;
+    facts.addresses.iter().find(|address| *address == first).cloned()
 }

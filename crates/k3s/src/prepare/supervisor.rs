@@ -4,6 +4,7 @@ use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
+use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::{eval_host_var, server_port, server_url};
 
 /// Returns the supervisor's `address:port` if it is not the node's address with the inventory's port.
@@ -20,8 +21,10 @@ pub fn k3s_supervisor(engine: &Engine, vars: &Vars, facts: &Facts) -> Option<Str
     let port = |name: &str| setting(name)?.parse::<u16>().ok().filter(|port| *port != 0);
     let port = port("supervisor-port").or_else(|| port("https-listen-port"));
     let port = port.unwrap_or(SUPERVISOR_PORT);
-    let node_ip =
-        eval_host_var(engine, vars, "node_ip").or_else(|| facts.default_address.clone())?;
+    let node_ip = NodeNetwork::configured(engine, vars)
+        .unwrap_or_default()
+        .node_ip
+        .or_else(|| facts.default_address.clone())?;
     let address = match setting("bind-address") {
         Some(bind) if ![node_ip.as_str(), "0.0.0.0", "::"].contains(&bind.as_str()) => {
             if bind.contains(':') { "::1" } else { "127.0.0.1" }

@@ -99,7 +99,12 @@ impl Run<'_> {
                 for RequiredPort { port, udp } in
                     topology.required_ports(source_role, role, location.port)
                 {
-                    let endpoint = ProbeEndpoint { address: location.node_ip.clone(), port, udp };
+                    let address = if port == location.port {
+                        &location.server_address
+                    } else {
+                        &location.node_ip
+                    };
+                    let endpoint = ProbeEndpoint { address: address.clone(), port, udp };
                     connections.push(RequiredConnection { from, to, endpoint });
                 }
             }

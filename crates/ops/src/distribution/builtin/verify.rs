@@ -12,7 +12,7 @@ use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::CLIENT_PORT;
-use k3sup_rs_distribution::settings::{configured_address, server_url};
+use k3sup_rs_distribution::settings::{configured_server_address, server_url};
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_store::rpc::client::{Client, TlsFiles, connect};
 use k3sup_rs_store::rpc::pb::etcdserverpb::{
@@ -60,7 +60,10 @@ impl Verify for Builtin {
         let member_urls = |host: &Host| match by_node.get(host.name.as_str()) {
             Some(urls) if !urls.is_empty() => urls.to_vec(),
             _ => {
-                vec![server_url(&configured_address(&engine, &host.name, &host.vars), CLIENT_PORT)]
+                vec![server_url(
+                    &configured_server_address(&engine, &host.name, &host.vars),
+                    CLIENT_PORT,
+                )]
             }
         };
         let tls = TlsFiles::in_bundle(&cluster_state::directory(&inventory.cluster_name)?);

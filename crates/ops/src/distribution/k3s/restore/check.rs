@@ -11,6 +11,7 @@ use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::view::Datastore;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::yaml;
+use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 use crate::restore::check::refusal_error;
@@ -39,7 +40,7 @@ pub(super) async fn servers(
         let node_ip = job
             .inventory
             .host(&server.name)
-            .and_then(|host| eval_host_var(&Engine::new(), &host.vars, "node_ip"));
+            .and_then(|host| NodeNetwork::configured(&Engine::new(), &host.vars).ok()?.node_ip);
         let mut server_problems = settings_problems(server, node_ip.as_deref());
         server_problems.extend(file_problems(server).await?);
         server_problems.extend(directory_problems(server).await?);

@@ -12,7 +12,7 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
-use k3sup_rs_distribution::settings::{configured_address, server_port, server_url};
+use k3sup_rs_distribution::settings::{configured_server_address, server_port, server_url};
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
@@ -58,7 +58,7 @@ impl ApiWorkload {
             let node = view.nodes.iter().find(|node| node.name == host.name);
             let address = node.map(|node| node.internal_ip.clone());
             let address = address.filter(|address| !address.is_empty());
-            let inventory_address = || configured_address(&engine, &host.name, &host.vars);
+            let inventory_address = || configured_server_address(&engine, &host.name, &host.vars);
             vec![server_url(
                 &address.unwrap_or_else(inventory_address),
                 server_port(&engine, &host.vars),
