@@ -1,5 +1,8 @@
 //! The output of `render`, validated by the programs that consume it.
 
+mod quoting;
+mod settings;
+
 use std::path::PathBuf;
 use std::process::{Command, Output};
 

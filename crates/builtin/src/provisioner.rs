@@ -13,7 +13,7 @@ use k3sup_rs_distribution::{
 use k3sup_rs_node::node::config::etcd::critical_mismatches;
 use serde_json::Value as Json;
 
-use crate::{files, node};
+use crate::{config_check, files, node};
 
 /// The number of log lines to read after a failure. The node logs little, so its last lines hold
 /// the cause.
@@ -68,6 +68,14 @@ impl Provisioner for BuiltInProvisioner {
         _: bool,
     ) -> LocalBoxFuture<'a, Result<Preparation, Failure>> {
         Box::pin(ready(Ok(Preparation::default())))
+    }
+
+    fn check_config(&self, role: Role, files: &[(&str, &str)]) -> Result<(), String> {
+        config_check::check(role, files)
+    }
+
+    fn binds_node_address(&self) -> bool {
+        true
     }
 
     fn check_release<'a>(

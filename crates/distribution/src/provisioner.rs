@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::checks::RequiredPort;
-use k3sup_rs_cluster::layout::{K3sNode, ServerComponents};
+use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
 
 use crate::{Files, NodeInputs, RunState};
@@ -82,6 +82,13 @@ pub trait Provisioner: Sync {
         run: &'a mut dyn RunState,
         installs: bool,
     ) -> LocalBoxFuture<'a, Result<Preparation, Failure>>;
+
+    /// Parses a node's configuration file and its drop-ins, given as path and content, as the node
+    /// would. Returns the reasons that it would not start.
+    fn check_config(&self, role: Role, files: &[(&str, &str)]) -> Result<(), String>;
+
+    /// Returns whether a server's `bind-address` is also its node's address, unless that is set.
+    fn binds_node_address(&self) -> bool;
 
     /// Refuses a release that would not start on its host.
     ///

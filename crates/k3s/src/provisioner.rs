@@ -4,14 +4,14 @@ use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::checks::RequiredPort;
 use k3sup_rs_cluster::k3s::diagnose::{diagnose, log_excerpt};
-use k3sup_rs_cluster::layout::{K3sNode, ServerComponents};
+use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{
     Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup,
 };
 
 use crate::prepare::ReleasePlanner;
-use crate::{files, node};
+use crate::{config_check, files, network, node};
 
 /// The number of log lines that are searched. K3s logs the cause of a failure long before it exits.
 const SEARCHED_LOG_LINES: u32 = 20_000;
@@ -91,7 +91,19 @@ impl Provisioner for K3sProvisioner {
         run: &'a mut dyn RunState,
         installs: bool,
     ) -> LocalBoxFuture<'a, Result<Preparation, Failure>> {
-        Box::pin(async move { ReleasePlanner::new(run).prepare_k3s(installs).await })
+        Box::pin(async move {
+            let mut preparation = ReleasePlanner::new(run).prepare_k3s(installs).await?;
+            network::add_network_settings(run, &mut preparation.hosts);
+            Ok(preparation)
+        })
+    }
+
+    fn check_config(&self, _: Role, files: &[(&str, &str)]) -> Result<(), String> {
+        config_check::check(files)
+    }
+
+    fn binds_node_address(&self) -> bool {
+        false
     }
 
     fn check_release<'a>(

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_ansible::template::{Engine, Var};
+use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_distribution::network::NodeNetwork;
+use k3sup_rs_distribution::settings::configured_address;
 use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{LibraryFile, PreviewRequest, preview};
+use k3sup_rs_runner::{LibraryFile, PreviewRequest, preview_with_warnings};
 use serde_json::json;
 
 use crate::playbook_run::Purpose;
@@ -118,17 +120,24 @@ pub fn render(
     if request.file == HostFile::SnapshotMonitor {
         check_monitor_applies(inventory)?;
     }
-    let fleet = fleet(inventory, known_token(inventory, request)?);
-    let mut vars = BTreeMap::from([
+    let mut fleet = fleet(inventory, known_token(inventory, request)?);
+    if request.file == HostFile::K3os {
+        // k3OS always runs K3s.
+        fleet.distribution = Distribution::K3s;
+    }
+    let vars = BTreeMap::from([
         ("first".to_owned(), Var::Plain(json!(request.first))),
         ("with_token".to_owned(), Var::Plain(json!(request.with_token))),
         ("join_url".to_owned(), Var::Template(json!("{{ entry_url or peers | first }}"))),
     ]);
-    vars.extend(distribution.template_vars(host)?);
     let template = distribution.template(request.file, host.role());
     let preview_request =
         PreviewRequest { host: &host.name, template: &template, vars, secrets: request.with_token };
-    let rendered = preview(&fleet, &context.library(Purpose::Up), preview_request)?;
+    let (rendered, warnings) =
+        preview_with_warnings(&fleet, &context.library(Purpose::Up), preview_request)?;
+    for warning in warnings {
+        context.warning(&format!("warning: {warning}"));
+    }
     if rendered.origin != LibraryFile::BUILT_IN {
         context.warning(&format!(
             "note: using the template {} instead of the built-in one",
@@ -136,9 +145,9 @@ pub fn render(
         ));
     }
     if request.file.joins_on_boot() {
-        warn_about_user_data(context, request, &host.name);
+        warn_about_user_data(context, request, host);
     }
-    if let Some(note) = distribution.render_note(request.file, host) {
+    for note in distribution.render_notes(request.file, host) {
         context.warning(note);
     }
     Ok(rendered.text)
@@ -189,8 +198,9 @@ fn select_host<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<
         }
     };
     let is_server = host.role() == Some(Role::Server);
+    // Servers with an external datastore do not join each other.
     let is_only_server =
-        inventory.servers().count() == 1 && inventory.load_balancers().next().is_none();
+        inventory.servers().count() == 1 && host.vars.get("datastore_endpoint").is_none();
     if request.file.joins_on_boot() && !request.first && is_server && is_only_server {
         return Err(bad_input(format!("there is no server that {} could join", host.name))
             .hint("pass --first to bootstrap a new cluster"));
@@ -234,7 +244,7 @@ fn known_token(inventory: &Inventory, request: &RenderRequest) -> Result<Secret,
     Ok(full.text())
 }
 
-fn warn_about_user_data(context: &Context, request: &RenderRequest, host: &str) {
+fn warn_about_user_data(context: &Context, request: &RenderRequest, host: &Host) {
     if request.with_token {
         context.warning(
             "warning: the output contains the cluster's token: anyone who reads it can \
@@ -247,9 +257,17 @@ fn warn_about_user_data(context: &Context, request: &RenderRequest, host: &str) 
                  looks for it",
         );
     }
-    if request.first {
+    let Host { name, vars, .. } = host;
+    let engine = Engine::new();
+    if NodeNetwork::configured(&engine, vars).unwrap_or_default().node_ip.is_none() {
         context.warning(&format!(
-            "warning: whenever {host} boots from this with an empty disk, it bootstraps a \
+            "note: `node_ip` is not set: {name} must have its SSH address, {}, on the interface of its default route",
+            configured_address(&engine, name, vars)
+        ));
+    }
+    if request.first && vars.get("datastore_endpoint").is_none() {
+        context.warning(&format!(
+            "warning: whenever {name} boots from this with an empty disk, it bootstraps a \
                  new cluster; once the cluster exists, render it again without --first"
         ));
     }

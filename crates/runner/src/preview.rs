@@ -1,25 +1,37 @@
 //! Renders a template as a host would receive it, without contacting the host.
 //!
+//! A preview is a run that stops before its first task, so it has the variables of a real run.
 //! Facts that only the host knows are assumed: no data, systemd, Debian and the inventory's
 //! addresses. Variables with the same names (`-e`) override these assumptions.
+
+mod config_check;
+mod planned_files;
+mod user_data;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k3sup_rs_ansible::template::{Engine, Var};
-use k3sup_rs_cluster::layout::Distribution;
+use futures::executor::block_on;
+use futures::future::BoxFuture;
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::secret::Secret;
-use serde_json::{Map, json};
+use k3sup_rs_distribution::network::NodeNetwork;
+use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_ssh::{RemoteError, Session};
+use serde_json::Map;
 
-use super::cluster::ClusterState;
+use crate::event::{Event, EventSink};
 use crate::files::library::Library;
 use crate::hosts::fleet::{Fleet, FleetHost};
 use crate::hosts::host::HostRun;
-use crate::variables::hostvars_cache::{CowArc, HostVarsCache};
-use crate::variables::mask::Masker;
-use crate::variables::vars::{PlayVars, VarScope};
+use crate::variables::vars::PlayVars;
+use crate::{Connector, Job, Options, Run};
+
+/// The templates that do not use a node's settings, and so render even if those need its facts.
+const WITHOUT_SETTINGS: [&str; 4] =
+    ["k3s/k3s.service.j2", "k3s/k3s.openrc.j2", "k3s/snapshot-monitor.yaml.j2", "kube-vip.yaml.j2"];
 
 /// A request to preview a template.
 #[derive(Clone, Debug)]
@@ -45,75 +57,130 @@ pub struct Preview {
 
 /// Renders a template for a host of `fleet`.
 ///
-/// The variable `run.stamp`, a run's start time in the names of backups, is the placeholder "0"
-/// because there is no run. Variables are built as for a built-in playbook (`is_user_defined` is
-/// `false`).
+/// The variable `run.stamp`, a run's start time in the names of backups, is the placeholder "0".
+/// A template that mentions `node_files` gets the files that `up` would write to the host.
 ///
 /// # Errors
-/// Returns an error if the template does not exist or a variable that it needs is missing.
+/// Returns an error if the template does not exist, a variable that it needs is missing, or `up`
+/// would refuse the host's settings.
 pub fn preview(
     fleet: &Fleet,
     library: &Library,
     request: PreviewRequest<'_>,
 ) -> Result<Preview, Failure> {
-    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
-    let template_file = library.template(request.template).map_err(bad_input)?;
-    let engine = super::engine(library);
-    let manager = if request.template.ends_with(".openrc.j2") { "openrc" } else { "systemd" };
-    let assumed = |host| assumed_host(&engine, host, manager);
-    let hosts: Vec<HostRun> = fleet.hosts.iter().map(assumed).collect();
-    let mut cluster = ClusterState::new(&fleet.cluster_name, &fleet.token)
-        .map_err(|error| bad_input(format!("invalid token: {error}")))?;
-    cluster.locate_nodes(&engine, fleet, &hosts);
-    cluster.plan_bootstrap(&hosts).map_err(|findings| {
-        let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
-        bad_input(lines.join("\n"))
-    })?;
-    let host = hosts.iter().find(|host| host.name() == request.host);
-    let host =
-        host.ok_or_else(|| bad_input(format!("{} is not in the inventory", request.host)))?;
-    let run = BTreeMap::from([("run".to_owned(), Var::Plain(json!({ "stamp": "0" })))]);
-    let (fleet, cluster) = (CowArc::new(fleet.clone()), CowArc::new(cluster));
-    let (host_vars, others) = HostVarsCache::default().current(&fleet, &hosts, &cluster, false);
-    let scope = VarScope {
-        hosts: host_vars,
-        others,
-        play: &PlayVars::default(),
-        run: Arc::new(run),
-        extra: Arc::clone(&fleet.extra),
-    };
-    let vars = scope.task(host, &Map::new(), request.vars);
-    let rendered = engine.render(&template_file.file.text, &vars).map_err(|error| {
-        let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
-        bad_input(format!("{}{line}: {error}", template_file.file.name))
-    })?;
-    let text = if rendered.secret && !request.secrets {
-        masker(&fleet, cluster.secret()).mask(&rendered.text)
-    } else {
-        rendered.text
-    };
-    Ok(Preview { text, origin: template_file.origin })
+    preview_with_warnings(fleet, library, request).map(|(preview, _)| preview)
 }
 
-fn masker(fleet: &Fleet, token: &Secret) -> Masker {
-    let mut masker = Masker::default();
-    masker.add_secret(token);
-    let vars = fleet.hosts.iter().flat_map(|host| host.vars.iter().map(|(_, var)| var));
-    for var in vars.chain(fleet.extra.values()) {
-        if let Var::Secret(secret) = var {
-            masker.add_secret(secret);
+/// Like [`preview`], but also returns warnings that name what the result may lack.
+///
+/// # Errors
+/// See [`preview`].
+pub fn preview_with_warnings(
+    fleet: &Fleet,
+    library: &Library,
+    request: PreviewRequest<'_>,
+) -> Result<(Preview, Vec<String>), Failure> {
+    let job = Job {
+        playbook: "site.yml",
+        library: library.clone(),
+        fleet: fleet.clone(),
+        options: Options::default(),
+        connector: &Offline,
+        id: String::new(),
+        stamp: "0".to_owned(),
+        journal: None,
+        interrupted: Arc::default(),
+    };
+    let mut warnings = Warnings::default();
+    let preview = Run::new(job, &mut warnings)?.preview(request)?;
+    Ok((preview, warnings.0))
+}
+
+impl Run<'_> {
+    fn preview(mut self, request: PreviewRequest<'_>) -> Result<Preview, Failure> {
+        let template = self.context.library.template(request.template).map_err(bad_input)?;
+        let not_found = || bad_input(format!("{} is not in the inventory", request.host));
+        let index =
+            self.hosts.iter().position(|host| host.name() == request.host).ok_or_else(not_found)?;
+        let is_openrc = request.template.ends_with(".openrc.j2");
+        self.assume_facts(if is_openrc { "openrc" } else { "systemd" });
+        let is_user_data = template.file.text.contains(user_data::NODE_FILES);
+        if !WITHOUT_SETTINGS.contains(&request.template) {
+            self.prepare_only(index)?;
+        }
+        self.cluster.plan_bootstrap(&self.hosts).map_err(|findings| {
+            let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
+            bad_input(lines.join("\n"))
+        })?;
+        let host = self.hosts.get(index).ok_or_else(not_found)?;
+        if is_user_data || host.fleet.role == Some(Role::LoadBalancer) {
+            self.warn_about_unknown_addresses();
+        }
+        let mut vars = self.preview_vars(host, request.vars);
+        if is_user_data {
+            vars.push(self.user_data_vars(host, &vars, request.secrets)?);
+        }
+        let rendered = planned_files::render_template(&self.context.engine, &template, &vars)
+            .map_err(|error| bad_input(error.message))?;
+        if ["server.yaml.j2", "agent.yaml.j2"].iter().any(|name| request.template.ends_with(name))
+            && let Some(location) = self.cluster.locations.get(host.name())
+        {
+            self.check_node_files(
+                host,
+                &[(location.layout.config_file.clone(), rendered.text.clone())].into(),
+            )?;
+        }
+        // User data leaves out whole files, because a masked value would be used as it is.
+        let is_masked = rendered.secret && !request.secrets && !is_user_data;
+        let text = if is_masked { self.context.masker.mask(&rendered.text) } else { rendered.text };
+        Ok(Preview { text, origin: template.origin })
+    }
+
+    fn preview_vars(&self, host: &HostRun, more: BTreeMap<String, Var>) -> Vars {
+        self.scope(&PlayVars::default()).task(host, &Map::new(), more)
+    }
+
+    /// Gives every host assumed facts, with `manager` as its service manager.
+    fn assume_facts(&mut self, manager: &str) {
+        for host in &mut self.hosts {
+            let facts = assumed_facts(&self.context.engine, &host.fleet, manager);
+            host.record_observation(Read::Facts, Ok(ReadResult::Facts(Box::new(facts))));
+        }
+        self.cluster.locate_nodes(&self.context.engine, &self.fleet, &self.hosts);
+    }
+
+    /// Validates and prepares the settings of one host. Those of the others may need their facts.
+    fn prepare_only(&mut self, index: usize) -> Result<(), Failure> {
+        let mut others = std::mem::take(&mut self.hosts);
+        self.hosts.push(others.remove(index));
+        let result =
+            self.complete_cluster_variables().and_then(|()| block_on(self.prepare_distribution()));
+        others.splice(index..index, self.hosts.drain(..));
+        self.hosts = others;
+        result
+    }
+
+    /// Names the servers and load balancers whose address in the cluster depends on their facts.
+    fn warn_about_unknown_addresses(&self) {
+        for host in &self.hosts {
+            let vars = self.preview_vars(host, BTreeMap::new());
+            if matches!(host.fleet.role, Some(Role::Server | Role::LoadBalancer))
+                && let Err(error) = NodeNetwork::configured(&self.context.engine, &vars)
+            {
+                self.context.warn(format!(
+                    "{}: its SSH address is used, because its address in the cluster is not known: {error}",
+                    host.name()
+                ));
+            }
         }
     }
-    masker
 }
 
-/// Creates a host with assumed facts, whose service manager is `manager`. The host counts as a full
-/// participant (`observe_only` is `false`).
-fn assumed_host(engine: &Engine, host: &FleetHost, manager: &str) -> HostRun {
+fn assumed_facts(engine: &Engine, host: &FleetHost, manager: &str) -> Facts {
     let address =
-        k3sup_rs_distribution::settings::configured_address(engine, &host.name, &host.vars);
+        eval_host_var(engine, &host.vars, "ansible_host").unwrap_or_else(|| host.name.clone());
     let address = Some(address).filter(|text| text.parse::<std::net::IpAddr>().is_ok());
-    let facts = Facts {
+    Facts {
         hostname: host.name.clone(),
         os_id: "debian".to_owned(),
         architecture: std::env::consts::ARCH.to_owned(),
@@ -122,10 +189,37 @@ fn assumed_host(engine: &Engine, host: &FleetHost, manager: &str) -> HostRun {
         default_address: address,
         is_root: true,
         ..Facts::default()
-    };
-    let mut run = HostRun::new(host.clone(), Distribution::default(), false);
-    run.record_observation(Read::Facts, Ok(ReadResult::Facts(Box::new(facts))));
-    run
+    }
+}
+
+fn bad_input(reason: String) -> Failure {
+    Failure::new(ExitCode::BadInput, reason)
+}
+
+/// The connector of a preview, which reaches no host.
+struct Offline;
+
+impl Connector for Offline {
+    fn connect<'a>(
+        &'a self,
+        host: &'a FleetHost,
+        _: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Box<dyn Session>, RemoteError>> {
+        let message = format!("a preview does not connect to {}", host.name);
+        Box::pin(std::future::ready(Err(RemoteError::Unreachable { message, hint: None })))
+    }
+}
+
+/// Collects the warnings of a preview.
+#[derive(Default)]
+struct Warnings(Vec<String>);
+
+impl EventSink for Warnings {
+    fn event(&mut self, event: &Event) {
+        if let Event::Warning { message } = event {
+            self.0.push(message.clone());
+        }
+    }
 }
 
 #[cfg(test)]

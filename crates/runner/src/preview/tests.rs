@@ -1,7 +1,10 @@
 //! Snapshot tests of the rendered templates. `tests/cli/render.rs` validates the output with the
 //! programs that read it.
 
+mod awkward_text;
+
 use k3sup_rs_ansible::inventory::{ExtraVars, Inventory};
+use k3sup_rs_core::secret::Secret;
 
 use super::super::reach::fleet;
 use super::*;
@@ -49,9 +52,8 @@ fn render(text: &str, host: &str, template: &str, with: &[(&str, serde_json::Val
     }
 }
 
-fn joins(with_token: bool) -> [(&'static str, serde_json::Value); 3] {
-    let url = "https://192.0.2.10:6443".into();
-    [("with_token", with_token.into()), ("first", false.into()), ("join_url", url)]
+fn joins(with_token: bool) -> [(&'static str, serde_json::Value); 2] {
+    [("with_token", with_token.into()), ("first", false.into())]
 }
 
 #[test]
@@ -73,9 +75,11 @@ fn node_templates_render() {
     let server = render(INVENTORY, "server2", "cloud-init.yaml.j2", &joins(false));
     insta::assert_snapshot!("cloud-init-server", server);
     assert!(!server.contains("hunter22"), "{server}");
-    let k3s = INVENTORY.replace("cluster_name: production", "distribution: k3s");
+    let k3s = INVENTORY.replace(
+        "cluster_name: production",
+        "distribution: k3s\n    config: {node-label: [rack=a]}",
+    );
     let mut vars = joins(true).to_vec();
-    vars.push(("k3s_config", serde_json::json!({ "node-label": ["rack=a"] })));
     vars.push(("k3s_version", "v1.36.3+k3s1".into()));
     let agent = render(&k3s, "agent1", "cloud-init.yaml.j2", &vars);
     insta::assert_snapshot!("cloud-init-k3s-agent", agent);

@@ -2,6 +2,7 @@
 
 mod balancers;
 mod bootstrap;
+mod node_files;
 mod rolling;
 mod syntax;
 

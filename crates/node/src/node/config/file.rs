@@ -43,6 +43,20 @@ pub fn read(
     if diagnostics.is_empty() { Ok(values) } else { Err(diagnostics) }
 }
 
+/// Like [`read`] for files that are not on disk, given as path and content in the order in which
+/// they apply.
+pub fn parse(
+    files: &[(&str, &str)],
+    command: NodeCommand,
+) -> Result<ConfigValues, Vec<SourceDiagnostic>> {
+    let mut values = ConfigValues::default();
+    let mut diagnostics = Vec::new();
+    for (path, text) in files {
+        merge(&mut values, &mut diagnostics, Path::new(path), text.as_bytes(), command);
+    }
+    if diagnostics.is_empty() { Ok(values) } else { Err(diagnostics) }
+}
+
 /// Returns `<path>.d/*.yaml` and `*.yml` (extensions in any case), sorted by name.
 fn drop_ins(path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut directory = path.as_os_str().to_owned();

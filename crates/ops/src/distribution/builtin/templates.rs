@@ -1,9 +1,7 @@
 //! The templates of the built-in node.
 
 use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::error::Failure;
 
 use super::Builtin;
 use crate::distribution::templates::Templates;
@@ -14,11 +12,7 @@ impl Templates for Builtin {
         file.template(role)
     }
 
-    fn template_vars(&self, _host: &Host) -> Result<Vec<(String, Var)>, Failure> {
-        Ok(Vec::new())
-    }
-
-    fn render_note(&self, _file: HostFile, _host: &Host) -> Option<&'static str> {
-        None
+    fn render_notes(&self, _file: HostFile, _host: &Host) -> Vec<&'static str> {
+        Vec::new()
     }
 }

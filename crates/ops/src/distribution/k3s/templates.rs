@@ -1,11 +1,10 @@
 //! The templates of K3s.
 
 use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_ansible::template::{Engine, Var};
-use k3sup_rs_cluster::k3s::flags;
+use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::error::{ExitCode, Failure};
-use serde_json::json;
+use k3sup_rs_distribution::network::NodeNetwork;
+use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::K3s;
 use crate::distribution::templates::Templates;
@@ -22,28 +21,33 @@ impl Templates for K3s {
         }
     }
 
-    fn template_vars(&self, host: &Host) -> Result<Vec<(String, Var)>, Failure> {
-        Ok(vec![("k3s_config".to_owned(), k3s_config(host)?)])
-    }
-
-    fn render_note(&self, file: HostFile, host: &Host) -> Option<&'static str> {
-        (file == HostFile::CloudInit && host.vars.get("k3s_version").is_none()).then_some(
-            "note: `k3s_version` is not set: on first boot the machine installs the \
+    fn render_notes(&self, file: HostFile, host: &Host) -> Vec<&'static str> {
+        let mut notes = Vec::new();
+        if file == HostFile::CloudInit && host.vars.get("k3s_version").is_none() {
+            notes.push(
+                "note: `k3s_version` is not set: on first boot the machine installs the \
                  newest release of its channel, which may be newer than the servers",
-        )
+            );
+        }
+        if matches!(file, HostFile::Config | HostFile::CloudInit | HostFile::K3os)
+            && may_need_flannel_interface(host)
+        {
+            notes.push(
+                "warning: `flannel-iface` is left out, because only the host knows which interface has the \
+                 node's address; unless that is the interface of the default route, set it in `config`",
+            );
+        }
+        notes
     }
 }
 
-/// Returns the K3s settings of a host, as they are written to its configuration file.
-fn k3s_config(host: &Host) -> Result<Var, Failure> {
-    let bad_input =
-        |reason: String| Failure::new(ExitCode::BadInput, format!("{}: {reason}", host.name));
-    let config = Engine::new()
-        .evaluate(&json!("{{ config | default({}) }}"), &host.vars)
-        .map_err(|error| bad_input(error.to_string()))?;
-    let Some(settings) = config.value.as_object() else {
-        return Err(bad_input("`config` must be a mapping of K3s's settings".to_owned()));
-    };
-    let settings = flags::settings_for_role(host.role().unwrap_or(Role::Server), settings);
-    Ok(Var::data(settings.into(), config.secret))
+/// Returns whether the node's address is not its SSH address, and flannel has no interface set.
+fn may_need_flannel_interface(host: &Host) -> bool {
+    let engine = Engine::new();
+    let value = |expression: &str| eval_host_var(&engine, &host.vars, expression);
+    let ssh_address = value("ansible_host").unwrap_or_else(|| host.name.clone());
+    let node_ip = NodeNetwork::configured(&engine, &host.vars).unwrap_or_default().node_ip;
+    node_ip.is_some_and(|address| address != ssh_address)
+        && value("config['flannel-iface']").is_none()
+        && value("config['flannel-backend']").is_none_or(|backend| backend != "none")
 }

@@ -1,0 +1,159 @@
+//! Finds values in K3s's configuration files on which K3s would exit when it starts.
+//!
+//! K3s turns each entry into `--key=value` (k3s `pkg/configfilearg/parser.go`). The lists name the
+//! flags that are not strings (`pkg/cli/cmds`).
+
+use std::net::IpAddr;
+
+use k3sup_rs_core::yaml::{self, Entry, Node, SourceDiagnostic, Value};
+
+const BOOLEANS: &[&str] = &[
+    "alsologtostderr",
+    "debug",
+    "disable-agent",
+    "disable-apiserver",
+    "disable-apiserver-lb",
+    "disable-cloud-controller",
+    "disable-controller-manager",
+    "disable-default-registry-endpoint",
+    "disable-etcd",
+    "disable-helm-controller",
+    "disable-kube-proxy",
+    "disable-network-policy",
+    "disable-scheduler",
+    "docker",
+    "embedded-registry",
+    "enable-pprof",
+    "etcd-disable-snapshots",
+    "etcd-expose-metrics",
+    "etcd-s3",
+    "etcd-s3-insecure",
+    "etcd-s3-skip-ssl-verify",
+    "etcd-snapshot-compress",
+    "flannel-external-ip",
+    "flannel-ipv6-masq",
+    "kine-tls",
+    "nonroot-devices",
+    "prefer-bundled-bin",
+    "protect-kernel-defaults",
+    "rootless",
+    "secrets-encryption",
+    "selinux",
+    "supervisor-metrics",
+    "tls-san-security",
+    "with-node-id",
+];
+
+const INTEGERS: &[&str] = &[
+    "advertise-port",
+    "apiserver-port",
+    "etcd-s3-retention",
+    "etcd-snapshot-retention",
+    "https-listen-port",
+    "lb-server-port",
+    "supervisor-port",
+    "v",
+];
+
+const DURATIONS: &[&str] = &["etcd-s3-timeout", "etcd-snapshot-reconcile-interval"];
+
+const ADDRESSES: &[&str] = &["cluster-dns", "node-external-ip", "node-ip"];
+
+const NETWORKS: &[&str] = &["cluster-cidr", "service-cidr"];
+
+/// Checks `config.yaml` and its drop-ins, given as path and content.
+pub(crate) fn check(files: &[(&str, &str)]) -> Result<(), String> {
+    let mut diagnostics = Vec::new();
+    for (path, text) in files {
+        let root = yaml::parse(path, text).map_err(|errors| yaml::report(&errors))?.into_root();
+        match root.expect_map("the configuration") {
+            Ok(entries) => diagnostics.extend(entries.iter().filter_map(problem)),
+            Err(diagnostic) => diagnostics.push(diagnostic),
+        }
+    }
+    if diagnostics.is_empty() { Ok(()) } else { Err(yaml::report(&diagnostics)) }
+}
+
+fn problem(entry: &Entry) -> Option<SourceDiagnostic> {
+    let key = entry.key.trim_end_matches('+');
+    let (expected, is_valid): (&str, fn(&str) -> bool) = match key {
+        _ if BOOLEANS.contains(&key) => ("true or false", is_boolean),
+        _ if INTEGERS.contains(&key) => ("a whole number", |text| text.parse::<i64>().is_ok()),
+        _ if DURATIONS.contains(&key) => ("a duration with a unit, such as 5m", is_duration),
+        _ if ADDRESSES.contains(&key) => ("IP addresses", |text| text.split(',').all(is_address)),
+        _ if NETWORKS.contains(&key) => {
+            ("networks such as 10.42.0.0/16", |text| text.split(',').all(is_network))
+        }
+        _ => return None,
+    };
+    let values = match &entry.value.value {
+        Value::Seq(items) => items.as_slice(),
+        _ => std::slice::from_ref(&entry.value),
+    };
+    let invalid =
+        values.iter().find(|value| !flag_text(value).is_some_and(|text| is_valid(&text)))?;
+    Some(invalid.finding(format!("`{key}` must be {expected}")))
+}
+
+/// Returns a scalar as K3s puts it on its command line.
+fn flag_text(node: &Node) -> Option<String> {
+    match &node.value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(value) => Some(value.to_string()),
+        Value::Int(value) => Some(value.to_string()),
+        Value::Float(value) => Some(value.to_string()),
+        _ => None,
+    }
+}
+
+/// Returns whether Go's `strconv.ParseBool` accepts `text`.
+fn is_boolean(text: &str) -> bool {
+    ["1", "t", "T", "true", "True", "TRUE", "0", "f", "F", "false", "False", "FALSE"]
+        .contains(&text)
+}
+
+/// Returns whether Go's `time.ParseDuration` accepts `text`.
+fn is_duration(text: &str) -> bool {
+    let text = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let is_unit = |unit: &str| ["", "ns", "us", "µs", "ms", "s", "m", "h"].contains(&unit);
+    text == "0"
+        || (text.starts_with(is_numeric)
+            && !text.ends_with(is_numeric)
+            && text.split(is_numeric).all(is_unit))
+}
+
+fn is_address(text: &str) -> bool {
+    text.trim().parse::<IpAddr>().is_ok()
+}
+
+fn is_network(text: &str) -> bool {
+    let parts = text.trim().split_once('/');
+    parts.is_some_and(|(address, prefix)| is_address(address) && prefix.parse::<u8>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_on_which_k3s_exits_are_reported() {
+        let valid = "debug: 'true'\nv: 2\netcd-s3-timeout: 1m30s\nnode-ip: ['10.0.0.1,fd00::1']\n\
+                     cluster-cidr: 10.42.0.0/16,fd00::/56\nnewer-flag: anything\n";
+        assert_eq!(check(&[("config.yaml", valid)]), Ok(()));
+        for line in [
+            "debug: maybe",
+            "v: high",
+            "etcd-s3-timeout: 30",
+            "node-ip: eth1",
+            "service-cidr: 10.43.0.0",
+        ] {
+            let error = check(&[("config.yaml", line)]).unwrap_err();
+            let key = line.split(':').next().unwrap();
+            assert!(
+                error.contains("config.yaml:1:") && error.contains(&format!("`{key}` must be")),
+                "{error}"
+            );
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Puts awkward text into each variable of each built-in template, past the inventory's validation.
+
+use k3sup_rs_cluster::layout::{Distribution, Layout};
+use serde_json::{Value as Json, json};
+
+use super::*;
+use crate::distribution::embedded_files;
+
+const AWKWARD: [&str; 6] = [
+    "a\nsecond: line",
+    "*.example.com",
+    "a b'c\"d $e `f` #g: h\\i %j; {k} [l], é😀",
+    "it's",
+    "a\rb\u{2028}c",
+    "end\\",
+];
+
+/// Returns the variables that templates read, each with `text` in one place.
+fn variables(text: &str) -> Vec<(&'static str, Json)> {
+    let scalars = [
+        "api_endpoint",
+        "api_port",
+        "cloud_init_binary_sha256",
+        "cloud_init_binary_url",
+        "datastore_endpoint",
+        "k3s_artifact_url",
+        "k3s_channel",
+        "k3s_channel_url",
+        "k3s_version",
+        "kube_vip_image",
+        "loadbalancer_bind",
+        "loadbalancer_check_interval",
+        "loadbalancer_check_path",
+        "loadbalancer_check_port",
+        "loadbalancer_check_timeout",
+        "loadbalancer_drain",
+        "loadbalancer_interface",
+        "loadbalancer_maxconn",
+        "loadbalancer_nginx_user",
+        "loadbalancer_router_id",
+        "loadbalancer_vip",
+        "loadbalancer_vip_password",
+        "node_name",
+    ];
+    let lists = [
+        "dns_nameservers",
+        "entry_names",
+        "k3os_data_sources",
+        "kernel_modules",
+        "node_labels",
+        "node_taints",
+        "ntp_servers",
+        "peers",
+        "ssh_authorized_keys",
+        "tls_san",
+    ];
+    let mut variables: Vec<_> = scalars.map(|name| (name, json!(text))).into();
+    variables.extend(lists.map(|name| (name, json!([text]))));
+    for name in ["k3s_env", "service_environment", "sysctl"] {
+        variables.extend([(name, json!({ "KEY": text })), (name, json!({ text: "value" }))]);
+    }
+    variables.extend([
+        ("loadbalancer_ports", json!([6443, text])),
+        ("config", json!({ "etcd-snapshot-dir": text, "node-label": [format!("a={text}")] })),
+        ("k3s_config", json!({ "kubelet-arg": [text] })),
+        ("snapshot", json!({ "s3": { "config_secret": text } })),
+        ("snapshot", json!({ "s3": { "folder": text }, "monitor": { "image": text, "schedule": text, "max_age_minutes": text } })),
+        ("snapshot", json!({ "name": text, "s3": {} })),
+    ]);
+    let layout = Layout::new(Distribution::Embedded, Role::Server, Some(&format!("/{text}")));
+    variables.push(("layout", json!(layout)));
+    variables
+}
+
+/// Returns what a value must not change: the structure of YAML, the syntax check of a script, or
+/// else the number of lines.
+fn structure(template: &str, text: &str) -> Json {
+    fn shape(value: &Json) -> Json {
+        match value {
+            Json::Array(items) => items.iter().map(shape).collect(),
+            Json::Object(map) => json!({ "values": map.values().map(shape).collect::<Vec<_>>() }),
+            Json::String(_) => "".into(),
+            other => other.clone(),
+        }
+    }
+    if template.ends_with(".yaml.j2") {
+        let parse = |document| {
+            <Json as serde::Deserialize>::deserialize(document)
+                .unwrap_or_else(|error| panic!("{error}: {text}"))
+        };
+        serde_yaml::Deserializer::from_str(text).map(|document| shape(&parse(document))).collect()
+    } else if [".sh.j2", ".openrc.j2", "env.j2"].iter().any(|suffix| template.ends_with(suffix)) {
+        std::process::Command::new("sh").args(["-n", "-c", text]).status().unwrap().success().into()
+    } else {
+        text.split(['\n', '\r']).count().into()
+    }
+}
+
+#[test]
+#[ignore = "slow: renders each template for each variable and text"]
+fn no_value_changes_the_structure_of_a_file() {
+    let k3s = INVENTORY.replace("cluster_name: production", "distribution: k3s");
+    let fleets = [INVENTORY, &k3s].map(|text| fleet(&inventory_of(text), Secret::new(TOKEN)));
+    let templates =
+        embedded_files().filter_map(|(path, text)| Some((path.strip_prefix("templates/")?, *text)));
+    let (mut quoted, mut refused) = (0, 0);
+    for (template, source) in templates.filter(|(name, _)| *name != "haproxy.service.j2") {
+        let is_balancer =
+            ["haproxy", "nginx", "keepalived"].iter().any(|name| template.starts_with(name));
+        let is_agent = template.contains("agent") || template.contains("register");
+        let host = if is_balancer {
+            "lb1"
+        } else if is_agent {
+            "agent1"
+        } else {
+            "server2"
+        };
+        let render = |name: &str, value: &Json| {
+            let needs_k3s = template.starts_with("k3")
+                || (template.starts_with("cloud-init") && name.starts_with("k3s"));
+            let mut vars = BTreeMap::from(
+                joins(false).map(|(name, value)| (name.to_owned(), Var::Plain(value))),
+            );
+            for (name, value) in [
+                ("enter", json!(false)),
+                ("datastore_endpoint", json!("postgres://db")),
+                ("cloud_init_binary_url", json!("https://example.com")),
+                ("snapshot", json!({ "s3": {} })),
+                (name, value.clone()),
+            ] {
+                vars.insert(name.to_owned(), Var::Plain(value));
+            }
+            let request = PreviewRequest { host, template, vars, secrets: true };
+            preview(&fleets[usize::from(needs_k3s)], &Library::built_in(), request)
+                .map(|preview| preview.text)
+        };
+        for (index, (name, plain)) in
+            variables("word").iter().enumerate().filter(|(_, (name, _))| source.contains(name))
+        {
+            let expected = structure(
+                template,
+                &render(name, plain).unwrap_or_else(|error| panic!("{template}, {name}: {error}")),
+            );
+            for text in AWKWARD {
+                match render(name, &variables(text)[index].1) {
+                    Ok(rendered) => {
+                        assert_eq!(
+                            structure(template, &rendered),
+                            expected,
+                            "{template}, {name}: {rendered}"
+                        );
+                        quoted += 1;
+                    }
+                    Err(error) => {
+                        // Paths and node names are not inventory variables.
+                        let is_named =
+                            error.message.contains(name) || ["layout", "node_name"].contains(name);
+                        assert!(
+                            is_named || error.message.contains("would not start"),
+                            "{template}, {name}: {error}"
+                        );
+                        refused += 1;
+                    }
+                }
+            }
+        }
+    }
+    assert!(quoted > 200 && refused > 50, "{quoted} quoted, {refused} refused");
+}
