@@ -3,6 +3,7 @@
 //! [`BuiltInProvisioner`] serves the playbook runner on the control node. [`host`] runs inside the
 //! executor on a host. The node itself is in `k3sup-rs-node`.
 
+mod config_check;
 mod files;
 pub mod host;
 mod node;

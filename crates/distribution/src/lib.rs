@@ -4,6 +4,7 @@
 //! through which a distribution inspects the hosts of a run.
 
 mod files;
+pub mod network;
 mod node;
 mod provisioner;
 mod run_state;

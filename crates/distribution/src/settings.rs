@@ -4,6 +4,8 @@ use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use serde_json::{Value as Json, json};
 
+use crate::network::NodeNetwork;
+
 /// Evaluates `expression` against a host's variables. Returns the result if it is a non-empty
 /// string or a number.
 pub fn eval_host_var(engine: &Engine, vars: &Vars, expression: &str) -> Option<String> {
@@ -43,9 +45,17 @@ pub fn server_url(address: &str, port: u16) -> String {
     format!("https://{}:{port}", bracketed(address))
 }
 
+/// Returns the address at which other hosts reach a server's API, according to the inventory.
+pub fn configured_server_address(engine: &Engine, name: &str, vars: &Vars) -> String {
+    let address = NodeNetwork::configured(engine, vars).unwrap_or_default().bind_address;
+    address.unwrap_or_else(|| configured_address(engine, name, vars))
+}
+
 /// Returns the address at which other hosts reach this host, according to the inventory.
 pub fn configured_address(engine: &Engine, name: &str, vars: &Vars) -> String {
-    let address = eval_host_var(engine, vars, "node_ip")
+    let address = NodeNetwork::configured(engine, vars)
+        .unwrap_or_default()
+        .node_ip
         .or_else(|| eval_host_var(engine, vars, "ansible_host"));
     address.unwrap_or_else(|| name.to_owned())
 }

@@ -4,9 +4,11 @@
 //! executor on a host.
 
 pub mod adopted;
+mod config_check;
 mod files;
 pub mod host;
 pub mod kubeconfig;
+mod network;
 mod node;
 mod prepare;
 mod provisioner;

@@ -14,7 +14,8 @@ use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::token::{Token, TokenError};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::settings::{
-    configured_address, configured_vip, eval_host_var, server_port, server_url,
+    configured_address, configured_server_address, configured_vip, eval_host_var, server_port,
+    server_url,
 };
 use serde_json::{Value as Json, json};
 
@@ -280,8 +281,10 @@ impl ClusterState {
 
     /// Returns a server's address and supervisor port, from its facts or else the inventory.
     fn address(&self, server: &str) -> Option<(&str, u16)> {
-        let location =
-            self.locations.get(server).map(|location| (location.node_ip.as_str(), location.port));
+        let location = self
+            .locations
+            .get(server)
+            .map(|location| (location.server_address.as_str(), location.port));
         location.or_else(|| {
             self.inventory_addresses.get(server).map(|(address, port)| (address.as_str(), *port))
         })
@@ -291,13 +294,16 @@ impl ClusterState {
     fn read_inventory_addresses(&mut self, engine: &Engine, hosts: &[FleetHost]) {
         self.balancers.clear();
         for host in hosts {
-            let address = || configured_address(engine, &host.name, &host.vars);
             match host.role {
                 Some(Role::Server) => {
                     let port = server_port(engine, &host.vars);
-                    self.inventory_addresses.insert(host.name.clone(), (address(), port));
+                    let address = configured_server_address(engine, &host.name, &host.vars);
+                    self.inventory_addresses.insert(host.name.clone(), (address, port));
                 }
-                Some(Role::LoadBalancer) => self.balancers.push((host.name.clone(), address())),
+                Some(Role::LoadBalancer) => {
+                    let address = configured_address(engine, &host.name, &host.vars);
+                    self.balancers.push((host.name.clone(), address));
+                }
                 _ => {}
             }
         }

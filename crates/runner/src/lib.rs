@@ -72,7 +72,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 pub use listing::{ListedPlay, ListedTask, list};
 use parking_lot::Mutex;
 pub use preflight::{SurveyPurpose, examine};
-pub use preview::{Preview, PreviewRequest, preview};
+pub use preview::{Preview, PreviewRequest, preview, preview_with_warnings};
 use serde_json::{Value as Json, json};
 use variables::hostvars_cache::{CowArc, HostVarsCache};
 
@@ -321,6 +321,7 @@ impl<'a> Run<'a> {
             self.provisioner().check_release(self, applies_settings).await?;
         }
         self.plan_bootstrap(playbook)?;
+        self.check_planned_configuration(playbook)?;
         if self.uses_bootstrap_plan(playbook) {
             self.warn_about_snapshots();
         }

@@ -111,7 +111,7 @@ impl RenderState {
     }
 
     /// Records the first failure and returns a value that propagates it through the engine.
-    fn fail(&self, error: TemplateError) -> Value {
+    pub(super) fn fail(&self, error: TemplateError) -> Value {
         let value =
             Value::from(Error::new(minijinja::ErrorKind::InvalidOperation, error.message.clone()));
         self.failure.lock().get_or_insert(error);

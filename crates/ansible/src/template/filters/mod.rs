@@ -13,6 +13,7 @@ mod numbers;
 mod order;
 mod paths;
 mod pattern;
+mod quoting;
 mod random;
 mod tests;
 mod text;
@@ -52,6 +53,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     order::register(env);
     paths::register(env);
     pattern::register(env);
+    quoting::register(env);
     tests::register(env);
     text::register(env);
     time::register(env);
