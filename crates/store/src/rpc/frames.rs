@@ -4,7 +4,7 @@
 /// The HTTP/2 client connection preface (RFC 9113, section 3.4).
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The size of a frame header: length (3), type, flags, stream (4).
-const HEAD_BYTES: usize = 9;
+pub(super) const HEAD_BYTES: usize = 9;
 
 /// Frame types (RFC 9113, section 6).
 pub(super) mod kind {

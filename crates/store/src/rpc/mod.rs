@@ -6,6 +6,7 @@
 //! differences from etcd and the omissions.
 
 mod auth;
+mod authority;
 mod caller;
 mod check;
 pub mod client;

@@ -25,6 +25,7 @@ use tonic::codec::CompressionEncoding;
 use tower::Service;
 
 use super::auth::AuthService;
+use super::authority::AuthorityRepair;
 use super::caller::CertificateName;
 use super::cluster::ClusterService;
 use super::deadline;
@@ -178,6 +179,8 @@ impl ClientAcceptor {
         stream.set_nodelay(true)?;
         let (mut api, shutdown) = (self.api.clone(), self.shutdown.clone());
         let Some(tls) = &self.tls else {
+            let (reader, writer) = stream.into_split();
+            let stream = tokio::io::join(AuthorityRepair::new(reader), writer);
             return Ok(Box::pin(serve_connection(metered(stream, &api.metrics), api, shutdown)));
         };
         let stream = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
