@@ -9,3 +9,4 @@ mod jwt;
 mod migration;
 mod patroni;
 mod standalone;
+mod upstream_users;

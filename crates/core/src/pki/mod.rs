@@ -8,6 +8,7 @@
 pub mod authority;
 pub mod files;
 pub mod inspect;
+pub mod policy;
 pub mod rollover;
 pub mod successor;
 pub mod tls;

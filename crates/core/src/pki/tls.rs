@@ -12,6 +12,7 @@ use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme, SupportedProtocolVersion};
 
+use super::policy::ServerPolicy;
 pub use super::trust::TrustRoots;
 use super::trust::{AcceptAnyServerCert, ReloadableClientVerifier, ReloadableServerVerifier};
 use super::{KeyPairPem, PkiError};
@@ -106,12 +107,26 @@ pub fn server_with_versions(
     client_trust: Option<(Arc<TrustRoots>, ClientAuth)>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, PkiError> {
+    server_with_policy(versions, certificate, client_trust, alpn, ServerPolicy::default())
+}
+
+/// Like [`server_with_versions`], with further restrictions.
+pub fn server_with_policy(
+    versions: &[&'static SupportedProtocolVersion],
+    certificate: Arc<ReloadableCert>,
+    client_trust: Option<(Arc<TrustRoots>, ClientAuth)>,
+    alpn: &[&[u8]],
+    policy: ServerPolicy,
+) -> Result<Arc<ServerConfig>, PkiError> {
+    let mut provider = Arc::unwrap_or_clone(provider());
+    if let Some(suites) = &policy.cipher_suites {
+        provider.cipher_suites.clone_from(suites);
+    }
     let builder =
-        ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions)?;
+        ServerConfig::builder_with_provider(provider.into()).with_protocol_versions(versions)?;
     let builder = match client_trust {
-        Some((roots, auth)) => {
-            builder.with_client_cert_verifier(Arc::new(ReloadableClientVerifier { roots, auth }))
-        }
+        Some((roots, auth)) => builder
+            .with_client_cert_verifier(Arc::new(ReloadableClientVerifier { roots, auth, policy })),
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(certificate);

@@ -21,6 +21,7 @@ use rustls::{
 use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate};
 
 use super::PkiError;
+use super::policy::ServerPolicy;
 use super::tls::{ClientAuth, certificates, provider};
 
 /// The CAs that connections trust. They can be replaced while in use: new connections are then
@@ -89,6 +90,7 @@ fn build_verifiers(
 pub(super) struct ReloadableClientVerifier {
     pub(super) roots: Arc<TrustRoots>,
     pub(super) auth: ClientAuth,
+    pub(super) policy: ServerPolicy,
 }
 
 impl ClientCertVerifier for ReloadableClientVerifier {
@@ -107,7 +109,10 @@ impl ClientCertVerifier for ReloadableClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.roots.clients.load().0.verify_client_cert(end_entity, intermediates, now)
+        let verified =
+            self.roots.clients.load().0.verify_client_cert(end_entity, intermediates, now)?;
+        let chain: Vec<_> = std::iter::once(end_entity).chain(intermediates).collect();
+        self.policy.check_client(&chain).map(|()| verified)
     }
 
     fn verify_tls12_signature(

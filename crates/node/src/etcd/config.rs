@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
+use k3sup_rs_core::pki::policy::ServerPolicy;
 use k3sup_rs_store::rpc::{HttpAccess, Limits, LoginSettings};
 
-use super::duration;
 use super::source::FlagValues;
 use super::tokens::AuthToken;
 use super::urls::{MemberUrl, texts};
+use super::{duration, restrictions};
 #[doc(hidden)]
 pub use crate::compat::etcd_config::*;
 use crate::node::config::etcd::EtcdArgs;
@@ -93,6 +94,8 @@ pub struct EtcdTlsSettings {
     pub allowed_cn: Vec<String>,
     /// The enabled TLS versions.
     pub versions: EtcdTlsVersions,
+    /// The allowed cipher suites and host names, and the revocation list.
+    pub policy: ServerPolicy,
 }
 
 /// The enabled TLS versions.
@@ -372,7 +375,7 @@ fn security(values: &FlagValues, prefix: &str) -> Result<EtcdTlsSettings, Failur
         let reason = "KeyFile and CertFile must both be present";
         return Err(values.invalid_value(&format!("{prefix}cert-file"), reason));
     }
-    let settings = EtcdTlsSettings {
+    let mut settings = EtcdTlsSettings {
         client_cert: path("client-cert-file").or_else(|| cert.clone()),
         client_key: path("client-key-file").or_else(|| key.clone()),
         auto: flag("auto-tls")? && cert.is_none(),
@@ -386,7 +389,10 @@ fn security(values: &FlagValues, prefix: &str) -> Result<EtcdTlsSettings, Failur
             values.list("peer-cert-allowed-cn")
         },
         versions: versions(values)?,
+        policy: ServerPolicy::default(),
     };
+    let side = if prefix.is_empty() { "client" } else { "peer" };
+    settings.policy = restrictions::policy(values, side, &settings)?;
     if settings.client_cert_auth && settings.trusted_ca.is_none() {
         let reason = format!("needs --{prefix}trusted-ca-file");
         return Err(values.invalid_value(&format!("{prefix}client-cert-auth"), reason));

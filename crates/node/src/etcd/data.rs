@@ -5,11 +5,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::fs::sync_dir;
 use k3sup_rs_core::pki::files;
 use k3sup_rs_store::store::types::{ClusterId, MemberId, MemberRecord};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 
 use crate::node::identity::hex_number;
+use crate::node::records::unix_now;
 
 /// The newest format that this version can read.
 const FORMAT: u32 = 1;
@@ -88,7 +91,7 @@ impl DataDir {
             |reason: String| Failure::new(ExitCode::Error, format!("{}: {reason}", path.display()));
         let text = match std::fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return if self.has_upstream_etcd_data() {
+                return if self.upstream_database().exists() {
                     Err(self.foreign_data_error())
                 } else {
                     Ok(None)
@@ -119,9 +122,27 @@ impl DataDir {
         files::write_private(&member.join(IDENTITY), &text)
     }
 
-    /// Returns whether the directory contains data written by upstream etcd.
-    fn has_upstream_etcd_data(&self) -> bool {
-        self.member_dir().join("snap/db").exists()
+    /// Moves the staging directory into place, and returns where the previous data is kept.
+    pub(crate) fn replace_member_dir(&self) -> io::Result<PathBuf> {
+        let (staging, member) = (self.0.join(STAGING_DIR), self.member_dir());
+        let backup = self.0.join(format!("member.before-{}", unix_now()));
+        std::fs::rename(&staging, &backup)?;
+        // After a crash between two renames, the member would find no data and start a new cluster.
+        match renameat_with(CWD, &backup, CWD, &member, RenameFlags::EXCHANGE) {
+            // The file system cannot exchange directories.
+            Err(rustix::io::Errno::INVAL) => {
+                std::fs::rename(&backup, &staging)?;
+                std::fs::rename(&member, &backup)?;
+                std::fs::rename(&staging, &member)?;
+            }
+            result => result?,
+        }
+        sync_dir(&self.0).map(|()| backup)
+    }
+
+    /// Returns the path of the database that upstream etcd keeps in a data directory.
+    pub(crate) fn upstream_database(&self) -> PathBuf {
+        self.member_dir().join("snap/db")
     }
 
     fn foreign_data_error(&self) -> Failure {

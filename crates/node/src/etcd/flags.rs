@@ -133,8 +133,8 @@ flags! {
         "client-cert-auth" Bool Served "false" "Require a certificate from clients";
         "client-cert-file" Text Idle "" "A member does not connect to itself as a client";
         "client-key-file" Text Idle "" "A member does not connect to itself as a client";
-        "client-crl-file" Text Refused "" "Revocation lists are not supported; replace the CA instead";
-        "client-cert-allowed-hostname" Text Refused "" "Restricting the host names of client certificates is not supported";
+        "client-crl-file" Text Served "" "Revocation list for client certificates, in PEM or DER";
+        "client-cert-allowed-hostname" List Served "" "Host names, for one of which a client certificate must be valid";
         "trusted-ca-file" Text Served "" "CA for verifying client certificates";
         "auto-tls" Bool Served "false" "Generate a certificate for client connections";
         "peer-cert-file" Text Served "" "Certificate for peer connections";
@@ -144,14 +144,14 @@ flags! {
         "peer-client-key-file" Text Served "" "Private key for --peer-client-cert-file";
         "peer-trusted-ca-file" Text Served "" "CA for verifying peer certificates";
         "peer-cert-allowed-cn" Text Served "" "Allowed common names of peer certificates, comma-separated";
-        "peer-cert-allowed-hostname" Text Refused "" "Use --peer-cert-allowed-cn";
+        "peer-cert-allowed-hostname" List Served "" "Host names, for one of which a peer certificate must be valid";
         "peer-auto-tls" Bool Served "false" "Generate a certificate for peer connections; peers are then not authenticated";
         "self-signed-cert-validity" Text Refused "1" "Certificates from --auto-tls and --peer-auto-tls are always valid for a year, \
              and are renewed if the member starts during their last month";
-        "peer-crl-file" Text Refused "" "Revocation lists are not supported; replace the CA instead";
+        "peer-crl-file" Text Served "" "Revocation list for peer certificates, in PEM or DER";
         "peer-skip-client-san-verification" Bool Idle "false" "The address of a peer is not compared with its certificate";
-        "cipher-suites" Text Refused "" "Cipher suites are not configurable: those of rustls are used, all of which are \
-             strong";
+        "cipher-suites" List Served "" "Allowed cipher suites of TLS 1.2; those without ECDHE, or with CBC or RC4, are \
+             never offered";
         "tls-min-version" Text Served "TLS1.2" "Minimum TLS version: TLS1.2 or TLS1.3";
         "tls-max-version" Text Served "" "Maximum TLS version: TLS1.2 or TLS1.3";
         "cors" Text Served "*" "Origins allowed for cross-origin requests, comma-separated";

@@ -5,9 +5,9 @@
 //! - [`source`]: collects values from the command line, environment and file.
 //! - [`config`]: validates and combines the values.
 //! - `urls`, `ids`: etcd's rules for URLs and IDs.
-//! - `security`: builds TLS configurations from files.
+//! - `security`, `restrictions`: build TLS configurations from files.
 //! - [`tokens`]: authentication tokens.
-//! - `data`: the data directory.
+//! - `data`: the data directory; `upstream`: one that etcd restored.
 //! - `compactor`: automatic compaction.
 //! - [`server`]: runs the member.
 //!
@@ -21,10 +21,12 @@ pub mod flags;
 pub(crate) mod ids;
 pub mod log;
 pub mod restore;
+mod restrictions;
 pub(crate) mod security;
 pub mod server;
 pub mod source;
 #[cfg(test)]
 mod tests;
 pub mod tokens;
+mod upstream;
 pub(crate) mod urls;

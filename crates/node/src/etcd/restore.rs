@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::fs::{remove_dir_all, sync_dir};
 use k3sup_rs_core::pki::files;
-use k3sup_rs_store::raft::reset;
+use k3sup_rs_store::raft::reset::{self, LoadedState};
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::{Command, Revision};
 
 use super::config::Config;
-use super::data::{DataDir, STAGING_DIR};
+use super::data::{DataDir, EtcdMemberIdentity, STAGING_DIR};
 use super::server::new_cluster_identity;
+use super::upstream;
 #[doc(hidden)]
 pub use crate::compat::etcd_restore::*;
 use crate::node::database::HashCheck;
@@ -53,16 +54,42 @@ impl EtcdRestoreOptions {
         let staging = config.data_dir.join(STAGING_DIR);
         let write = || {
             files::create_private_directory(&config.data_dir)?;
-            let members = &identity.initial;
-            let (cluster, member_id) = (identity.cluster, identity.member);
-            let revision = reset::write(&loaded, &staging, cluster, members, member_id, changes)?;
-            DataDir::write_into(&staging, &identity.clone().restored())?;
+            let revision = write_member(&loaded, identity, changes, &staging)?;
             std::fs::rename(&staging, data.member_dir())?;
             sync_dir(&config.data_dir)?;
             Ok::<_, std::io::Error>(revision)
         };
         write().map_err(|error| Failure::new(ExitCode::Error, chain(&error)))
     }
+}
+
+/// Converts a data directory that etcd's own `snapshot restore` made, keeping the original. Does
+/// nothing for any other directory. Blocks on disk I/O.
+pub(super) fn convert_upstream_restore(dir: &Path) -> Result<(), Failure> {
+    let data = DataDir::new(dir);
+    let Some(identity) = upstream::restored_identity(&data.member_dir()) else { return Ok(()) };
+    // etcd verified the snapshot's hash and removed it.
+    let loaded = load(&data.upstream_database(), HashCheck::IfThere)?;
+    let staging = dir.join(STAGING_DIR);
+    let backup = remove_dir_all(&staging)
+        .and_then(|()| write_member(&loaded, identity, Vec::new(), &staging))
+        .and_then(|_| data.replace_member_dir())
+        .map_err(|error| Failure::new(ExitCode::Error, format!("{}: {error}", dir.display())))?;
+    tracing::info!(kept = %backup.display(), "converted the data directory that etcd restored");
+    Ok(())
+}
+
+/// Writes the files of a new cluster's member into `dir`, and returns the revision.
+fn write_member(
+    loaded: &LoadedState,
+    identity: EtcdMemberIdentity,
+    changes: Vec<Command>,
+    dir: &Path,
+) -> std::io::Result<Revision> {
+    let EtcdMemberIdentity { cluster, member, ref initial, .. } = identity;
+    let revision = reset::write(loaded, dir, cluster, initial, member, changes)?;
+    DataDir::write_into(dir, &identity.restored())?;
+    Ok(revision)
 }
 
 /// Checks that the directory is empty. Leftovers of an interrupted restore are allowed and are

@@ -10,7 +10,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::authority::{Authority, CertificatePurpose, LeafSpec};
 use k3sup_rs_core::pki::inspect::CertificateInfo;
 use k3sup_rs_core::pki::tls::{ALPN_HTTP, ClientAuth, ReloadableCert, TrustRoots};
-use k3sup_rs_core::pki::{KeyPairPem, PkiError, files, tls};
+use k3sup_rs_core::pki::{KeyPairPem, PkiError, files, policy, tls};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_store::raft::{Identify, PeerClaim, PeerTls};
 use rustls::version::{TLS12, TLS13};
@@ -82,6 +82,9 @@ impl LoadedTls {
             ),
             None => None,
         };
+        if let Some(path) = &security.policy.revocation_list {
+            policy::revoked_serials(path).map_err(|error| pki_failure(path, &error))?;
+        }
         Ok(Some(Self { security: security.clone(), server_cert, client_cert, roots }))
     }
 
@@ -111,7 +114,9 @@ impl LoadedTls {
             EtcdTlsVersions::Tls13 => &[&TLS13],
         };
         let client_trust = self.roots.clone().map(|roots| (roots, ClientAuth::Required));
-        tls::server_with_versions(versions, self.server_cert.resolver.clone(), client_trust, alpn)
+        let (certificate, policy) =
+            (self.server_cert.resolver.clone(), self.security.policy.clone());
+        tls::server_with_policy(versions, certificate, client_trust, alpn, policy)
             .map_err(|error| pki_failure(&self.server_cert.cert, &error))
     }
 

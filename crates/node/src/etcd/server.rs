@@ -29,10 +29,9 @@ use super::config::Config;
 use super::data::{DataDir, EtcdMemberIdentity, STAGING_DIR};
 use super::security::LoadedTls;
 use super::urls::MemberUrl;
-use super::{compactor, ids};
+use super::{compactor, ids, restore};
 use crate::node::disk::{self, StoreDisk};
 use crate::node::host::check_ports;
-use crate::node::records::unix_now;
 
 /// The interval at which readiness is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -265,6 +264,7 @@ async fn resolve_identity(
     data: &DataDir,
     tls: Option<&PeerTls>,
 ) -> Result<EtcdMemberIdentity, Failure> {
+    restore::convert_upstream_restore(&config.data_dir)?;
     if let Some(identity) = data.read_identity()? {
         return if identity.removed { Err(removed_failure()) } else { Ok(identity) };
     }
@@ -439,9 +439,7 @@ fn force_new_cluster(
     reset::write(&loaded, &staging, cluster, &members, identity.member, Vec::new())?;
     let text = std::fs::read(data.member_dir().join("identity.json"))?;
     files::write_private(&staging.join("identity.json"), &text)?;
-    let backup = config.data_dir.join(format!("member.before-{}", unix_now()));
-    std::fs::rename(data.member_dir(), &backup)?;
-    std::fs::rename(&staging, data.member_dir())?;
+    let backup = data.replace_member_dir()?;
     tracing::warn!(kept = %backup.display(), "forced a new cluster with only this member");
     Ok(())
 }

@@ -240,6 +240,7 @@ fn from_file(path: &Path) -> Result<FlagValues, Failure> {
                     // These keys have different names in etcd's file than on its command line.
                     ("client-cert-auth", "peer-") => "peer-client-cert-auth".to_owned(),
                     ("allowed-cn", "peer-") => "peer-cert-allowed-cn".to_owned(),
+                    ("allowed-hostname", "") => "client-cert-allowed-hostname".to_owned(),
                     ("allowed-hostname", "peer-") => "peer-cert-allowed-hostname".to_owned(),
                     (key, prefix) => format!("{prefix}{key}"),
                 };

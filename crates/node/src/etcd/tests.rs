@@ -218,6 +218,16 @@ fn versions_of_tls_can_be_narrowed() {
     assert_eq!(versions(&["--tls-min-version=TLS1.3"]), EtcdTlsVersions::Tls13);
     assert_eq!(versions(&["--tls-max-version=TLS1.2"]), EtcdTlsVersions::Tls12);
     assert!(config(&["--tls-min-version=TLS1.1"]).is_err());
+    for (flags, reason) in [
+        ("--cipher-suites=TLS_NONE", "unexpected TLS cipher suite \"TLS_NONE\""),
+        ("--cipher-suites=TLS_AES_128_GCM_SHA256 --tls-min-version=TLS1.3", "only TLS1.3"),
+        ("--cipher-suites=TLS_RSA_WITH_RC4_128_SHA --tls-max-version=TLS1.2", "none of them"),
+        ("--client-crl-file=revoked.crl", "needs --trusted-ca-file"),
+        ("--peer-cert-allowed-hostname=a --peer-cert-allowed-cn=a", "excludes"),
+    ] {
+        let error = config(&flags.split(' ').collect::<Vec<_>>()).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
 }
 
 #[test]
