@@ -120,7 +120,13 @@ fn build(
     for event in Parser::new_from_str(text) {
         let step = match event {
             Ok((event, span)) => builder.handle_event(event, span),
-            Err(error) => Err(builder.mark(error.marker()).finding(error.info())),
+            Err(error) => {
+                let diagnostic = builder.mark(error.marker()).finding(error.info());
+                Err(SourceDiagnostic {
+                    hint: pasted_text_hint(text, diagnostic.line),
+                    ..diagnostic
+                })
+            }
         };
         if let Err(diagnostic) = step {
             builder.diagnostics.push(diagnostic);
@@ -129,6 +135,16 @@ fn build(
     }
     let root = builder.root.unwrap_or(Node { value: Value::Null, mark: start.clone() });
     (Some(Document { root, spellings: builder.spellings }), builder.diagnostics)
+}
+
+/// Names what copying from a web page may have left on the `line` of an error, or just above it.
+fn pasted_text_hint(text: &str, line: usize) -> Option<String> {
+    text.lines().zip(1..=line).skip(line.saturating_sub(2)).find_map(|(text, number)| {
+        if text.starts_with("```") {
+            return Some(format!("remove the Markdown code fence on line {number}"));
+        }
+        text.contains('\u{a0}').then(|| format!("line {number} contains a non-breaking space"))
+    })
 }
 
 /// A list or mapping that is not complete yet.

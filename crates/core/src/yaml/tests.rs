@@ -234,3 +234,10 @@ fn unusual_spellings_are_kept() {
     let spellings: Vec<_> = nodes.map(|node| document.spelling(node)).collect();
     assert_eq!(spellings, [Some("0640"), None, Some("1.30"), None, Some("yes"), None, None]);
 }
+
+#[test]
+fn remains_of_pasted_text_are_named() {
+    let error = |text: &str| report(&parse("f", text).unwrap_err());
+    assert!(error("```yaml\na: 1\n```\n").contains("Markdown code fence on line 1"));
+    assert!(error("a:\n  b:\u{a0}1\n  c: 2\n").contains("line 2 contains a non-breaking space"));
+}
