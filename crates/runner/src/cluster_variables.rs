@@ -14,15 +14,22 @@ impl Run<'_> {
     /// Validates and normalizes these variables on each host whose facts are known, and locates the
     /// nodes again, because their addresses may be among them.
     pub(crate) fn complete_cluster_variables(&mut self) -> Result<(), Failure> {
-        let (mut layers, mut errors) = (BTreeMap::new(), Vec::new());
+        let (mut layers, mut errors, mut warnings) = (BTreeMap::new(), Vec::new(), Vec::new());
         for (host, vars) in
             self.hosts_with_vars().into_iter().filter(|(host, _)| host.facts.is_some())
         {
             match complete(&self.context.engine, &vars) {
-                Ok(layer) if layer.is_empty() => {}
-                Ok(layer) => drop(layers.insert(host.name.to_owned(), Arc::new(layer))),
+                Ok(completion) => {
+                    warnings.extend(completion.warnings);
+                    if !completion.vars.is_empty() {
+                        layers.insert(host.name.to_owned(), Arc::new(completion.vars));
+                    }
+                }
                 Err(diagnostics) => errors.extend(diagnostics),
             }
+        }
+        for line in report(&warnings).lines() {
+            self.context.warn(line.to_owned());
         }
         if !errors.is_empty() {
             return Err(

@@ -63,7 +63,8 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     let prints = path == Path::new("-");
     // Checked early, so that nobody answers the questions in vain.
     if !prints && !args.force && path.symlink_metadata().is_ok() {
-        return Err(already_exists(path));
+        return Err(Failure::new(ExitCode::BadInput, format!("{} already exists", path.display()))
+            .hint("choose another file with --file, or overwrite it with --force"));
     }
     let args = if args.servers.is_empty() { ask(args.clone())? } else { args.clone() };
     let text = outline(&args)?.to_yaml();
@@ -135,7 +136,12 @@ fn outline(args: &Args) -> Result<InventoryOutline, Failure> {
         let words =
             texts.iter().flat_map(|text| text.split([',', ' '])).filter(|word| !word.is_empty());
         for (word, number) in words.zip(1..) {
-            hosts.push(host(word, role, format!("{prefix}{number}"))?);
+            let host = host(word, role, format!("{prefix}{number}"))?;
+            if hosts.iter().any(|other: &OutlineHost| other.name == host.name) {
+                let message = format!("the host `{}` is given twice", host.name);
+                return Err(Failure::new(ExitCode::BadInput, message).hint("a host has one role"));
+            }
+            hosts.push(host);
         }
     }
     if !hosts.iter().any(|host| host.role == Role::Server) {
@@ -203,9 +209,4 @@ fn write(path: &Path, text: &str, overwrites: bool) -> Result<(), Failure> {
     written.map_err(|error| {
         Failure::new(ExitCode::Error, format!("cannot write {}: {error}", path.display()))
     })
-}
-
-fn already_exists(path: &Path) -> Failure {
-    Failure::new(ExitCode::BadInput, format!("{} already exists", path.display()))
-        .hint("choose another file with --file, or overwrite it with --force")
 }

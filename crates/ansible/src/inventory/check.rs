@@ -33,7 +33,7 @@ pub(super) fn read_cluster_settings(
             "k3s" => inventory.distribution = Distribution::K3s,
             other => {
                 let diagnostic = mark.finding(format!("unknown distribution `{other}`"));
-                errors.push(match did_you_mean(other, ["embedded", "k3s"]) {
+                errors.push(match did_you_mean(&other.to_lowercase(), ["embedded", "k3s"]) {
                     Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
                     None => diagnostic.hint("use `embedded` or `k3s`"),
                 });

@@ -51,7 +51,11 @@ impl Normalizer<'_> {
                     }
                 }
             }
-            Json::String(text) if !self.is_template(input) && !self.is_verbatim => {
+            Json::String(text)
+                if !self.is_template(input)
+                    && !self.is_verbatim
+                    && !matches!(form, Form::Joined(_)) =>
+            {
                 for part in split_items(form, text) {
                     items.extend(normalize(self, &input.derived(&part.into())));
                 }
@@ -184,13 +188,12 @@ fn unknown_key(
         Some(suggestion) => format!("did you mean `{suggestion}`?"),
         None => format!("use {}", alternatives(known.iter().copied())),
     };
-    mark.finding(format!("`{}`: unknown key `{key}`", mapping.path)).hint(hint)
+    mark.finding(format!("`{}`: unknown field `{key}`", mapping.path)).hint(hint)
 }
 
 /// Splits a string that holds several items of `form`.
 fn split_items(form: Form, text: &str) -> impl Iterator<Item = &str> {
     let is_separator = move |c: char| match form {
-        Form::Joined(_) => false,
         Form::Text(Syntax::Line) => c == '\n',
         _ => c == ',' || c == ' ',
     };

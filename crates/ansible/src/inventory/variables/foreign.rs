@@ -92,13 +92,20 @@ pub(super) const UNSUPPORTED: &[Unsupported] = &[
         .unless(&[""]),
     unsupported(&["proxy_env"], "set `k3s_env`"),
     unsupported(&["retry_count"], "set `k3s_start_timeout`"),
+    unsupported(&["download_retries", "download_delay"], "if a download fails, run `up` again"),
+    unsupported(&["log_destination"], "`k3sup-rs doctor` shows why a node does not start"),
+    unsupported(
+        &["k3s_create_kubectl_symlink", "k3s_create_crictl_symlink"],
+        "the links are created as by K3s's installer",
+    )
+    .unless(&["true"]),
     unsupported(&["k3s_kubectl_binary"], "`k3s kubectl` is used").unless(&["k3s kubectl"]),
     unsupported(
         &["custom_reboot_command", "concurrent_reboots", "wait_seconds_after_reboot"],
         "`k3sup-rs reboot` reboots one host at a time; see `reboot_timeout`",
     ),
     unsupported(
-        &["system_timezone", "secure_path", "proxmox_lxc_*"],
+        &["system_timezone", "secure_path", "disable_swap", "proxmox_lxc_*"],
         "prepare the hosts with a playbook of your own, and `k3sup-rs play`",
     )
     .unless(&["false", "Your/Timezone"]),

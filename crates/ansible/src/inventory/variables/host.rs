@@ -18,6 +18,16 @@ use crate::template::{Engine, ErrorKind, Trust, Var, Vars};
 const SETTINGS: [&str; 5] =
     ["server_config_yaml", "agent_config_yaml", "extra_server_args", "extra_agent_args", CONFIG];
 
+/// The variables that a run reads before its first task, taking one that fails for unset.
+const READ_BY_RUN: [&str; 6] = [
+    "api_endpoint",
+    "api_port",
+    "loadbalancer_address",
+    "loadbalancer_vip",
+    "node_ip",
+    "server_role",
+];
+
 /// A template that hides the value in a lower layer.
 const UNSET: &str = "{{ undef() }}";
 
@@ -152,8 +162,13 @@ impl HostChecker<'_> {
                 let is_changed = is_changed || value != evaluated.value || value.is_null();
                 Some(NormalValue { value, is_secret, trust, mark, is_changed })
             }
-            Err(_) => {
+            Err(error) => {
                 self.report_templates(&input, problems);
+                let name = &assignment.variable.name;
+                let is_needed = SETTINGS.contains(name) || READ_BY_RUN.contains(name);
+                if self.has_facts && is_needed && problems.invalid.is_empty() {
+                    problems.invalid.push(mark.finding(format!("`{}`: {error}", input.path)));
+                }
                 None
             }
         };
@@ -170,8 +185,13 @@ impl HostChecker<'_> {
         problems: &mut Problems,
     ) -> Json {
         if input.value.is_null() || input.value == "" {
-            // An empty `snapshot` selects the staggered default schedule.
-            return if matches!(form, Form::Record(_)) { Map::new().into() } else { Json::Null };
+            return match form {
+                // An empty `snapshot` selects the staggered default schedule.
+                Form::Record(_) => Map::new().into(),
+                // An empty `firewall_open` opens nothing, not even the default port.
+                Form::List(Form::Text(Syntax::FirewallPort)) => Json::Array(Vec::new()),
+                _ => Json::Null,
+            };
         }
         let value = Normalizer {
             node: self.node,

@@ -2,8 +2,8 @@
 //!
 //! `catalog` has one entry per variable; adding a variable takes nothing else. From it, `normalize`
 //! validates a value and converts it to the one form that templates expect, `usage` warns about
-//! variables that have no effect, and [`json_schema`], [`reference_page`] and [`InventoryOutline`]
-//! generate the schema, the manual page and new inventories.
+//! variables that have no effect, [`json_schema`] generates the schema, [`InventoryOutline`] writes
+//! new inventories, and a test generates the reference page.
 //!
 //! Values are checked in two stages. Resolving a cluster's inventory checks everything that is
 //! known on the control node. [`complete`] checks the templates that need a host's facts.
@@ -20,7 +20,6 @@ mod labels;
 mod node_settings;
 mod normalize;
 mod outline;
-mod reference;
 mod references;
 mod schema;
 mod stages;
@@ -29,13 +28,16 @@ mod usage;
 
 pub(super) use definitions::Definitions;
 pub use outline::{InventoryOutline, OutlineHost};
-pub use reference::reference_page;
 pub use schema::{SchemaSubject, json_schema};
-pub use stages::complete;
 pub(super) use stages::normalize_inventory;
+pub use stages::{Completion, complete};
 pub(super) use usage::warn_about_unused;
 
 #[cfg(test)]
 mod completeness_tests;
+#[cfg(test)]
+mod generator_tests;
+#[cfg(test)]
+mod reference_page;
 #[cfg(test)]
 mod tests;

@@ -99,10 +99,14 @@ impl Normalizer<'_> {
                 continue;
             }
             let form = setting_form(name);
-            // K3s passes a key without a value as an empty flag, which is no boolean or number.
-            let is_empty =
-                value.value.is_null() && !matches!(form, Form::Boolean | Form::Integer(..));
-            let normal = if is_empty { Json::Null } else { self.normalize(form, &value) };
+            // K3s passes a key without a value as an empty flag, which it cannot parse as these.
+            let needs_value =
+                matches!(form, Form::Boolean | Form::Integer(..)) || name.ends_with("-cidr");
+            if value.value.is_null() && needs_value {
+                self.problems.invalid.push(mark.finding(format!("`{}` has no value", value.path)));
+            }
+            let normal =
+                if value.value.is_null() { Json::Null } else { self.normalize(form, &value) };
             if name == "disable" {
                 self.warn_about_components(&value.derived(&normal));
             }

@@ -2,6 +2,7 @@
 //!
 //! Normalizing a result again does not change it. An invalid value is returned as it is.
 
+use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::yaml::{self, SourceDiagnostic, did_you_mean};
 use serde_json::{Map, Value as Json};
 
@@ -166,6 +167,12 @@ impl Normalizer<'_> {
             return self.reject(input, &predicate);
         }
         match syntax.normalize(&text, self.node.distribution) {
+            // The built-in node refuses a mode that is a number.
+            Ok(mode)
+                if syntax == Syntax::FileMode && self.node.distribution != Distribution::K3s =>
+            {
+                mode.into()
+            }
             Ok(normal) => self.text_value(input, normal),
             // An empty flag is the same as none.
             Err(_) if self.is_verbatim && text.is_empty() => input.value.clone(),
@@ -186,7 +193,16 @@ impl Normalizer<'_> {
                 parts.push(scalar_text(&self.text(syntax, &text.derived(&part.into()))));
             }
         }
-        self.text_value(input, parts.join(","))
+        // K3s ignores spaces around a comma, so they are no reason to change its configuration.
+        let written = input.value.as_str().filter(|_| syntax != Syntax::Host);
+        let has_same_parts = |text: &&str| {
+            !text.ends_with('\n')
+                && text.split(',').map(str::trim).filter(|part| !part.is_empty()).eq(&parts)
+        };
+        match written.filter(has_same_parts) {
+            Some(text) => text.into(),
+            None => self.text_value(input, parts.join(",")),
+        }
     }
 
     fn choice(&mut self, choices: &[&str], input: &Input<'_>) -> Json {

@@ -32,6 +32,8 @@ type Layer = BTreeMap<String, Var>;
 struct Pending {
     node: NodeKind,
     variables: BTreeMap<String, PendingVariable>,
+    /// The messages of the warnings that the first stage has given.
+    reported: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -41,6 +43,15 @@ struct PendingVariable {
     is_secret: bool,
     is_templated: bool,
     position: (String, usize, usize),
+}
+
+/// The result of [`complete`].
+#[derive(Debug, Default)]
+pub struct Completion {
+    /// The normal forms, which override the host's variables.
+    pub vars: BTreeMap<String, Var>,
+    /// The warnings that could not be given without the host's facts.
+    pub warnings: Vec<SourceDiagnostic>,
 }
 
 /// Validates the cluster variables of all hosts, and replaces them with their normal forms.
@@ -60,6 +71,7 @@ pub(in crate::inventory) fn normalize_inventory(
         let checker = HostChecker { engine: &engine, vars: &host.vars, node, has_facts: false };
         let mut check = checker.check(&mut assignments);
         errors.append(&mut check.errors);
+        let reported = check.warnings.iter().map(|warning| warning.message.clone()).collect();
         warnings.append(&mut check.warnings);
         let mut layer = check.changed;
         // A template that reads a replaced variable must not see the normal form.
@@ -81,7 +93,7 @@ pub(in crate::inventory) fn normalize_inventory(
         let written: Layer = layer.keys().filter_map(as_written).collect();
         layer.extend(written);
         if templated().next().is_some() {
-            layer.insert(PENDING.to_owned(), pending(node, assignments));
+            layer.insert(PENDING.to_owned(), pending(node, assignments, reported));
         }
         let layer = Arc::new(layer);
         if let Some(vars) = host_vars.get_mut(host.name.as_str()) {
@@ -97,19 +109,16 @@ pub(in crate::inventory) fn normalize_inventory(
 }
 
 /// Evaluates and normalizes the cluster variables that are templates. `vars` are all variables of
-/// one host of a cluster's inventory, including its facts. The result overrides them.
+/// one host of a cluster's inventory, including its facts.
 ///
 /// # Errors
 /// Fails if a value is invalid, or needs a variable or fact that is not defined.
-pub fn complete(
-    engine: &Engine,
-    vars: &Vars,
-) -> Result<BTreeMap<String, Var>, Vec<SourceDiagnostic>> {
+pub fn complete(engine: &Engine, vars: &Vars) -> Result<Completion, Vec<SourceDiagnostic>> {
     let pending = vars.get(PENDING).and_then(value_of);
-    let Some(Pending { node, variables }) =
+    let Some(Pending { node, variables, reported }) =
         pending.and_then(|json| serde_json::from_value(json).ok())
     else {
-        return Ok(Layer::new());
+        return Ok(Completion::default());
     };
     let as_written =
         |name: &String| Some((name.clone(), vars.get(&format!("{WRITTEN_PREFIX}{name}"))?.clone()));
@@ -136,7 +145,8 @@ pub fn complete(
     check
         .changed
         .extend(templated.filter_map(|set| check.unchanged.remove_entry(set.variable.name)));
-    Ok(check.changed)
+    check.warnings.retain(|warning| !reported.contains(&warning.message));
+    Ok(Completion { vars: check.changed, warnings: check.warnings })
 }
 
 /// Returns the cluster variables that are set for `host` and have an effect on it.
@@ -174,7 +184,7 @@ fn value_of(var: &Var) -> Option<Json> {
     }
 }
 
-fn pending(node: NodeKind, assignments: Vec<Assignment<'_>>) -> Var {
+fn pending(node: NodeKind, assignments: Vec<Assignment<'_>>, reported: Vec<String>) -> Var {
     let has_secret = assignments.iter().any(|assignment| assignment.is_secret);
     let variable = |assignment: Assignment<'_>| {
         let Assignment { variable, name, value, is_secret, is_templated, mark, .. } = assignment;
@@ -184,6 +194,7 @@ fn pending(node: NodeKind, assignments: Vec<Assignment<'_>>) -> Var {
             PendingVariable { name, value, is_secret, is_templated, position },
         )
     };
-    let pending = Pending { node, variables: assignments.into_iter().map(variable).collect() };
+    let pending =
+        Pending { node, reported, variables: assignments.into_iter().map(variable).collect() };
     Var::data(serde_json::to_value(pending).unwrap_or_default(), has_secret)
 }

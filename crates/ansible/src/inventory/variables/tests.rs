@@ -1,8 +1,7 @@
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_core::yaml::{self, report};
-use serde_json::{Value as Json, json};
+use k3sup_rs_core::yaml::report;
+use serde_json::json;
 
 use super::super::tests::{error_report, resolve_valid, value};
 use super::super::{Inventory, InventoryRequest, ValidationLevel};
@@ -10,7 +9,7 @@ use super::*;
 use crate::template::{Engine, Var};
 
 /// Returns a K3s inventory whose first variable is on line 7, column 5.
-fn k3s(variables: &str) -> String {
+pub(super) fn k3s(variables: &str) -> String {
     let variables = variables.replace('\n', "\n    ");
     format!(
         "all:\n  children:\n    servers: {{hosts: {{s1: }}}}\n    lb: {{hosts: {{l1: }}}}\n  \
@@ -57,6 +56,9 @@ fn values_are_understood_as_people_write_them() {
             json!({"kubelet-arg": ["a=1", "b=false"]}),
         ),
         ("config: {debug: 'yes'}", "config", json!({"debug": true})),
+        ("firewall_open: ''", "firewall_open", json!([])),
+        ("node_labels: ['', 'a=b, c=d']", "node_labels", json!(["", "a=b, c=d"])),
+        ("tls_san: a b", "tls_san", json!(["a,b"])),
         ("pod_check: 'no'", "pod_check", json!(false)),
         ("k3s_start_timeout: 5m", "k3s_start_timeout", json!(300)),
         ("drain_timeout: 90", "drain_timeout", json!("90s")),
@@ -116,13 +118,14 @@ fn invalid_values_are_refused_at_their_position() {
         ("extra_server_args: --disable a b", "`b` is neither a flag"),
         ("api_endpoint: http://a", "not an https:// one"),
         ("api_endpoint: a:1\napi_port: 2", "has the port 1, but `api_port` is 2"),
+        ("config: {cluster-cidr: }", "7:14: `config.cluster-cidr` has no value"),
         ("api_port: 70000", "from 1 to 65535"),
         ("tls_san: [192.0.2.300]", "is not a host name or an IP address"),
         ("k3s_version: v1.33.5", "is not a K3s release"),
         ("k3s_version: stable", "set `k3s_channel`"),
         ("k3s_env: {A: \"b\\nc\"}", "`k3s_env.A` must not contain line breaks"),
         ("sysctl: {a: \"b\\nc\"}", "`sysctl.a` must not contain line breaks"),
-        ("snapshot: {s3: {buckt: b}}", "7:21: `snapshot.s3`: unknown key `buckt` (did you mean"),
+        ("snapshot: {s3: {buckt: b}}", "7:21: `snapshot.s3`: unknown field `buckt` (did you mean"),
         ("loadbalancer_check_interval: soon", "is not a time"),
         (
             "name: a\nextra_server_args: '--tls-san {{ nmae }} --secrets-encryption'",
@@ -238,7 +241,7 @@ fn k3s_ansible_settings_are_merged() {
 #[test]
 fn templates_that_need_facts_are_checked_with_them() {
     let inventory = resolve_valid(&k3s(
-        "ip: '{{ ansible_eth1.address }}'\nextra_server_args: --node-ip {{ ip }}\n\
+        "ip: '{{ ansible_eth1.address }}'\nextra_server_args: --node-ip {{ ip }} --server a\n\
          api_endpoint: '{{ ip }}:7443'\nconfig: {write-kubeconfig-mode: 0640}",
     ));
     let vars = &inventory.host("s1").unwrap().vars;
@@ -246,7 +249,8 @@ fn templates_that_need_facts_are_checked_with_them() {
         let facts = [("ansible_eth1".to_owned(), Var::Plain(json!({ "address": address })))];
         complete(&Engine::new(), &vars.clone().with(BTreeMap::from(facts)))
     };
-    let layer = completed("10.0.0.1").unwrap();
+    let Completion { vars: layer, warnings } = completed("10.0.0.1").unwrap();
+    assert!(report(&warnings).contains("`server` is ignored"));
     let config = json!({"node-ip": ["10.0.0.1"], "write-kubeconfig-mode": "0640"});
     assert_eq!(
         (&layer["config"], &layer["api_port"]),
@@ -258,97 +262,4 @@ fn templates_that_need_facts_are_checked_with_them() {
         missing.contains("i.yml:8:5: `extra_server_args`") && missing.contains("ansible_eth1"),
         "{missing}"
     );
-}
-
-#[test]
-fn the_examples_in_a_new_inventory_are_valid() {
-    for distribution in [Distribution::K3s, Distribution::Embedded] {
-        let hosts =
-            vec![OutlineHost { name: "007".to_owned(), role: Role::Server, variables: Vec::new() }];
-        let mut text = InventoryOutline { distribution, variables: Vec::new(), hosts }.to_yaml();
-        for variable in catalog::all() {
-            text = text.replace(&format!("# {}: ", variable.name), &format!("{}: ", variable.name));
-        }
-        let inventory = resolve_valid(&text);
-        assert_eq!(value(&inventory, "007", "firewall"), true);
-        assert_eq!(report(&inventory.warnings), "");
-        assert!(is_valid_inventory(&text), "{text}");
-    }
-}
-
-#[test]
-fn the_schema_accepts_valid_inventories_only() {
-    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../inventories");
-    for entry in std::fs::read_dir(directory).unwrap() {
-        let text = std::fs::read_to_string(entry.unwrap().path()).unwrap();
-        assert!(is_valid_inventory(&text), "{text}");
-    }
-    for (variables, is_valid) in [
-        ("api_port: '{{ port }}'\nown: [1]\nconfig: {newer: 1}", true),
-        ("api_port: 70000", false),
-        ("server_role: master", false),
-        ("snapshot: {retension: 1}", false),
-        ("config: {debug: perhaps}", false),
-    ] {
-        assert_eq!(is_valid_inventory(&k3s(variables)), is_valid, "{variables}");
-    }
-    assert!(!is_valid_inventory("servers: {host: {s1: }}"));
-}
-
-fn is_valid_inventory(text: &str) -> bool {
-    let schema = json_schema(SchemaSubject::Inventory);
-    conforms(&yaml::parse("i", text).unwrap().root().to_json(), &schema, &schema)
-}
-
-/// Validates `value` with the keywords of JSON Schema that the generated schema uses.
-fn conforms(value: &Json, schema: &Json, root: &Json) -> bool {
-    let Some(keywords) = schema.as_object() else { return schema == true };
-    let has_type = |name: &Json| match name.as_str().unwrap() {
-        "null" => value.is_null(),
-        "boolean" => value.is_boolean(),
-        "integer" => value.is_i64(),
-        "number" => value.is_number(),
-        "string" => value.is_string(),
-        "array" => value.is_array(),
-        _ => value.is_object(),
-    };
-    keywords.iter().all(|(keyword, argument)| {
-        let list = argument.as_array().map_or(std::slice::from_ref(argument), Vec::as_slice);
-        let mut entries = value.as_object().into_iter().flatten();
-        match keyword.as_str() {
-            "$schema" | "title" | "description" | "definitions" => true,
-            "$ref" => {
-                conforms(value, root.pointer(&argument.as_str().unwrap()[1..]).unwrap(), root)
-            }
-            "allOf" => list.iter().all(|schema| conforms(value, schema, root)),
-            "anyOf" => list.iter().any(|schema| conforms(value, schema, root)),
-            "type" => list.iter().any(has_type),
-            "enum" => list.contains(value),
-            "minimum" => !value.is_number() || value.as_f64() >= argument.as_f64(),
-            "maximum" => !value.is_number() || value.as_f64() <= argument.as_f64(),
-            "pattern" => value.as_str().is_none_or(|text| {
-                regex::Regex::new(argument.as_str().unwrap()).unwrap().is_match(text)
-            }),
-            "items" => {
-                value.as_array().into_iter().flatten().all(|item| conforms(item, argument, root))
-            }
-            "properties" => entries.all(|(key, value)| {
-                argument.get(key).is_none_or(|schema| conforms(value, schema, root))
-            }),
-            "additionalProperties" => entries.all(|(key, value)| {
-                schema["properties"].get(key).is_some() || conforms(value, argument, root)
-            }),
-            other => panic!("the keyword {other} is not implemented"),
-        }
-    })
-}
-
-#[test]
-fn the_reference_page_is_current() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/variables.md");
-    if std::env::var_os("UPDATE_REFERENCE").is_some() {
-        std::fs::write(path, reference_page()).unwrap();
-    }
-    let page = std::fs::read_to_string(path).unwrap();
-    assert!(page == reference_page(), "run this test with UPDATE_REFERENCE=1");
 }

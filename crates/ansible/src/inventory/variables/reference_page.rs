@@ -1,4 +1,4 @@
-//! Generates the reference page of the cluster variables.
+//! Generates the reference page of the cluster variables, and keeps it current.
 
 use k3sup_rs_cluster::layout::Distribution;
 
@@ -21,7 +21,7 @@ warning.
 ";
 
 /// Returns `docs/reference/variables.md`.
-pub fn reference_page() -> String {
+fn reference_page() -> String {
     let mut lines = vec![INTRODUCTION.to_owned()];
     for (title, variables) in SECTIONS {
         lines.push(format!("## {title}\n"));
@@ -103,4 +103,14 @@ fn describe(form: Form) -> String {
         Form::Registries | Form::Settings => "mapping or YAML text".to_owned(),
         Form::Arguments => "text or list".to_owned(),
     }
+}
+
+#[test]
+fn the_reference_page_is_current() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/variables.md");
+    if std::env::var_os("UPDATE_REFERENCE").is_some() {
+        std::fs::write(path, reference_page()).unwrap();
+    }
+    let page = std::fs::read_to_string(path).unwrap();
+    assert!(page == reference_page(), "run this test with UPDATE_REFERENCE=1");
 }
