@@ -350,7 +350,9 @@ s1: {hosts: {lonely: }}
              is not supported and is ignored (did you mean `ansible_user`?)\ni.yml:3:26: \
              `ansible_sftp_extra_args` is not supported and is ignored (did you mean \
              `ansible_ssh_extra_args`?)\ni.yml:3:57: `token` holds a secret in plain text \
-             (move it to a separate file with mode 0600 and pass that with `-e @file`)"
+             (move it to a separate file with mode 0600 and pass that with `-e @file`)\n\
+             i.yml:4:14: `lonely` has no role and is not part of the cluster (the groups \
+             `servers`, `agents` and `loadbalancers` assign roles)"
     );
     assert_eq!(inventory.token.as_ref().map(k3sup_rs_core::secret::Secret::expose), Some("t0ken"));
     assert_eq!(inventory.host("s1").unwrap().vars.get("token"), Some(&Var::Secret("t0ken".into())));

@@ -158,7 +158,7 @@ fn variables_without_effect_cause_warnings() {
         (k3s("config: {disable: [treafik]}"), "did you mean `traefik`?"),
         (k3s("service_environment: {A: b}"), "it needs `distribution: embedded`"),
         (k3s("extra_server_args: --server https://a"), "`server` is ignored"),
-        (k3s("ntp_servers: [{name: a}]"), "`ntp_servers` must be a list"),
+        (k3s("ntp_servers: [{name: a}]"), "`ntp_servers` must be a single word"),
         ("servers: {hosts: {s1: {distrubution: k3s}}}".to_owned(), "did you mean `distribution`?"),
         ("servers: {hosts: {s1: {k3s_version: x}}}".to_owned(), "it needs `distribution: k3s`"),
         (
