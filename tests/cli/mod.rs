@@ -10,3 +10,4 @@ mod preflight;
 mod project;
 mod render;
 mod run_journal;
+mod variables;

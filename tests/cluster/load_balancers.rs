@@ -129,7 +129,7 @@ fn a_configuration_that_haproxy_refuses_does_not_replace_the_running_one() {
     let config = lab.host_dir("lb1").join("etc/haproxy/haproxy.cfg");
     let before = std::fs::read_to_string(&config).unwrap();
     let output =
-        lab.run(["up", "-i", lab.inventory_path(), "--yes", "-e", "loadbalancer_drain=nonsense"]);
+        lab.run(["up", "-i", lab.inventory_path(), "--yes", "-e", "loadbalancer_drain=999999d"]);
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
     let printed = shown(&output);
     assert!(printed.contains("haproxy -c -f") && printed.contains("hard-stop-after"), "{printed}");

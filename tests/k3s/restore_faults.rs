@@ -98,10 +98,14 @@ fn settings_that_cannot_work_are_refused_before_anything_stops() {
     refuse("server2", "disable: [traefik", "config.yaml is not valid YAML");
     refuse("server2", "datastore-endpoint: postgres://db.example.com/k3s", "external datastore");
 
-    // The inventory's settings are otherwise first used after the servers have stopped.
+    // Settings that need facts are otherwise first used after the servers have stopped.
     let output = fails(
         &others,
-        &[&restore[..], &["-e", r#"{"config": {"cluster-init": true}}"#]].concat(),
+        &[
+            &restore[..],
+            &["-e", r#"{"config": "{{ {'cluster-init': ansible_hostname | length > 0} }}"}"#],
+        ]
+        .concat(),
         5,
     );
     assert!(

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::yaml::report;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::reach::{InventoryConnector, ProgressCallback, fleet};
 use k3sup_rs_runner::{Fleet, Job, Library, Options, RunSummary, execute, inspect_run, list};
@@ -143,8 +144,8 @@ impl<'a> PlaybookRun<'a> {
         let token = token.map_or_else(|| cluster_token(&inventory, options.check), Ok)?;
         let sink = Arc::new(Mutex::new(context.observer().playbook_started(&start)));
         let mut sink = SharedSink { sink, listener };
-        for warning in &inventory.warnings {
-            sink.event(&Event::Warning { message: warning.to_string() });
+        for warning in report(&inventory.warnings).lines() {
+            sink.event(&Event::Warning { message: warning.to_owned() });
         }
         for message in warnings {
             sink.event(&Event::Warning { message });

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{Check, Finding, refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::yaml::report;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::reach::{InventoryConnector, fleet};
 use k3sup_rs_runner::{Job, Library, Options, SurveyPurpose, examine};
@@ -58,6 +59,9 @@ pub(crate) fn open(
     let inventory = context.inventory()?;
     if inventory.servers().next().is_none() {
         return Err(Failure::new(ExitCode::BadInput, "no host is in the group `servers`"));
+    }
+    for warning in report(&inventory.warnings).lines() {
+        context.warning(&format!("warning: {warning}"));
     }
     let observer = context.clone();
     let on_progress = move |host: &str, progress: Progress| {
