@@ -41,6 +41,9 @@ const NO_PYTHON: &str = "no Python on the host";
 
 /// Runs a module as Ansible does: as `__main__`, with its arguments where `AnsibleModule` expects
 /// them.
+///
+/// A module that restarts itself under another interpreter, as `apt` and `dnf` do, imports itself
+/// from `_modlib_path`. That directory is created only when the module asks for it.
 const PROGRAM: &str = r"
 import atexit, base64, json, os, shutil, sys, tempfile, types
 sent = json.load(sys.stdin)
@@ -64,7 +67,20 @@ basic._ANSIBLE_PROFILE = 'legacy'
 main = types.ModuleType('__main__')
 main.__file__ = sent['name'] + '.py'
 main.__package__ = sent['package']
-main._module_fqn, main._modlib_path = sent['fqn'], paths[0]
+def unpack(attribute):
+    if attribute != '_modlib_path':
+        raise AttributeError(attribute)
+    import zipfile
+    library = tempfile.mkdtemp()
+    atexit.register(shutil.rmtree, library, True)
+    for path in paths:
+        zipfile.ZipFile(path).extractall(library)
+    path = os.path.join(library, *sent['fqn'].split('.')) + '.py'
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    with open(path, 'wb') as file:
+        file.write(sent['source'].encode())
+    return library
+main._module_fqn, main.__getattr__ = sent['fqn'], unpack
 sys.modules['__main__'] = main
 sys.argv = [main.__file__]
 exec(compile(sent['source'], main.__file__, 'exec'), main.__dict__)
@@ -296,6 +312,11 @@ fn parse_result(result: &mut Map<String, Json>, output: &Output) {
             *warning = message;
         }
     }
+    if let Some(message) =
+        parsed.get("exception").and_then(|error| error.pointer("/event/msg")).cloned()
+    {
+        parsed.entry("msg").or_insert(message);
+    }
     parsed.entry("changed").or_insert(Json::Bool(false));
     for name in ["stdout", "stderr"] {
         let lines = parsed.get(name).and_then(Json::as_str);
@@ -330,6 +351,14 @@ mod tests {
         assert!(none["msg"].as_str().unwrap().contains("install python3"));
         let broken = parsed_result("", "Traceback\nImportError: No module named docker\n", 1);
         assert!(broken["msg"].as_str().unwrap().ends_with("No module named docker"));
+    }
+
+    #[test]
+    fn structured_warnings_and_errors_become_text() {
+        let stdout =
+            r#"{"warnings": [{"event": {"msg": "old"}}], "exception": {"event": {"msg": "bad"}}}"#;
+        let result = parsed_result(stdout, "", 1);
+        assert_eq!((&result["warnings"], &result["msg"]), (&json!(["old"]), &json!("bad")));
     }
 
     #[test]
