@@ -323,7 +323,7 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
     // Updating the lists counts as a change only if the task asks for nothing else.
     let is_incidental = plan.changes.is_empty() && (!names.is_empty() || args.deb.is_some());
     if update && !(is_incidental && input.check) {
-        plan.changes.insert(0, apt_lists::update(input)?);
+        plan.changes.insert(0, apt_lists::update(input, &[])?);
         plan.reasons.insert(0, "the package lists may be outdated".to_owned());
         plan.changed = is_incidental.then_some(false);
     }

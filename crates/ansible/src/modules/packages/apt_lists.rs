@@ -7,11 +7,12 @@ use crate::modules::host_commands::run;
 use crate::modules::types::{HostState, ModuleInput, PlanError, path_read};
 
 /// Updates the lists in at most `$1` attempts. The delay between them doubles, up to `$2` seconds.
+/// If all fail, it removes the files that the other arguments name.
 const UPDATE_SCRIPT: &str = r#"
 left=$1 delay=1
 until apt-get --quiet update; do
   left=$((left - 1))
-  [ "$left" -gt 0 ] || exit 1
+  [ "$left" -gt 0 ] || { shift 2; rm -f -- "$@"; exit 1; }
   [ "$delay" -le "$2" ] || delay=$2
   sleep "$delay"
   delay=$((delay * 2))
@@ -27,12 +28,15 @@ struct Args {
     update_cache_retry_max_delay: Option<u32>,
 }
 
-/// Returns the change that updates the lists.
-pub(super) fn update(input: &ModuleInput) -> Result<Change, PlanError> {
+/// Returns the change that updates the lists. If that fails, it removes the `new_sources` files, which
+/// would make every later update fail too.
+pub(super) fn update(input: &ModuleInput, new_sources: &[String]) -> Result<Change, PlanError> {
     let args: Args = input.decode()?;
     let attempts = args.update_cache_retries.unwrap_or(5).to_string();
     let delay_max = args.update_cache_retry_max_delay.unwrap_or(12).to_string();
-    Ok(run(&["/bin/sh", "-c", UPDATE_SCRIPT, "apt-update", &attempts, &delay_max]))
+    let mut argv = vec!["/bin/sh", "-c", UPDATE_SCRIPT, "apt-update", &attempts, &delay_max];
+    argv.extend(new_sources.iter().map(String::as_str));
+    Ok(run(&argv))
 }
 
 /// Returns the reads that [`updated_at`] needs.

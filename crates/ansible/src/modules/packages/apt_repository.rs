@@ -111,10 +111,10 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         changed.cloned().collect()
     };
     let (added, removed) = (paths(false), paths(true));
-    plan.set_result("sources_added", added);
+    plan.set_result("sources_added", added.clone());
     plan.set_result("sources_removed", removed);
     if !plan.changes.is_empty() && args.update_cache.unwrap_or(true) {
-        plan.changes.push(apt_lists::update(input)?);
+        plan.changes.push(apt_lists::update(input, &added)?);
     }
     Ok(plan)
 }

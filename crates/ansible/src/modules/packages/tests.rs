@@ -77,7 +77,7 @@ fn apt_repository_arguments_and_results() {
     let host = debian().with_file("/etc/apt/sources.list.d/old.list", "deb http://old a b");
     let repo = "deb http://new a b";
     host.assert_plans("apt_repository", &[
-        (json!({"repo": repo, "mode": "0600", "update_cache_retries": 2, "update_cache_retry_max_delay": 3}), "new.list 600: deb http://new a b\n; /bin/sh -c apt-update 2 3"),
+        (json!({"repo": repo, "mode": "0600", "update_cache_retries": 2, "update_cache_retry_max_delay": 3}), "new.list 600: deb http://new a b\n; /bin/sh -c apt-update 2 3 /etc/apt/sources.list.d/new.list"),
         (json!({"repo": repo, "filename": "old"}), "deb http://old a b\ndeb http://new a b\n"),
         (json!({"repo": "deb http://old a b", "install_python_apt": false}), ""),
         (json!({"repo": "ppa:a/b", "update_cache": false, "validate_certs": false}), "--no-update ppa:a/b; warnings"),

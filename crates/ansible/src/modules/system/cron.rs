@@ -213,11 +213,19 @@ fn job(lines: &mut Vec<String>, args: &Args, present: bool) {
         },
         None if !present => {}
         // Adopt an identical job that was added manually by labelling it.
-        None => match lines.iter().position(|old| *old == line) {
+        None => match unlabelled_position(lines, &line) {
             Some(position) => lines.insert(position, marker),
             None => lines.extend([marker, line]),
         },
     }
+}
+
+/// Returns the position of `job` in `lines`, unless it belongs to another name.
+fn unlabelled_position(lines: &[String], job: &str) -> Option<usize> {
+    let previous_lines = std::iter::once("").chain(lines.iter().map(String::as_str));
+    previous_lines
+        .zip(lines)
+        .position(|(previous, line)| line == job && !previous.starts_with(MARKER_PREFIX))
 }
 
 fn edit_variable(lines: &mut Vec<String>, args: &Args, present: bool) -> Result<(), String> {

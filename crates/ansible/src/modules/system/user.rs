@@ -188,8 +188,13 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         if let Some(groups) = &args.groups {
             plan.set_result("groups", groups.join(","));
         }
-        if args.password.is_some() {
+        if let Some(password) = &args.password {
             plan.set_result("password", "NOT_LOGGING_PASSWORD");
+            if !password.is_empty() && !password.starts_with(['$', '!', '*']) {
+                plan.warn(
+                    "`password` appears not to have been hashed; use the `password_hash` filter",
+                );
+            }
         }
         plan_password(host_state, &mut plan, &args, existing.is_some())?;
         if args.generate_ssh_key {

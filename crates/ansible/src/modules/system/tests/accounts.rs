@@ -42,7 +42,8 @@ fn user_arguments() {
         (json!({"name": "ada", "home": "/srv/ada", "create_home": false}), "-- ada; getent"),
         (json!({"name": "ada", "password": "$6$y", "password_lock": true}), "<ada:$6$y\n; usermod --lock"),
         (json!({"name": "ada", "password": "$6$y", "update_password": "on_create"}), ""),
-        (json!({"name": "ada", "update_password": "once"}), "error: argument `update_password`"),
+        (json!({"name": "ada", "password": "plain"}), "appears not to have been hashed"),
+(json!({"name": "ada", "update_password": "once"}), "error: argument `update_password`"),
         (json!({"name": "ada", "expires": 86_400}), "usermod --expiredate 1970-01-02"),
         (
             json!({"name": "ada", "password_expire_min": 1, "password_expire_max": 9, "password_expire_warn": 2}),
@@ -162,6 +163,7 @@ fn cron_arguments() {
         (json!({"name": "n", "job": "j", "special_time": "nightly"}), "error: `special_time` must be"),
         (json!({"name": "old", "state": "absent", "backup": true}), "<A=1\n#Ansible: old\n* * * * * x\n; crontab - <A=1\n"),
         (json!({"name": "old", "job": "x", "backup": true}), ""),
+(json!({"name": "twin", "job": "x"}), "* * * * * x\n#Ansible: twin\n* * * * * x\n"),
         (json!({"name": "B", "job": "2", "env": true, "insertafter": "A"}), "<A=1\nB=\"2\"\n"),
         (json!({"name": "B", "job": "2", "env": true, "insertbefore": "A"}), "<B=\"2\"\nA=1\n"),
         (json!({"name": "B", "job": "2", "insertbefore": "A"}), "error: use either"),
