@@ -1,5 +1,7 @@
 //! Regular expressions with the syntax of Python's `re`, which playbooks use.
 
+use std::borrow::Cow;
+
 use fancy_regex::{Regex, RegexBuilder};
 
 /// A match and its capture groups.
@@ -33,6 +35,15 @@ impl Pattern {
             .map_err(|error| format!("bad regular expression `{pattern}`: {error}"))
     }
 
+    /// Compiles `pattern` so that it matches only a whole text, like Python's `fullmatch`.
+    pub(crate) fn anchored(pattern: &str, flags: RegexFlags) -> Result<Self, String> {
+        // The group could balance a stray parenthesis, so compile the pattern alone first.
+        Self::new(pattern, flags)?;
+        let flags = RegexFlags { multi_line: flags.multi_line || has_flag(pattern, 'm'), ..flags };
+        let end_of_comment = if has_flag(pattern, 'x') { "\n" } else { "" };
+        Self::new(&format!(r"\A(?:{pattern}{end_of_comment})\Z"), flags)
+    }
+
     /// Returns the first match in `text`.
     pub fn search<'t>(&self, text: &'t str) -> Result<Option<Captures<'t>>, String> {
         self.0.captures(text).map_err(|error| error.to_string())
@@ -50,75 +61,157 @@ impl Pattern {
 
     /// Returns all matches in `text` in order, like Python's `finditer`.
     pub fn find_all<'t>(&self, text: &'t str) -> Result<Vec<Captures<'t>>, String> {
-        let mut matches = Vec::new();
-        let mut position = 0;
-        while position <= text.len() {
-            let next =
-                self.0.captures_from_pos(text, position).map_err(|error| error.to_string())?;
-            let Some(captures) = next else { break };
-            let Some(whole_match) = captures.get(0) else { break };
-            position = whole_match.end();
-            if whole_match.start() == whole_match.end() {
-                let rest = text.get(position..).and_then(|rest| rest.chars().next());
-                position += rest.map_or(1, char::len_utf8);
+        self.find_iter(text).collect()
+    }
+
+    /// Like [`Self::find_all`], one match at a time.
+    pub(crate) fn find_iter<'t>(
+        &self,
+        text: &'t str,
+    ) -> impl Iterator<Item = Result<Captures<'t>, String>> {
+        let mut position = Some(0);
+        std::iter::from_fn(move || {
+            let captures = match self.0.captures_from_pos(text, position.take()?) {
+                Ok(captures) => captures?,
+                Err(error) => return Some(Err(error.to_string())),
+            };
+            let whole_match = captures.get(0)?;
+            position = if whole_match.start() == whole_match.end() {
+                let next = text.get(whole_match.end()..).and_then(|rest| rest.chars().next());
+                next.map(|next| whole_match.end() + next.len_utf8())
+            } else {
+                Some(whole_match.end())
+            };
+            Some(Ok(captures))
+        })
+    }
+
+    /// Checks that `replacement` has only valid escapes, and refers only to existing groups.
+    pub fn check_replacement(&self, replacement: &str) -> Result<(), String> {
+        let has_group = |name: &str| match name.parse::<usize>() {
+            Ok(number) => number < self.groups().count(),
+            Err(_) => self.groups().any(|group| group == Some(name)),
+        };
+        replacement_parts(replacement).try_for_each(|part| match part {
+            ReplacementPart::Group(name) if !has_group(name) => {
+                Err(format!("invalid group reference `{name}` in the replacement"))
             }
-            matches.push(captures);
-        }
-        Ok(matches)
+            ReplacementPart::BadEscape(escape) => {
+                Err(format!("bad escape `{escape}` in the replacement; double the backslash"))
+            }
+            _ => Ok(()),
+        })
     }
 
     /// Replaces every match in `text` with `replacement`, in which `\1`, `\g<1>` and `\g<name>`
     /// refer to groups. Also returns the number of matches.
     pub fn replace_all(&self, text: &str, replacement: &str) -> Result<(String, usize), String> {
-        let matches = self.find_all(text)?;
         let mut out = String::with_capacity(text.len());
-        let mut last = 0;
-        for captures in &matches {
-            let Some(whole_match) = captures.get(0) else { continue };
-            out.push_str(text.get(last..whole_match.start()).unwrap_or_default());
-            out.push_str(&expand(captures, replacement));
-            last = whole_match.end();
-        }
-        out.push_str(text.get(last..).unwrap_or_default());
-        Ok((out, matches.len()))
+        let count = self.replace(text, replacement, usize::MAX, |part| {
+            out.push_str(part);
+            true
+        })?;
+        Ok((out, count))
     }
+
+    /// Replaces up to `max_count` matches and returns their number. The result is passed to `write`
+    /// in parts, until that returns false.
+    pub(crate) fn replace(
+        &self,
+        text: &str,
+        replacement: &str,
+        max_count: usize,
+        mut write: impl FnMut(&str) -> bool,
+    ) -> Result<usize, String> {
+        self.check_replacement(replacement)?;
+        let (mut last, mut count) = (0, 0);
+        for captures in self.find_iter(text).take(max_count) {
+            let captures = captures?;
+            let Some(whole_match) = captures.get(0) else { continue };
+            if !write(text.get(last..whole_match.start()).unwrap_or_default())
+                || !replacement_parts(replacement).all(|part| write(&part.expand(&captures)))
+            {
+                return Ok(count);
+            }
+            (last, count) = (whole_match.end(), count + 1);
+        }
+        write(text.get(last..).unwrap_or_default());
+        Ok(count)
+    }
+}
+
+/// A part of the replacement for a match.
+#[derive(Clone, Copy)]
+enum ReplacementPart<'a> {
+    Text(&'a str),
+    Character(char),
+    /// The name or number of a group.
+    Group(&'a str),
+    /// An escape that Python rejects.
+    BadEscape(&'a str),
+}
+
+impl<'a> ReplacementPart<'a> {
+    /// Parses the part at the start of `text`, and returns it with its length.
+    fn parse(text: &'a str) -> (Self, usize) {
+        let prefix = |length: usize| text.get(..length).unwrap_or(text);
+        let Some(escape) = text.strip_prefix('\\') else {
+            let length = text.find('\\').unwrap_or(text.len());
+            return (Self::Text(prefix(length)), length);
+        };
+        if let Some((name, _)) = escape.strip_prefix("g<").and_then(|rest| rest.split_once('>')) {
+            return (Self::Group(name), name.len() + 4);
+        }
+        let digits = |radix, most| {
+            let count = escape.chars().take(most).take_while(|c| c.is_digit(radix)).count();
+            escape.get(..count).unwrap_or_default()
+        };
+        let (octal, number) = (digits(8, 3), digits(10, 2));
+        if octal.len() == 3 || octal.starts_with('0') {
+            let length = octal.len() + 1;
+            let code = u8::from_str_radix(octal, 8);
+            return (
+                code.map_or(Self::BadEscape(prefix(length)), |code| Self::Character(code.into())),
+                length,
+            );
+        }
+        if !number.is_empty() {
+            return (Self::Group(number), number.len() + 1);
+        }
+        let Some(letter) = escape.chars().next() else { return (Self::BadEscape(text), 1) };
+        let length = letter.len_utf8() + 1;
+        let mut controls = "abfnrtv\\".chars().zip("\x07\x08\x0c\n\r\t\x0b\\".chars());
+        let part = match controls.find(|(name, _)| *name == letter) {
+            Some((_, control)) => Self::Character(control),
+            None if letter.is_ascii_alphabetic() => Self::BadEscape(prefix(length)),
+            None => Self::Text(prefix(length)),
+        };
+        (part, length)
+    }
+
+    fn expand(self, captures: &Captures<'a>) -> Cow<'a, str> {
+        match self {
+            Self::Text(text) | Self::BadEscape(text) => text.into(),
+            Self::Character(letter) => letter.to_string().into(),
+            Self::Group(name) => {
+                let group = name.parse().map_or_else(|_| captures.name(name), |n| captures.get(n));
+                group.map_or("", |group| group.as_str()).into()
+            }
+        }
+    }
+}
+
+fn replacement_parts(mut rest: &str) -> impl Iterator<Item = ReplacementPart<'_>> {
+    std::iter::from_fn(move || {
+        let (part, length) = (!rest.is_empty()).then(|| ReplacementPart::parse(rest))?;
+        rest = rest.get(length..)?;
+        Some(part)
+    })
 }
 
 /// Expands the group references in `template` from `captures`. An unmatched group is empty.
 pub fn expand(captures: &Captures<'_>, template: &str) -> String {
-    let mut out = String::with_capacity(template.len());
-    let mut rest = template;
-    while let Some((before, after)) = rest.split_once('\\') {
-        out.push_str(before);
-        let digits = after.bytes().take_while(u8::is_ascii_digit).count().min(2);
-        if digits > 0 {
-            let (number, tail) = after.split_at(digits);
-            let group = number.parse().ok().and_then(|number: usize| captures.get(number));
-            out.push_str(group.map_or("", |group| group.as_str()));
-            rest = tail;
-        } else if let Some((name, tail)) =
-            after.strip_prefix("g<").and_then(|group| group.split_once('>'))
-        {
-            let group = match name.parse::<usize>() {
-                Ok(number) => captures.get(number),
-                Err(_) => captures.name(name),
-            };
-            out.push_str(group.map_or("", |group| group.as_str()));
-            rest = tail;
-        } else {
-            let escaped = after.chars().next();
-            rest = after.get(escaped.map_or(0, char::len_utf8)..).unwrap_or_default();
-            match escaped {
-                Some('n') => out.push('\n'),
-                Some('t') => out.push('\t'),
-                Some('r') => out.push('\r'),
-                Some('\\') | None => out.push('\\'),
-                Some(other) => out.extend(['\\', other]),
-            }
-        }
-    }
-    out.push_str(rest);
-    out
+    replacement_parts(template).map(|part| part.expand(captures)).collect()
 }
 
 /// Returns whether the pattern sets `flag` globally: `(?im)…`.
@@ -224,10 +317,13 @@ mod tests {
             ("(a)|b", "ab", r"<\1>", "<a><>"),
             (".*", "abc", "X", "XX"),
             ("x*", "äb", "-", "-ä-b-"),
-            ("a", "a", r"\\\n\d", "\\\n\\d"),
+            ("a", "a", r"\\\n\.\0\101", "\\\n\\.\0A"),
         ] {
             let replaced = pattern(text).replace_all(subject, replacement).unwrap();
             assert_eq!(replaced.0, result, "{text} in {subject}");
+        }
+        for replacement in [r"\d", r"\2", r"\g<name>", "\\"] {
+            assert!(pattern("(a)").replace_all("b", replacement).is_err(), "{replacement}");
         }
     }
 }

@@ -6,14 +6,14 @@ use super::error::{ErrorKind, TemplateError};
 
 /// Returns whether `value` is true in a condition.
 ///
-/// A string that looks like a boolean is rejected: Ansible treats `"false"` as true, which is never
+/// A string that reads as false is rejected: Ansible treats `"false"` as true, which is never
 /// intended.
 pub(super) fn is_truthy(value: &Value) -> Result<bool, TemplateError> {
     match value.kind() {
         ValueKind::Bool | ValueKind::Number | ValueKind::None => Ok(value.is_true()),
         ValueKind::String => {
             let text = value.as_str().unwrap_or_default();
-            if reads_like_boolean(text) {
+            if reads_as_false(text) {
                 Err(TemplateError::new(
                     ErrorKind::Other,
                     "the condition is a string that looks like a boolean; append `| bool`",
@@ -33,9 +33,6 @@ pub(super) fn is_truthy(value: &Value) -> Result<bool, TemplateError> {
     }
 }
 
-fn reads_like_boolean(text: &str) -> bool {
-    matches!(
-        text.trim().to_ascii_lowercase().as_str(),
-        "true" | "false" | "yes" | "no" | "on" | "off" | "0" | "1"
-    )
+fn reads_as_false(text: &str) -> bool {
+    matches!(text.trim().to_ascii_lowercase().as_str(), "false" | "no" | "off" | "0")
 }

@@ -2,6 +2,8 @@
 
 use minijinja::ErrorKind as Jinja;
 
+use super::limits::LIMIT_ERROR;
+
 /// The category of a template error, for callers that handle it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
@@ -36,6 +38,17 @@ impl TemplateError {
     /// Converts a minijinja error. With `secret`, its detail is omitted because it may quote a
     /// value.
     pub(super) fn from_jinja(error: &minijinja::Error, secret: bool) -> Self {
+        let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref());
+        if let (Jinja::BadInclude | Jinja::EvalBlock, Some(cause)) = (error.kind(), cause) {
+            let Self { kind, line, message } = Self::from_jinja(cause, secret);
+            let name = cause.name().filter(|name| !secret && Some(*name) != error.name());
+            let location = name.zip(line).map(|(name, line)| format!("{name}:{line}: "));
+            return Self {
+                kind,
+                line: error.line(),
+                message: location.unwrap_or_default() + &message,
+            };
+        }
         let kind = match error.kind() {
             Jinja::UndefinedError => ErrorKind::Undefined,
             Jinja::SyntaxError => ErrorKind::Syntax,
@@ -47,6 +60,7 @@ impl TemplateError {
         };
         let is_name = matches!(error.kind(), Jinja::UnknownFilter | Jinja::UnknownTest);
         let message = match error.detail() {
+            Some(detail) if error.kind() == LIMIT_ERROR => detail.to_owned(),
             // A template's own text and names are not secret, but values may be.
             Some(detail) if kind == ErrorKind::Syntax || is_name || !secret => match error.kind() {
                 Jinja::UndefinedError | Jinja::InvalidOperation => detail.to_owned(),
@@ -55,5 +69,12 @@ impl TemplateError {
             _ => summary,
         };
         Self { kind, line: error.line(), message }
+    }
+
+    /// Converts the error of a nested evaluation for the template that started it.
+    pub(super) fn into_jinja(self) -> minijinja::Error {
+        let is_undefined = self.kind == ErrorKind::Undefined;
+        let kind = if is_undefined { Jinja::UndefinedError } else { Jinja::InvalidOperation };
+        minijinja::Error::new(kind, self.message)
     }
 }

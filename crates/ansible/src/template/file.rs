@@ -7,13 +7,11 @@ use std::sync::Arc;
 
 use minijinja::Environment;
 
-use super::engine::{
-    normalize_newlines, render_text, restore_trailing_newlines, rewrite_for_include,
-    strip_final_newline,
-};
+use super::engine::rewrite_for_include;
 use super::error::TemplateError;
+use super::evaluate::{normalize_newlines, strip_final_newline};
 use super::filters::dirname;
-use super::header::{self, Syntax};
+use super::header::{Overrides, Syntax};
 use super::lookups::{search_path, text_of_file};
 use super::scope::TemplateScope;
 use super::vars::Var;
@@ -31,27 +29,20 @@ pub struct TemplateFile<'a> {
 
 /// Renders `file` as Ansible does.
 pub(super) fn render(
-    mut scope: TemplateScope,
+    scope: TemplateScope,
     file: TemplateFile<'_>,
-    mut syntax: Syntax,
+    syntax: Syntax,
 ) -> Result<String, TemplateError> {
-    let body = header::strip_header(file.text, &mut syntax)?;
+    let (overrides, body) = Overrides::from_header(file.text, syntax)?;
+    let mut scope = overrides.apply(scope)?;
     let template_vars = [("template_path", file.name), ("template_fullpath", file.path)];
     let template_vars =
         template_vars.map(|(name, text)| (name.to_owned(), Var::Plain(text.into())));
     scope.vars.push(BTreeMap::from(template_vars));
     let mut env = Environment::clone(&scope.env);
-    if !syntax.is_default() {
-        scope.state.default_env.get_or_init(|| Arc::clone(&scope.env));
-        env.set_syntax(syntax.config(scope.env.syntax())?);
-    }
     set_search_loader(&mut env, scope.clone(), dirname(file.path));
     scope.env = Arc::new(env);
-    let text = restore_trailing_newlines(body, render_text(&scope, strip_final_newline(body))?);
-    Ok(match &syntax.newline {
-        Some(newline) => text.replace('\n', newline),
-        None => text,
-    })
+    overrides.render(&scope, body)
 }
 
 /// Makes `env` load templates from the role, the playbook's directory and `directory`. Does nothing
@@ -77,6 +68,6 @@ fn set_search_loader(env: &mut Environment<'static>, scope: TemplateScope, direc
                 .map(|template| template.source().to_owned()));
         };
         let text = text_of_file(&scope, &path)?;
-        Ok(Some(rewrite_for_include(strip_final_newline(&normalize_newlines(&text)), &syntax)))
+        rewrite_for_include(strip_final_newline(&normalize_newlines(&text)), &syntax).map(Some)
     });
 }

@@ -9,8 +9,8 @@ use minijinja::machinery::Token;
 use minijinja::value::{Value, ValueKind};
 use serde_json::Value as Json;
 
-use super::engine::{evaluate_expression, render_text};
 use super::error::{ErrorKind, TemplateError};
+use super::evaluate::{evaluate_expression, render_text};
 use super::json::to_json;
 use super::scope::TemplateScope;
 use super::tokens::{TextEdit, apply_edits, spanned_tokens};

@@ -6,8 +6,9 @@ use minijinja::value::{Enumerator, Object, Serde, Value, ValueKind};
 use minijinja::{Error, ErrorKind};
 use serde_json::Value as Json;
 
-/// The maximum nesting depth of a value that a template produces.
-const DEPTH_MAX: usize = 64;
+use super::filters::time_as_text;
+use super::limits::{DEPTH_MAX, Size, descend};
+use super::operators::as_float;
 
 /// Converts `json` to a template value.
 pub(super) fn from_json(json: &Json) -> Value {
@@ -44,42 +45,48 @@ impl Object for ScalarKeyMapping {
     }
 }
 
-/// Converts `value` to JSON. An undefined part or excessive nesting is an error.
+/// Converts `value` to JSON. An undefined part or an excessive size is an error.
 pub(super) fn to_json(value: &Value) -> Result<Json, Error> {
-    convert(value, DEPTH_MAX)
+    to_json_with_size(value).map(|(json, _)| json)
 }
 
-fn convert(value: &Value, depth: usize) -> Result<Json, Error> {
-    let child_depth = || {
-        depth.checked_sub(1).ok_or_else(|| {
-            Error::new(ErrorKind::InvalidOperation, "the value is nested too deeply")
-        })
-    };
+/// Like [`to_json`], but also returns the size of the value.
+pub(super) fn to_json_with_size(value: &Value) -> Result<(Json, Size), Error> {
+    let mut size = Size::default();
+    Ok((convert(value, DEPTH_MAX, &mut size)?, size))
+}
+
+fn convert(value: &Value, depth: usize, size: &mut Size) -> Result<Json, Error> {
+    size.add_item(value)?;
     match value.kind() {
         ValueKind::Undefined => {
             Err(Error::new(ErrorKind::UndefinedError, "a part of the value is undefined"))
         }
         ValueKind::Seq | ValueKind::Iterable => {
-            let depth = child_depth()?;
-            value
-                .try_iter()?
-                .map(|item| convert(&item, depth))
-                .collect::<Result<_, _>>()
-                .map(Json::Array)
+            let depth = descend(depth)?;
+            value.try_iter()?.map(|item| convert(&item, depth, size)).collect()
         }
         ValueKind::Map => {
-            let depth = child_depth()?;
+            let depth = descend(depth)?;
             let mut map = serde_json::Map::new();
             for key in value.try_iter()? {
-                let item = value.get_item(&key)?;
-                map.insert(key.to_string(), convert(&item, depth)?);
+                let name = match convert(&key, depth, size)? {
+                    Json::String(name) => name,
+                    other => other.to_string(),
+                };
+                map.insert(name, convert(&value.get_item(&key)?, depth, size)?);
             }
             Ok(Json::Object(map))
         }
-        ValueKind::Plain | ValueKind::Invalid => Err(Error::new(
-            ErrorKind::InvalidOperation,
-            "the value is not plain data, so it cannot be converted to JSON",
-        )),
+        ValueKind::Plain | ValueKind::Invalid => {
+            time_as_text(value).map(Json::String).ok_or_else(|| {
+                let reason = "the value is not plain data, so it cannot be converted to JSON";
+                Error::new(ErrorKind::InvalidOperation, reason)
+            })
+        }
+        ValueKind::Number if as_float(value).is_some_and(|number| !number.is_finite()) => Err(
+            Error::new(ErrorKind::InvalidOperation, "infinity and NaN cannot be converted to JSON"),
+        ),
         ValueKind::Bytes => Ok(Json::String(value.to_string())),
         _ => serde_json::to_value(value)
             .map_err(|error| Error::new(ErrorKind::BadSerialization, error.to_string())),

@@ -1,6 +1,5 @@
 //! Rewrites templates to emulate Python behaviour that the engine lacks: a missing part anywhere in
-//! `a.b.c | default(x)` counts as undefined, not only the last name; `'%d' % n`; the difference of
-//! times; mutable lists.
+//! `a.b.c | default(x)` counts as undefined, not only the last name; and mutable lists.
 //!
 //! Each construct becomes a call to a function of [`super::filters`]. A template is rewritten only
 //! after it has failed.
@@ -16,20 +15,12 @@ use super::tokens::{
 /// The function that evaluates an expression and returns undefined if any part of it is missing.
 pub(super) const ATTEMPT: &str = "_attempt";
 
-/// The function that implements `%` on a string.
-pub(super) const PERCENT: &str = "_percent";
-
-/// The function that implements `-` between two times.
-pub(super) const MINUS: &str = "_minus";
-
 /// The function that makes a list or mapping mutable.
 pub(super) const TO_MUTABLE: &str = "_growing";
 
 /// The optional rewrites that a failed template needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct NeededRewrites {
-    /// The difference of two times.
-    pub(super) time_difference: bool,
     /// An undefined value that is passed on without being used.
     pub(super) passed_undefined: bool,
     /// The mutation of a list or mapping.
@@ -54,10 +45,6 @@ pub(super) fn rewrite_lenient(
                     .flatten()
             })
             .or_else(|| rewrites.mutation.then(|| rewrite_pop(text, &tokens, index)).flatten())
-            .or_else(|| rewrite_percent(text, &tokens, index))
-            .or_else(|| {
-                rewrites.time_difference.then(|| rewrite_minus(text, &tokens, index)).flatten()
-            })
     };
     let rewritten = apply_edits(text, (0..tokens.len()).filter_map(edit_at).collect());
     if !rewrites.mutation || is_expression {
@@ -146,25 +133,6 @@ fn wrap_in_attempt(
     Some(TextEdit { start, end, text: format!("{ATTEMPT}({source}, {{{}}})", names.join(", ")) })
 }
 
-/// Rewrites a `'…' % operand` or `name % (a, b)` that starts at the token at `index`.
-fn rewrite_percent(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<TextEdit> {
-    let format = tokens.get(index)?;
-    let has_tuple = || {
-        let opens = matches!(tokens.get(index + 2)?.token, Token::ParenOpen);
-        let after = tokens.get(operand_end(tokens, index + 3)? + 1)?;
-        Some(opens && matches!(after.token, Token::Comma) && operand_start(tokens, index)? == index)
-    };
-    let is_text = matches!(format.token, Token::Str(_) | Token::String(_));
-    if !matches!(tokens.get(index + 1)?.token, Token::Mod) || !(is_text || has_tuple()?) {
-        return None;
-    }
-    let last = operand_end(tokens, index + 2)?;
-    let operand = text.get(tokens.get(index + 2)?.start..tokens.get(last)?.end)?;
-    let format_text = text.get(format.start..format.end)?;
-    let text = format!("{PERCENT}({format_text}, {operand})");
-    Some(TextEdit { start: format.start, end: tokens.get(last)?.end, text })
-}
-
 /// Rewrites `f(…).pop`, where the list has no name. `index` is the position of the dot.
 fn rewrite_pop(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<TextEdit> {
     let [close, dot, name] = tokens.get(index.checked_sub(1)?..=index + 1)? else { return None };
@@ -175,19 +143,6 @@ fn rewrite_pop(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<
     };
     let (start, end) = (tokens.get(operand_start(tokens, index - 1)?)?.start, close.end);
     Some(TextEdit { start, end, text: format!("{TO_MUTABLE}({})", text.get(start..end)?) })
-}
-
-/// Rewrites `operand - operand`. `index` is the position of the minus sign.
-fn rewrite_minus(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<TextEdit> {
-    if !matches!(tokens.get(index)?.token, Token::Minus) {
-        return None;
-    }
-    let first = operand_start(tokens, index.checked_sub(1)?)?;
-    let last = operand_end(tokens, index + 1)?;
-    let (start, end) = (tokens.get(first)?.start, tokens.get(last)?.end);
-    let left = text.get(start..tokens.get(index - 1)?.end)?;
-    let right = text.get(tokens.get(index + 1)?.start..end)?;
-    Some(TextEdit { start, end, text: format!("{MINUS}({left}, {right})") })
 }
 
 /// Returns the variables in `tokens`: identifiers that are not attributes, filters, tests or
@@ -223,7 +178,6 @@ mod tests {
                 r#"_attempt("(a.b | default({})).c | first(n=k)", {'a': a, 'k': k}) | default(2)"#,
             ),
             ("not (a.b) is defined", r#"not _attempt("(a.b)", {'a': a}) is defined"#),
-            ("'%02d-%s' % (a, b.c | int) ~ 'x'", "_percent('%02d-%s', (a, b.c | int)) ~ 'x'"),
         ];
         let syntax = SyntaxConfig::default();
         for (text, expected) in cases {
@@ -233,12 +187,7 @@ mod tests {
                 "{text}"
             );
         }
-        let times = NeededRewrites { time_difference: true, ..NeededRewrites::default() };
         assert_eq!(rewrite_lenient("a.b + 'x'", true, NeededRewrites::default(), &syntax), None);
-        assert_eq!(
-            rewrite_lenient("((a|f) - b.c(1)).days", true, times, &syntax).as_deref(),
-            Some("(_minus((a|f), b.c(1))).days")
-        );
         assert_eq!(
             rewrite_lenient(
                 "{% raw %}{{ a.b | d }}{% endraw %}{{ a.b | d }}",

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use chrono::{DateTime, FixedOffset};
+use chrono::{DateTime, FixedOffset, Utc};
 use k3sup_rs_core::secret::Secret;
 use serde_json::{Map, Value as Json};
 
@@ -38,6 +38,24 @@ pub struct UrlLookupRequest {
     pub timeout: u64,
 }
 
+/// The options of the `url` lookup that determine how its request is sent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UrlTransport {
+    /// Whether to ignore the proxy that the environment names.
+    pub bypass_proxy: bool,
+    /// Whether a redirect is an error.
+    pub refuse_redirects: bool,
+    /// Whether to send the login only after the server has asked for it.
+    pub await_challenge: bool,
+    /// The names of the headers that are not sent to the target of a redirect.
+    pub unredirected_headers: Vec<String>,
+    /// A PEM file with the certificates to trust instead of the system's.
+    pub ca_path: Option<PathBuf>,
+    /// A Unix socket to connect to instead of the URL's host.
+    pub unix_socket: Option<PathBuf>,
+}
+
 /// The kind of a plugin next to a project's playbook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PluginKind {
@@ -54,6 +72,37 @@ pub enum PluginKind {
 pub trait LookupContext: fmt::Debug + Send + Sync {
     /// Decrypts text that `ansible-vault` encrypted.
     fn open_vault(&self, encrypted: &str) -> Result<Secret, String>;
+
+    /// Like [`Self::open_vault`], for a file that may not be text.
+    fn open_vault_bytes(&self, encrypted: &str) -> Result<Vec<u8>, String> {
+        self.open_vault(encrypted).map(|plain| plain.expose().into())
+    }
+
+    /// Returns whether `text` is the plaintext of a value that [`Self::open_vault`] has decrypted.
+    fn is_from_vault(&self, text: &str) -> bool {
+        let _ = text;
+        false
+    }
+
+    /// Returns the directory that path filters and tests resolve relative paths against.
+    fn working_directory(&self) -> PathBuf {
+        PathBuf::new()
+    }
+
+    /// Records a warning for the user.
+    fn warn(&self, message: String) {
+        let _ = message;
+    }
+
+    /// Returns the warnings that were recorded since the last call.
+    fn take_warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Returns the value and the origin of the Ansible setting `name`, or `None` if it is unknown.
+    fn setting(&self, name: &str) -> Result<Option<(Json, String)>, String> {
+        Err(format!("cannot read `{name}`: this template has no access to Ansible's settings"))
+    }
 
     /// Reads a file. Returns `None` if it does not exist.
     fn read(&self, path: &Path) -> Result<Option<Vec<u8>>, String> {
@@ -77,7 +126,7 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
         Vec::new()
     }
 
-    /// Writes a file that only its owner can read, creating its directories.
+    /// Writes a file that only its owner can read, creating private directories for it.
     fn write(&self, path: &Path, text: &str) -> Result<(), String> {
         let _ = text;
         Err(format!(
@@ -103,6 +152,20 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
         Err(format!("cannot fetch {}: this template has no access to the network", request.url))
     }
 
+    /// Like [`Self::fetch`], with options for the transport.
+    fn fetch_with(
+        &self,
+        request: &UrlLookupRequest,
+        transport: &UrlTransport,
+    ) -> Result<Vec<u8>, String> {
+        let plain =
+            UrlTransport { await_challenge: transport.await_challenge, ..UrlTransport::default() };
+        if *transport != plain {
+            return Err("the connection options of the `url` lookup are not available here".into());
+        }
+        self.fetch(request)
+    }
+
     /// Fills `bytes` with random data.
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
         let _ = bytes;
@@ -114,6 +177,12 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
     /// Returns the current time with the local UTC offset.
     fn now(&self) -> Option<DateTime<FixedOffset>> {
         None
+    }
+
+    /// Returns the local UTC offset at `time`, which depends on daylight saving time.
+    fn offset_at(&self, time: DateTime<Utc>) -> Option<FixedOffset> {
+        let _ = time;
+        self.now().map(|now| *now.offset())
     }
 
     /// Returns whether the project or an installed collection has a plugin with this name.

@@ -8,25 +8,33 @@
 //! Templates access the control node (files, the environment, commands, vault passwords, the time)
 //! through a [`LookupContext`], which their variables carry.
 //!
-//! One difference from Ansible: a condition that is a string resembling a boolean is an error here,
+//! One difference from Ansible: a condition that is a string that reads as false is an error here,
 //! where Ansible reports that it must be a boolean.
 //!
 //! Does not depend on files, hosts or playbooks.
 
 mod condition;
+mod encoding;
 mod engine;
+mod environment;
 mod error;
+mod evaluate;
 mod file;
 mod filters;
+mod guards;
 mod header;
 mod interpolate;
 mod json;
 mod lenient;
+mod limits;
 mod lookup_context;
 mod lookups;
+mod macros;
 mod methods;
 mod mutable;
 mod mutation_rewrite;
+mod operators;
+mod printf;
 mod python;
 mod scope;
 mod syntax_compat;
@@ -35,19 +43,22 @@ mod trust;
 mod vars;
 mod version;
 
-pub use engine::{
-    Engine, EvaluatedValue, OMIT, OUTPUT_BYTES_MAX, RenderedText, is_safe_name,
-    restore_trailing_newlines, strip_final_newline,
-};
+pub use encoding::Encoding;
+pub use engine::{Engine, EvaluatedValue, OMIT, RenderedText, is_safe_name};
 pub use error::{ErrorKind, TemplateError};
+pub use evaluate::{restore_trailing_newlines, strip_final_newline};
 pub use file::TemplateFile;
 pub use header::Syntax;
-pub use lookup_context::{LookupContext, PathMetadata, PluginKind, UrlLookupRequest};
+pub use limits::OUTPUT_BYTES_MAX;
+pub use lookup_context::{LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport};
+pub use lookups::lookup_options;
 pub use python::{json_text, plain_text};
 pub use trust::{Trust, tagged_unsafe, unsafe_content, with_templates_disabled};
 pub use vars::{HostVars, OtherHosts, Var, Vars};
 
 #[cfg(test)]
 mod ansible_tests;
+#[cfg(test)]
+mod limit_tests;
 #[cfg(test)]
 mod tests;

@@ -6,16 +6,15 @@ use minijinja::value::{Enumerator, Kwargs, Object, ObjectRepr, Value, ValueKind,
 use minijinja::{Error, ErrorKind, State};
 use parking_lot::Mutex;
 
-use super::filters::{invalid, items_of, pairs_of};
-
-/// The maximum number of items in a list or mapping.
-const ITEMS_MAX: usize = 1_000_000;
+use super::filters::{FilterArgs, dict_pairs, invalid, items_of, pairs_of, sort_by_key};
+use super::limits::{self, Size};
 
 /// The maximum depth to which nested values are made mutable.
 const DEPTH_MAX: usize = 16;
 
 /// Returns a mutable copy of a list or mapping, including the nested ones.
 pub(super) fn to_mutable(value: &Value) -> Result<Value, Error> {
+    limits::charge(Size::of(value)?.bytes())?;
     to_mutable_within(value, DEPTH_MAX)
 }
 
@@ -69,19 +68,30 @@ impl Object for MutableList {
         // The added value may be this list itself, so read it before taking the lock.
         let added = match method {
             "append" => vec![to_mutable(from_args::<(&Value,)>(args)?.0)?],
-            "extend" => items_of(from_args::<(&Value,)>(args)?.0)?,
+            "extend" => items_of(&to_mutable(from_args::<(&Value,)>(args)?.0)?)?,
+            "insert" => vec![to_mutable(from_args::<(i64, &Value)>(args)?.1)?],
+            "sort" => {
+                let (named,): (Kwargs,) = from_args(args)?;
+                let mut args = FilterArgs::new(Vec::new(), named);
+                let reverse = args.flag("reverse", false)?;
+                args.finish()?;
+                let items = self.0.lock().clone();
+                let sorted = sort_by_key(items, reverse, |item| Ok(item.clone()))?;
+                *self.0.lock() = sorted;
+                return Ok(Value::from(()));
+            }
+            "reverse" | "clear" => from_args::<()>(args).map(|()| Vec::new())?,
             _ => Vec::new(),
         };
         let mut items = self.0.lock();
-        if items.len() + added.len() > ITEMS_MAX {
-            return Err(invalid("the list has too many items"));
-        }
         let length = items.len();
+        limits::check_items(length + added.len())?;
         match method {
             "append" | "extend" => items.extend(added),
             "insert" => {
-                let (index, item): (i64, &Value) = from_args(args)?;
-                items.insert(resolve_index(index, length).unwrap_or(0).min(length), item.clone());
+                let (index, _): (i64, &Value) = from_args(args)?;
+                let index = resolve_index(index, length).unwrap_or(0).min(length);
+                items.splice(index..index, added);
             }
             "pop" => {
                 let (index,): (Option<i64>,) = from_args(args)?;
@@ -100,7 +110,6 @@ impl Object for MutableList {
                 );
             }
             "reverse" => items.reverse(),
-            "sort" => items.sort(),
             "clear" => items.clear(),
             _ => return Err(Error::from(ErrorKind::UnknownMethod)),
         }
@@ -113,13 +122,12 @@ struct MutableMapping(Mutex<Vec<(Value, Value)>>);
 
 impl MutableMapping {
     fn insert(&self, key: Value, value: &Value) -> Result<(), Error> {
+        limits::charge(Size::of(&key)?.bytes())?;
         let value = to_mutable(value)?;
         let mut pairs = self.0.lock();
-        let length = pairs.len();
         match pairs.iter_mut().find(|(existing, _)| *existing == key) {
             Some((_, old)) => *old = value,
-            None if length < ITEMS_MAX => pairs.push((key, value)),
-            None => return Err(invalid("the mapping has too many keys")),
+            None => pairs.push((key, value)),
         }
         Ok(())
     }
@@ -145,7 +153,7 @@ impl Object for MutableMapping {
             "update" => {
                 let (other, named): (Option<&Value>, Kwargs) = from_args(args)?;
                 let names: Vec<String> = named.args().map(str::to_owned).collect();
-                for (key, value) in other.map(pairs_of).transpose()?.unwrap_or_default() {
+                for (key, value) in other.map(dict_pairs).transpose()?.unwrap_or_default() {
                     self.insert(key, &value)?;
                 }
                 for name in names {

@@ -8,8 +8,8 @@ use minijinja::syntax::SyntaxConfig;
 
 use super::lenient::TO_MUTABLE;
 use super::tokens::{
-    KEYWORDS, SpannedToken, TextEdit, apply_edits, closing_bracket, operand_start, rest_of_tag,
-    spanned_tokens,
+    KEYWORDS, SpannedToken, TextEdit, apply_edits, closing_bracket, identifier_at, operand_start,
+    rest_of_tag, spanned_tokens,
 };
 
 /// The Python methods that mutate a list or mapping.
@@ -43,13 +43,6 @@ pub(super) fn make_mutable(text: &str, syntax: &SyntaxConfig) -> Option<String> 
     let bindings =
         names.iter().map(|name| format!("{open} set {name} = {TO_MUTABLE}({name}) +{close}"));
     Some(bindings.chain([rewritten.unwrap_or_else(|| text.to_owned())]).collect())
-}
-
-fn identifier_at<'a>(tokens: &[SpannedToken<'a>], index: usize) -> Option<&'a str> {
-    match tokens.get(index)?.token {
-        Token::Ident(name) => Some(name),
-        _ => None,
-    }
 }
 
 /// Returns the variables that are mutated, and those that a loop takes a mutated item from.

@@ -1,8 +1,64 @@
-//! Serializes values to JSON as Python does.
+//! Converts values to text and to JSON as Python does.
 
 use std::fmt::Write as _;
 
+use minijinja::Error;
+use minijinja::value::{Value, ValueKind};
 use serde_json::Value as Json;
+
+use super::filters::defined;
+use super::limits::{self, DEPTH_MAX};
+use super::operators::as_float;
+
+/// Implements Python's `repr`.
+pub(super) fn repr(value: &Value) -> Result<String, Error> {
+    let mut out = String::new();
+    write_repr(&mut out, value, true, DEPTH_MAX)?;
+    Ok(out)
+}
+
+/// Returns the text that a template prints for a value other than a string. Ansible prints tuples
+/// as lists.
+pub(super) fn printed_text(value: &Value) -> Result<String, Error> {
+    let mut out = String::new();
+    write_repr(&mut out, value, false, DEPTH_MAX)?;
+    Ok(out)
+}
+
+fn write_repr(out: &mut String, value: &Value, tuples: bool, depth: usize) -> Result<(), Error> {
+    let (open, close) = match defined(value)?.kind() {
+        ValueKind::Map => ("{", "}"),
+        ValueKind::Seq if tuples && value.is_tuple() => {
+            ("(", if value.len() == Some(1) { ",)" } else { ")" })
+        }
+        ValueKind::Seq | ValueKind::Iterable => ("[", "]"),
+        ValueKind::Number if !value.is_integer() => {
+            return limits::append(out, &[&float_text(as_float(value).unwrap_or(f64::NAN))]);
+        }
+        _ => return limits::append(out, &[&format!("{value:?}")]),
+    };
+    let depth = limits::descend(depth)?;
+    out.push_str(open);
+    for (index, item) in value.try_iter()?.enumerate() {
+        out.push_str(if index > 0 { ", " } else { "" });
+        write_repr(out, &item, tuples, depth)?;
+        if value.kind() == ValueKind::Map {
+            out.push_str(": ");
+            write_repr(out, &value.get_item(&item)?, tuples, depth)?;
+        }
+    }
+    limits::append(out, &[close])
+}
+
+/// Formats a float as Python does. Rust switches to an exponent at the same magnitudes, but writes
+/// it without a sign or padding.
+fn float_text(number: f64) -> String {
+    let text = format!("{number:?}").to_ascii_lowercase();
+    match text.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>())) {
+        Some((digits, Ok(exponent))) => format!("{digits}e{exponent:+03}"),
+        _ => text,
+    }
+}
 
 /// JSON formatting options.
 #[derive(Clone, Copy, Debug, Default)]
@@ -13,8 +69,8 @@ pub(super) struct JsonStyle<'a> {
     pub(super) ascii: bool,
     /// Whether to sort keys.
     pub(super) sort_keys: bool,
-    /// The number of spaces per level, or `None` for a single line.
-    pub(super) indent: Option<usize>,
+    /// The indentation of each level, or `None` for a single line.
+    pub(super) indent: Option<&'a str>,
 }
 
 /// Serializes `value` like Python, with a space after each comma and colon.
@@ -30,6 +86,18 @@ pub fn plain_text(value: &Json) -> String {
         Json::Bool(true) => "True".to_owned(),
         Json::Bool(false) => "False".to_owned(),
         other => json_text(other),
+    }
+}
+
+/// Returns the number of bytes that `style` adds to the items of `value`, which is at `level`.
+pub(super) fn layout_bytes(value: &Json, style: JsonStyle<'_>, level: usize) -> usize {
+    let separators = style.separators.map_or(0, |(item, key)| item.len() + key.len());
+    let own = separators + style.indent.map_or(0, str::len) * level;
+    let nested = |item| layout_bytes(item, style, level + 1);
+    own + match value {
+        Json::Array(items) => items.iter().map(nested).sum(),
+        Json::Object(map) => map.values().map(nested).sum(),
+        _ => 0,
     }
 }
 
@@ -65,6 +133,7 @@ fn write(out: &mut String, value: &Json, style: JsonStyle<'_>, level: usize) {
             write_closing_bracket(out, '}', style, level);
         }
         Json::String(text) => write_string(out, text, style.ascii),
+        Json::Number(number) if number.is_f64() => out.extend(number.as_f64().map(float_text)),
         other => out.push_str(&other.to_string()),
     }
 }
@@ -76,7 +145,7 @@ fn write_separator(out: &mut String, index: usize, style: JsonStyle<'_>, level: 
     match style.indent {
         Some(indent) => {
             out.push('\n');
-            out.extend(std::iter::repeat_n(' ', indent * level));
+            out.extend(std::iter::repeat_n(indent, level));
         }
         None if index > 0 && style.separators.is_none() => out.push(' '),
         None => {}
@@ -86,7 +155,7 @@ fn write_separator(out: &mut String, index: usize, style: JsonStyle<'_>, level: 
 fn write_closing_bracket(out: &mut String, bracket: char, style: JsonStyle<'_>, level: usize) {
     if let Some(indent) = style.indent {
         out.push('\n');
-        out.extend(std::iter::repeat_n(' ', indent * level));
+        out.extend(std::iter::repeat_n(indent, level));
     }
     out.push(bracket);
 }
@@ -123,7 +192,8 @@ mod tests {
             json(&value, plain),
             r#"{"b": [1, "\u00fc\ud83d\ude00"], "a": {}, "c": {"d": null}}"#
         );
-        let nice = JsonStyle { ascii: false, sort_keys: true, indent: Some(2), separators: None };
+        let nice =
+            JsonStyle { ascii: false, sort_keys: true, indent: Some("  "), separators: None };
         assert_eq!(
             json(&value, nice),
             "{\n  \"a\": {},\n  \"b\": [\n    1,\n    \"ü😀\"\n  ],\n  \"c\": {\n    \"d\": null\n  }\n}"

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use minijinja::machinery::Token;
 use minijinja::value::{Enumerator, Object, Value};
@@ -12,8 +12,9 @@ use minijinja::{Environment, Error};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 
-use super::engine::{evaluate_json, is_template};
+use super::engine::OMIT;
 use super::error::{ErrorKind, TemplateError};
+use super::evaluate::{evaluate_json, is_template};
 use super::json::from_json;
 use super::lookup_context::LookupContext;
 use super::tokens::{SpannedToken, spanned_tokens};
@@ -34,10 +35,12 @@ pub(super) struct RenderState {
     pub(super) default_env: std::sync::OnceLock<Arc<Environment<'static>>>,
     secret: AtomicBool,
     untrusted: AtomicBool,
+    /// The total that [`super::limits::charge`] counts.
+    bytes: AtomicUsize,
     rendered: Mutex<HashMap<HostVarKey, Value>>,
     active: Mutex<Vec<HostVarKey>>,
     failure: Mutex<Option<TemplateError>>,
-    undefined_causes: Mutex<Vec<String>>,
+    undefined_cause: Mutex<Option<String>>,
 }
 
 thread_local! {
@@ -54,6 +57,18 @@ pub(super) fn current_scope() -> Result<TemplateScope, Error> {
     )
 }
 
+/// Runs `operation` on the state of the current render, if there is one.
+pub(super) fn with_current_state<T>(operation: impl FnOnce(&RenderState) -> T) -> Option<T> {
+    ACTIVE_SCOPES.with_borrow(|scopes| scopes.last().map(|(scope, _)| operation(&scope.state)))
+}
+
+/// Returns whether `value` is a mapping that evaluates its values on access.
+pub(super) fn is_lazy(value: &Value) -> bool {
+    value.downcast_object_ref::<TemplateScope>().is_some()
+        || value.downcast_object_ref::<HostVarsObject>().is_some()
+        || value.downcast_object_ref::<LazyMapping>().is_some()
+}
+
 /// Returns the current template's access to the control node.
 pub(super) fn lookup_context() -> Result<Arc<dyn LookupContext>, Error> {
     current_scope()?.vars.outside().cloned().ok_or_else(|| {
@@ -66,7 +81,17 @@ pub(super) fn lookup_context() -> Result<Arc<dyn LookupContext>, Error> {
 impl RenderState {
     /// Clears the recorded causes of undefined variables before the template is retried.
     pub(super) fn clear_undefined_causes(&self) {
-        self.undefined_causes.lock().clear();
+        self.undefined_cause.lock().take();
+    }
+
+    /// Records why a value is undefined, for the error that its use causes.
+    pub(super) fn add_undefined_cause(&self, cause: String) {
+        self.undefined_cause.lock().get_or_insert(cause);
+    }
+
+    /// Adds `bytes` to the total size of what the render has produced, and returns the total.
+    pub(super) fn add_bytes(&self, bytes: usize) -> usize {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes)
     }
 
     /// Marks the result as secret.
@@ -98,7 +123,7 @@ impl RenderState {
         let mut explained = TemplateError::from_jinja(error, self.is_secret());
         // Filters report an undefined input in their own message.
         if (explained.kind == ErrorKind::Undefined || explained.message.contains("undefined"))
-            && let Some(cause) = self.undefined_causes.lock().first()
+            && let Some(cause) = self.undefined_cause.lock().as_ref()
         {
             explained.message = format!("{} ({cause})", explained.message);
         }
@@ -241,8 +266,11 @@ impl TemplateScope {
             }
             Err(error) if error.kind == ErrorKind::Undefined => {
                 let message = format!("in variable `{name}`: {error}");
-                self.state.undefined_causes.lock().push(message.clone());
-                self.render_by_key(name, json, &TemplateError { message, ..error })
+                self.state.add_undefined_cause(message.clone());
+                match json {
+                    Json::Array(items) => Some(self.render_by_item(name, items)),
+                    _ => self.render_by_key(name, json, &TemplateError { message, ..error }),
+                }
             }
             Err(error) if self.state.failure().is_some() => Some(self.state.fail(error)),
             Err(error) => Some(self.state.fail(TemplateError {
@@ -250,6 +278,14 @@ impl TemplateScope {
                 ..error
             })),
         }
+    }
+
+    /// Renders a list that has an undefined item. As in Ansible, the list itself is defined, so
+    /// `default` does not replace it, and only the use of that item is an error.
+    fn render_by_item(&self, name: &str, items: &[Json]) -> Value {
+        let render = |(index, item)| self.render(&format!("{name}[{index}]"), item);
+        let items = items.iter().enumerate().map(render).map(Option::unwrap_or_default);
+        items.filter(|item| item.as_str() != Some(OMIT)).collect()
     }
 
     /// Returns the mapping `name` for rendering key by key, because `error` prevents rendering it

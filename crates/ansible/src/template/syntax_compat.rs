@@ -1,5 +1,5 @@
-//! Rewrites Jinja syntax that the engine does not accept: `{% if a: %}`, and tuples without
-//! parentheses.
+//! Rewrites Jinja syntax that the engine does not accept: `{% if a: %}`, `{% print a %}`, and tuples
+//! without parentheses.
 
 use minijinja::machinery::Token;
 use minijinja::syntax::SyntaxConfig;
@@ -17,7 +17,57 @@ pub(super) fn rewrite_jinja_syntax(text: &str, syntax: &SyntaxConfig) -> Option<
         _ => None,
     });
     let tuples = (0..pieces.len()).filter_map(|at| tuple(text, &pieces, at));
-    apply_edits(text, colons.chain(tuples.flatten()).collect())
+    let prints = (0..pieces.len()).filter_map(|at| print(text, &pieces, at, syntax));
+    apply_edits(text, colons.chain(tuples.chain(prints).flatten()).collect())
+}
+
+/// Removes the line comments from `text`, but not their newlines, which the engine would drop.
+/// Returns `None` if there are none.
+pub(super) fn without_line_comments(text: &str, syntax: &SyntaxConfig) -> Option<String> {
+    let prefix = syntax.line_comment_prefix()?;
+    let mut out = String::with_capacity(text.len());
+    for line in text.split_inclusive('\n') {
+        let is_outside_tags = |code: &&str| {
+            let so_far = format!("{out}{code}");
+            spanned_tokens(&so_far, false, syntax).is_some_and(|tokens| {
+                tokens.last().is_none_or(|last| {
+                    matches!(
+                        last.token,
+                        Token::TemplateData(_) | Token::VariableEnd | Token::BlockEnd
+                    )
+                })
+            })
+        };
+        let code =
+            line.match_indices(prefix).filter_map(|(at, _)| line.get(..at)).find(is_outside_tags);
+        match code {
+            Some(code) => {
+                out.extend([code.trim_end(), if line.ends_with('\n') { "\n" } else { "" }])
+            }
+            None => out.push_str(line),
+        }
+    }
+    (out.len() < text.len()).then_some(out)
+}
+
+/// Returns the edits that turn a `{% print a %}` starting at `at` into `{{ a }}`, inside an `if`
+/// that keeps the statement's whitespace handling.
+fn print(
+    text: &str,
+    pieces: &[SpannedToken<'_>],
+    at: usize,
+    syntax: &SyntaxConfig,
+) -> Option<[TextEdit; 2]> {
+    let [start, keyword] = pieces.get(at..at + 2)? else { return None };
+    let (Token::BlockStart, Token::Ident("print")) = (&start.token, &keyword.token) else {
+        return None;
+    };
+    let last = pieces.get(rest_of_tag(pieces, at).last()?.checked_sub(1)?)?;
+    let (block, variable) = (syntax.block_delimiters(), syntax.variable_delimiters());
+    Some([
+        keyword.replace_with(format!("if true {}{} ", block.1, variable.0)),
+        last.surround(text, "", &format!(" {}{} endif", variable.1, block.0)),
+    ])
 }
 
 /// Returns the edits that add brackets to a `{{ a, b }}` or `for … in a, b` starting at `at`.

@@ -38,14 +38,23 @@ pub(super) fn spanned_tokens<'a>(
         .collect()
 }
 
+/// Returns the token at `index` if it is an identifier.
+pub(super) fn identifier_at<'a>(tokens: &[SpannedToken<'a>], index: usize) -> Option<&'a str> {
+    match tokens.get(index)?.token {
+        Token::Ident(name) => Some(name),
+        _ => None,
+    }
+}
+
 /// Applies `edits` to `text`, skipping those that overlap an earlier one. Returns `None` if there
 /// are no edits.
 pub(super) fn apply_edits(text: &str, mut edits: Vec<TextEdit>) -> Option<String> {
     if edits.is_empty() {
         return None;
     }
-    // An edit inside another one is applied when the outer expression is evaluated.
-    edits.sort_by_key(|edit| (edit.start, std::cmp::Reverse(edit.end)));
+    // An edit inside another one is applied when the outer expression is evaluated. Insertions
+    // keep their order, and precede a replacement at the same offset.
+    edits.sort_by_key(|edit| (edit.start, edit.end > edit.start, std::cmp::Reverse(edit.end)));
     let mut out = String::with_capacity(text.len() * 2);
     let mut last = 0;
     for edit in edits {

@@ -3,7 +3,7 @@
 use k3sup_rs_core::yaml::UNSAFE_KEY;
 use serde_json::{Map, Value as Json};
 
-use super::engine::is_template;
+use super::evaluate::is_template;
 
 /// Whether a value may be evaluated as code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

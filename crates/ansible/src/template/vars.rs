@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k3sup_rs_core::secret::Secret;
 use serde_json::Value as Json;
 
-use super::engine::is_template;
+use super::evaluate::is_template;
 use super::lookup_context::LookupContext;
 use super::trust::Trust;
 

@@ -1,23 +1,93 @@
 //! Compares versions as Ansible's `version` test does.
 
 use std::cmp::Ordering;
+use std::sync::LazyLock;
 
-/// A component of a loose version. Numbers compare numerically and sort after letters.
+use regex::Regex;
+
+/// The rules by which versions are compared.
+#[derive(Clone, Copy)]
+pub(super) enum VersionScheme {
+    Loose,
+    Strict,
+    Semantic,
+    Pep440,
+}
+
+impl VersionScheme {
+    /// Parses a `version_type`.
+    pub(super) fn from_name(name: &str) -> Result<Self, String> {
+        match name {
+            "loose" => Ok(Self::Loose),
+            "strict" => Ok(Self::Strict),
+            "semver" | "semantic" => Ok(Self::Semantic),
+            "pep440" => Ok(Self::Pep440),
+            _ => Err(format!("unknown version type `{name}`; use loose, strict, semver or pep440")),
+        }
+    }
+
+    /// Compares two versions. Fails if one does not follow the scheme.
+    pub(super) fn compare(self, left: &str, right: &str) -> Result<Ordering, String> {
+        type Syntax = LazyLock<Result<Regex, regex::Error>>;
+        static STRICT: Syntax =
+            LazyLock::new(|| Regex::new(r"^[0-9]+(\.[0-9]+){1,2}([ab][0-9]+)?$"));
+        static SEMANTIC: Syntax = LazyLock::new(|| {
+            let (number, label) = ("(0|[1-9][0-9]*)", r"[0-9A-Za-z-]+(\.[0-9A-Za-z-]+)*");
+            Regex::new(&format!(r"^v?{number}\.{number}\.{number}(-{label})?(\+{label})?$"))
+        });
+        static PEP_440: Syntax = LazyLock::new(|| {
+            let stage = |names| format!("([-_.]?({names})[-_.]?[0-9]*)");
+            let (pre, post, dev) =
+                (stage("a|b|c|rc|alpha|beta|pre|preview"), stage("post|rev|r"), stage("dev"));
+            let (release, local) =
+                (r"v?([0-9]+!)?[0-9]+(\.[0-9]+)*", r"\+[a-z0-9]+([-_.][a-z0-9]+)*");
+            Regex::new(&format!("(?i-u)^{release}{pre}?(-[0-9]+|{post})?{dev}?({local})?$"))
+        });
+        let (name, syntax, order) = match self {
+            Self::Loose => return compare_loose(left, right),
+            Self::Strict => ("strict", &STRICT, compare_python(left, right)),
+            Self::Semantic => ("semantic", &SEMANTIC, compare_semantic(left, right)),
+            Self::Pep440 => ("PEP 440", &PEP_440, compare_python(left, right)),
+        };
+        let is_valid =
+            |text: &str| syntax.as_ref().is_ok_and(|syntax| syntax.is_match(text.trim()));
+        match [left, right].into_iter().find(|text| !is_valid(text)) {
+            Some(text) => Err(format!("`{text}` is not a {name} version")),
+            None => Ok(order),
+        }
+    }
+}
+
+/// A component of a version. Numbers compare numerically and sort after letters.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum VersionPart<'a> {
     Letters(&'a str),
     Number(u128),
 }
 
-/// Compares loose versions: `v1.30.4+k3s2` is split into numbers and runs of letters, which are
-/// compared in order. If one is a prefix of the other, the longer is greater.
-pub(super) fn compare_loose(left: &str, right: &str) -> Ordering {
-    parse_loose(left).cmp(&parse_loose(right))
+/// Compares loose versions: `v1.30.4+k3s2` is split at dots into numbers, runs of lower-case letters
+/// and runs of other characters, which are compared in order. If one is a prefix of the other, the
+/// longer is greater. A number cannot be compared with text.
+fn compare_loose(left: &str, right: &str) -> Result<Ordering, String> {
+    let (left_parts, right_parts) = (parse_loose(left), parse_loose(right));
+    match left_parts.iter().zip(&right_parts).find(|(left, right)| left != right) {
+        Some((a, b)) if std::mem::discriminant(a) != std::mem::discriminant(b) => Err(format!(
+            "cannot compare the versions `{left}` and `{right}`: one has text where the other has \
+             a number"
+        )),
+        _ => Ok(left_parts.cmp(&right_parts)),
+    }
 }
 
 fn parse_loose(text: &str) -> Vec<VersionPart<'_>> {
+    let class = |byte: &u8| (byte.is_ascii_digit(), byte.is_ascii_lowercase());
     let text = text.trim();
-    parts(text.strip_prefix(['v', 'V']).unwrap_or(text))
+    let text = text.strip_prefix(['v', 'V']).unwrap_or(text);
+    text.split('.')
+        .flat_map(|word| word.as_bytes().chunk_by(move |a, b| class(a) == class(b)))
+        .filter_map(|run| std::str::from_utf8(run).ok())
+        .map(|run| run.parse().map_or(VersionPart::Letters(run), VersionPart::Number))
+        .collect()
 }
 
 fn parts(text: &str) -> Vec<VersionPart<'_>> {
@@ -41,7 +111,7 @@ fn split_runs(word: &str) -> impl Iterator<Item = &str> {
 
 /// Compares semantic versions: build metadata is ignored, and a pre-release is less than its
 /// release.
-pub(super) fn compare_semantic(left: &str, right: &str) -> Ordering {
+fn compare_semantic(left: &str, right: &str) -> Ordering {
     let (left_core, left_pre) = parse_semantic(left);
     let (right_core, right_pre) = parse_semantic(right);
     left_core.cmp(&right_core).then_with(|| match (left_pre, right_pre) {
@@ -72,8 +142,9 @@ fn prerelease_keys(pre: &str) -> Vec<(bool, u128, &str)> {
 
 /// Compares PEP 440 versions: `1.0.dev1` < `1.0a1` < `1.0rc1` < `1.0` < `1.0.post1`. Trailing zeros
 /// are ignored.
-pub(super) fn compare_python(left: &str, right: &str) -> Ordering {
-    parse_pep440(left).cmp(&parse_pep440(right))
+fn compare_python<'a>(left: &'a str, right: &'a str) -> Ordering {
+    let local = |text| parts(str::split_once(text, '+').map_or("", |(_, local)| local));
+    parse_pep440(left).cmp(&parse_pep440(right)).then_with(|| local(left).cmp(&local(right)))
 }
 
 /// Parses a PEP 440 version into its epoch, its release, and the kind and number of each suffix.
@@ -90,6 +161,10 @@ fn parse_pep440(text: &str) -> (u128, Vec<u128>, Vec<(i8, u128)>) {
     }
     let mut stages = Vec::new();
     let mut words = parts(rest).into_iter().peekable();
+    // `1.0-1` is short for `1.0.post1`.
+    if let Some(VersionPart::Number(number)) = words.peek() {
+        stages.push((1, *number));
+    }
     while let Some(word) = words.next() {
         let VersionPart::Letters(word) = word else { continue };
         let kind = match word {

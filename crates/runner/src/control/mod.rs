@@ -4,13 +4,19 @@
 mod fetch;
 mod plugins;
 
+use std::collections::HashMap;
+use std::fs::Permissions;
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
-use chrono::{DateTime, FixedOffset, Local};
-use k3sup_rs_ansible::template::{LookupContext, PathMetadata, PluginKind, UrlLookupRequest};
+use chrono::{DateTime, FixedOffset, Local, Utc};
+use k3sup_rs_ansible::config::Config;
+use k3sup_rs_ansible::template::{
+    LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport,
+};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
 use parking_lot::Mutex;
@@ -27,6 +33,17 @@ pub struct ControlMachine {
     /// The working directory for commands, which is the playbook's directory.
     directory: PathBuf,
     plugins: Mutex<Plugins>,
+    /// The plaintexts by ciphertext. Deriving a vault's key takes milliseconds.
+    decrypted: Mutex<HashMap<String, Secret>>,
+    config: OnceLock<Result<Config, String>>,
+    warnings: Mutex<Warnings>,
+}
+
+/// The distinct warnings of lookups, and how many of them have been reported.
+#[derive(Debug, Default)]
+struct Warnings {
+    messages: Vec<String>,
+    reported: usize,
 }
 
 impl ControlMachine {
@@ -34,7 +51,14 @@ impl ControlMachine {
     pub fn new(vault: Vault, directory: &Path) -> Self {
         let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
         let plugins = Mutex::new(Plugins::new(directory));
-        Self { vault, directory: directory.to_owned(), plugins }
+        Self {
+            vault,
+            directory: directory.to_owned(),
+            plugins,
+            decrypted: Mutex::default(),
+            config: OnceLock::new(),
+            warnings: Mutex::default(),
+        }
     }
 
     fn resolve_path(&self, path: &Path) -> PathBuf {
@@ -44,7 +68,45 @@ impl ControlMachine {
 
 impl LookupContext for ControlMachine {
     fn open_vault(&self, encrypted: &str) -> Result<Secret, String> {
-        self.vault.open(encrypted).map_err(|error| error.to_string())
+        if let Some(plain) = self.decrypted.lock().get(encrypted) {
+            return Ok(plain.clone());
+        }
+        let plain = self.vault.open(encrypted).map_err(|error| error.to_string())?;
+        self.decrypted.lock().insert(encrypted.to_owned(), plain.clone());
+        Ok(plain)
+    }
+
+    fn open_vault_bytes(&self, encrypted: &str) -> Result<Vec<u8>, String> {
+        self.vault
+            .open_bytes(encrypted)
+            .map(|plain| plain.to_vec())
+            .map_err(|error| error.to_string())
+    }
+
+    fn is_from_vault(&self, text: &str) -> bool {
+        self.decrypted.lock().values().any(|plain| plain.expose() == text)
+    }
+
+    fn working_directory(&self) -> PathBuf {
+        std::env::current_dir().unwrap_or_default()
+    }
+
+    fn warn(&self, message: String) {
+        let messages = &mut self.warnings.lock().messages;
+        if !messages.contains(&message) {
+            messages.push(message);
+        }
+    }
+
+    fn take_warnings(&self) -> Vec<String> {
+        let Warnings { messages, reported } = &mut *self.warnings.lock();
+        messages.iter().skip(std::mem::replace(reported, messages.len())).cloned().collect()
+    }
+
+    fn setting(&self, name: &str) -> Result<Option<(Json, String)>, String> {
+        let config = self.config.get_or_init(|| Config::load().map_err(|error| error.to_string()));
+        let config = config.as_ref().map_err(String::clone)?;
+        Ok(config.value(name).zip(config.origin(name)))
     }
 
     fn read(&self, path: &Path) -> Result<Option<Vec<u8>>, String> {
@@ -61,7 +123,8 @@ impl LookupContext for ControlMachine {
     }
 
     fn look(&self, path: &Path) -> Option<PathMetadata> {
-        let path = self.resolve_path(path);
+        // Joined to the directory, the empty path would exist.
+        let path = self.resolve_path(Some(path).filter(|path| !path.as_os_str().is_empty())?);
         let link_metadata = path.symlink_metadata().ok()?;
         let target = path.metadata().ok();
         let target = target.as_ref();
@@ -115,11 +178,18 @@ impl LookupContext for ControlMachine {
         let path = self.resolve_path(path);
         let describe_error = |error: std::io::Error| format!("{}: {error}", path.display());
         if let Some(directory) = path.parent() {
-            std::fs::create_dir_all(directory).map_err(describe_error)?;
+            std::fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(directory)
+                .map_err(describe_error)?;
         }
         let mut options = std::fs::OpenOptions::new();
         let file = options.write(true).create(true).truncate(true).mode(0o600).open(&path);
-        file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(describe_error)
+        let mut file = file.map_err(describe_error)?;
+        // The mode above applies only to a new file.
+        file.set_permissions(Permissions::from_mode(0o600)).map_err(describe_error)?;
+        file.write_all(text.as_bytes()).map_err(describe_error)
     }
 
     fn environment(&self, name: &str) -> Option<String> {
@@ -142,7 +212,15 @@ impl LookupContext for ControlMachine {
     }
 
     fn fetch(&self, request: &UrlLookupRequest) -> Result<Vec<u8>, String> {
-        fetch::fetch(request)
+        fetch::fetch(request, &UrlTransport::default())
+    }
+
+    fn fetch_with(
+        &self,
+        request: &UrlLookupRequest,
+        transport: &UrlTransport,
+    ) -> Result<Vec<u8>, String> {
+        fetch::fetch(request, transport)
     }
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
@@ -152,6 +230,10 @@ impl LookupContext for ControlMachine {
 
     fn now(&self) -> Option<DateTime<FixedOffset>> {
         Some(Local::now().fixed_offset())
+    }
+
+    fn offset_at(&self, time: DateTime<Utc>) -> Option<FixedOffset> {
+        Some(*time.with_timezone(&Local).offset())
     }
 
     fn has_plugin(&self, kind: PluginKind, name: &str) -> bool {
@@ -173,20 +255,36 @@ impl LookupContext for ControlMachine {
 mod tests {
     use std::sync::Arc;
 
-    use k3sup_rs_ansible::template::{Engine, Vars};
+    use k3sup_rs_ansible::template::{Engine, Var, Vars};
     use serde_json::json;
 
     use super::*;
 
-    fn evaluate(directory: &Path, expression: &str) -> Result<Json, String> {
+    pub(super) fn evaluate(directory: &Path, expression: &str) -> Result<Json, String> {
         let machine: Arc<dyn LookupContext> =
             Arc::new(ControlMachine::new(Vault::default(), directory));
-        let vars = Vars::new().with_outside(Some(machine));
+        let mut vars = Vars::new().with_outside(Some(machine));
+        vars.set("here", Var::Plain(json!(directory)));
         let text = json!(format!("{{{{ {expression} }}}}"));
         Engine::new()
             .evaluate(&text, &vars)
             .map(|done| done.value)
             .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn password_lookup_keeps_the_salt_and_ident() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        let hash =
+            |options: &str| evaluate(root, &format!("lookup('password', 'file', {options})"));
+        assert!(hash("encrypt='nosuch'").is_err());
+        assert!(!root.join("file").exists());
+        let first = hash("encrypt='bcrypt', ident='2y'").unwrap();
+        assert!(first.as_str().unwrap().starts_with("$2y$12$"));
+        assert_eq!(hash("encrypt='bcrypt'"), Ok(first));
+        assert!(std::fs::read_to_string(root.join("file")).unwrap().ends_with(" ident=2y\n"));
+        assert!(hash("encrypt='bcrypt', ident='2b'").is_err());
     }
 
     #[test]
@@ -204,8 +302,9 @@ mod tests {
             ("lookup('pipe', 'echo it; pwd') | length > 3", json!(true)),
             ("lookup('first_found', ['none', 'b.conf']) | basename", json!("b.conf")),
             ("lookup('file', 'none', errors='ignore') is none", json!(true)),
-            ("'broken' is exists or 'files' is not directory", json!(false)),
-            ("'broken' is link", json!(true)),
+            ("(here ~ '/broken') is exists or (here ~ '/files') is not directory", json!(false)),
+            ("(here ~ '/broken') is link", json!(true)),
+            ("'Cargo.toml' is file and 'files' is not exists", json!(true)),
             ("lookup('password', 'secrets/db length=12 chars=digits') | length", json!(12)),
             ("lookup('password', 'x') == lookup('password', 'x')", json!(true)),
         ];
@@ -214,6 +313,7 @@ mod tests {
         }
         let mode = root.join("secrets/db").metadata().unwrap().mode();
         assert_eq!(mode & 0o777, 0o600);
+        assert_eq!(root.join("secrets").metadata().unwrap().mode() & 0o777, 0o700);
         assert!(evaluate(root, "lookup('pipe', 'exit 3')").unwrap_err().contains("exit 3"));
     }
 }

@@ -4,6 +4,7 @@ use minijinja::value::{Kwargs, Value, ValueKind};
 use minijinja::{Error, ErrorKind};
 
 use super::invalid;
+use crate::template::encoding::Encoding;
 
 /// The arguments of a filter, other than its input.
 pub(in crate::template) struct FilterArgs {
@@ -57,12 +58,9 @@ impl FilterArgs {
         value.map(|value| super::text_of(&value)).transpose()
     }
 
-    /// Takes a boolean argument with a default.
+    /// Takes a boolean argument with a default. As in Python, every string but `''` is true.
     pub(in crate::template) fn flag(&mut self, name: &str, default: bool) -> Result<bool, Error> {
-        Ok(self.next(name)?.map_or(default, |value| match value.as_str() {
-            Some(text) => is_yes(text),
-            None => value.is_true(),
-        }))
+        Ok(self.next(name)?.map_or(default, |value| value.is_true()))
     }
 
     /// Takes an optional integer argument. `none` counts as absent.
@@ -78,6 +76,31 @@ impl FilterArgs {
         number.map(Some).ok_or_else(type_error)
     }
 
+    /// Takes an optional width or count. A negative one counts as zero.
+    pub(in crate::template) fn size(&mut self, name: &str) -> Result<Option<usize>, Error> {
+        Ok(self.integer(name)?.map(|size| usize::try_from(size).unwrap_or(0)))
+    }
+
+    /// Takes the name of an encoding, by default UTF-8.
+    pub(in crate::template) fn encoding(&mut self, name: &str) -> Result<Encoding, Error> {
+        let encoding = self.text(name)?.map(|name| Encoding::from_name(&name).map_err(invalid));
+        Ok(encoding.transpose()?.unwrap_or_default())
+    }
+
+    /// Checks that no positional argument is left, before those that need a keyword are taken.
+    pub(in crate::template) fn keywords_only(&mut self) -> Result<(), Error> {
+        self.positional.next().map_or(Ok(()), |_| Err(Error::from(ErrorKind::TooManyArguments)))
+    }
+
+    /// Takes all remaining arguments, in the form in which another filter or test receives them.
+    pub(in crate::template) fn forwarded(mut self) -> Result<Vec<Value>, Error> {
+        let (mut arguments, named) = (self.rest(), self.all_named()?);
+        if !named.is_empty() {
+            arguments.push(Value::from(named.into_iter().collect::<Kwargs>()));
+        }
+        Ok(arguments)
+    }
+
     /// Takes all remaining positional arguments.
     pub(in crate::template) fn rest(&mut self) -> Vec<Value> {
         self.positional.by_ref().collect()
@@ -91,14 +114,16 @@ impl FilterArgs {
 
     /// Checks that no arguments are left.
     pub(in crate::template) fn finish(&mut self) -> Result<(), Error> {
-        if self.positional.next().is_some() {
-            return Err(Error::from(ErrorKind::TooManyArguments));
-        }
+        self.keywords_only()?;
         self.named.assert_all_used()
     }
 }
 
-/// Returns whether `text` is true according to Ansible's `bool` filter.
-pub(in crate::template) fn is_yes(text: &str) -> bool {
-    matches!(text.to_ascii_lowercase().as_str(), "yes" | "on" | "true" | "1")
+/// Parses one of the words that Ansible accepts for a boolean option.
+pub(in crate::template) fn parse_boolean(text: &str) -> Option<bool> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" | "on" | "1" | "true" | "t" => Some(true),
+        "n" | "no" | "off" | "0" | "false" | "f" => Some(false),
+        _ => None,
+    }
 }

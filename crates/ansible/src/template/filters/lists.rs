@@ -1,12 +1,14 @@
 //! List filters: set operations and combinations.
 
-use minijinja::value::{Tuple, Value, ValueKind};
+use minijinja::value::{Value, ValueKind};
 use minijinja::{Environment, Error};
 
-use super::{FilterArgs, add_filter, invalid, items_of, pairs_of, text_of};
-
-/// The maximum nesting depth that `flatten` follows.
-const DEPTH_MAX: usize = 64;
+use super::order::sort_key;
+use super::{
+    FilterArgs, add_filter, defined, invalid, is_list, items_of, pairs_of, text_of, tuple,
+    type_name,
+};
+use crate::template::limits::{self, DEPTH_MAX, Size};
 
 /// The maximum length of a list of combinations.
 const ITEMS_MAX: usize = 100_000;
@@ -33,9 +35,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
         Ok(as_set(distinct(all)))
     });
     add_filter(env, "flatten", |list, args| {
-        let levels = args
-            .integer("levels")?
-            .map_or(DEPTH_MAX, |levels| usize::try_from(levels).unwrap_or(0));
+        Size::of(list)?;
+        let levels = args.size("levels")?.unwrap_or(DEPTH_MAX);
         let skip_nulls = args.flag("skip_nulls", true)?;
         let mut flat = Vec::new();
         flatten(&mut flat, list, levels.min(DEPTH_MAX), skip_nulls)?;
@@ -46,24 +47,27 @@ pub(super) fn register(env: &mut Environment<'static>) {
         for other in args.rest() {
             lists.push(items_of(&other)?);
         }
-        product(&lists)
+        let repeat = count(args, "repeat")?.unwrap_or(1);
+        limits::check_items(lists.len().saturating_mul(repeat))?;
+        product(&Vec::from_iter(lists.iter().cycle().take(lists.len() * repeat)))
     });
     add_filter(env, "permutations", |list, args| {
-        let length = args.integer("r")?;
         let items = items_of(list)?;
-        let length = length.and_then(|length| usize::try_from(length).ok()).unwrap_or(items.len());
-        Ok(tuples(permute(&items, length, false)?))
+        Ok(tuples(permute(&items, count(args, "r")?.unwrap_or(items.len()), false)?))
     });
     add_filter(env, "combinations", |list, args| {
-        let length = args
-            .required("r")?
-            .as_usize()
-            .ok_or_else(|| invalid("the argument `r` of `combinations` must be an integer"))?;
+        let length = count(args, "r")?.ok_or_else(|| invalid("the argument `r` is missing"))?;
         Ok(tuples(permute(&items_of(list)?, length, true)?))
     });
     add_filter(env, "zip", |list, args| zip(list, args, false));
     add_filter(env, "zip_longest", |list, args| zip(list, args, true));
     add_filter(env, "subelements", subelements);
+}
+
+/// Takes an optional argument that must not be negative.
+fn count(args: &mut FilterArgs, name: &str) -> Result<Option<usize>, Error> {
+    let count = args.integer(name)?.map(usize::try_from).transpose();
+    count.map_err(|_| invalid(format!("the argument `{name}` must not be negative")))
 }
 
 /// Takes the second list of a set operation.
@@ -101,27 +105,13 @@ fn unique(list: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let mut seen: Vec<Value> = Vec::new();
     let mut unique_items = Vec::new();
     for item in items_of(list)? {
-        let mut key = match &attribute {
-            Some(path) => attribute_of(&item, path)?,
-            None => item.clone(),
-        };
-        if !case_sensitive && let Some(text) = key.as_str() {
-            key = Value::from(text.to_lowercase());
-        }
+        let key = sort_key(&item, attribute.as_deref(), case_sensitive)?;
         if !seen.contains(&key) {
             seen.push(key);
             unique_items.push(item);
         }
     }
     Ok(Value::from(unique_items))
-}
-
-/// Resolves a dotted path such as `a.b.0` in `value`.
-pub(in crate::template) fn attribute_of(value: &Value, path: &str) -> Result<Value, Error> {
-    path.split('.').try_fold(value.clone(), |value, part| match part.parse::<usize>() {
-        Ok(index) if value.kind() != ValueKind::Map => value.get_item(&Value::from(index)),
-        _ => value.get_attr(part),
-    })
 }
 
 /// Appends the flattened `list` to `flat`. With `skip_nulls`, nulls are dropped, as in Ansible.
@@ -132,7 +122,7 @@ fn flatten(
     skip_nulls: bool,
 ) -> Result<(), Error> {
     for item in items_of(list)? {
-        let is_null = item.is_none() || matches!(item.as_str(), Some("None" | "null"));
+        let is_null = defined(&item)?.is_none() || matches!(item.as_str(), Some("None" | "null"));
         match item.kind() {
             _ if is_null && skip_nulls => {}
             ValueKind::Seq | ValueKind::Iterable if levels > 0 => {
@@ -145,25 +135,30 @@ fn flatten(
 }
 
 fn tuples(lists: Vec<Vec<Value>>) -> Value {
-    lists.into_iter().map(|list| Value::from(Tuple::new(list))).collect()
+    lists.into_iter().map(tuple).collect()
 }
 
 fn too_many_items() -> Error {
     invalid(format!("the list of combinations has more than {ITEMS_MAX} items"))
 }
 
-fn product(lists: &[Vec<Value>]) -> Result<Value, Error> {
-    let mut all: Vec<Vec<Value>> = vec![Vec::new()];
-    for list in lists {
-        if all.len().saturating_mul(list.len()) > ITEMS_MAX {
-            return Err(too_many_items());
-        }
-        let extended = all.iter().flat_map(|start| {
-            list.iter().map(move |item| start.iter().chain([item]).cloned().collect())
-        });
-        all = extended.collect();
+fn product(lists: &[&Vec<Value>]) -> Result<Value, Error> {
+    let length = lists.iter().fold(1_usize, |length, list| length.saturating_mul(list.len()));
+    if length > ITEMS_MAX {
+        return Err(too_many_items());
     }
-    Ok(tuples(all))
+    limits::check_items(length.saturating_mul(lists.len()))?;
+    // The index of a combination is a number whose digits are the indexes of its items.
+    let combination = |mut index: usize| {
+        let mut items = Vec::with_capacity(lists.len());
+        for list in lists.iter().rev() {
+            items.extend(list.get(index % list.len()).cloned());
+            index /= list.len();
+        }
+        items.reverse();
+        items
+    };
+    Ok(tuples((0..length).map(combination).collect()))
 }
 
 /// Returns all permutations of `length` of the `items`. With `ordered`, returns only those that
@@ -173,17 +168,23 @@ pub(in crate::template) fn permute(
     length: usize,
     ordered: bool,
 ) -> Result<Vec<Vec<Value>>, Error> {
+    if length > items.len() {
+        return Ok(Vec::new());
+    }
     let mut all: Vec<Vec<usize>> = vec![Vec::new()];
-    for _ in 0..length {
+    for position in 0..length {
+        // A combination must leave enough items for its remaining positions.
+        let end = if ordered { items.len() - (length - position - 1) } else { items.len() };
         let mut extended = Vec::new();
         for chosen in &all {
             let first = if ordered { chosen.last().map_or(0, |last| last + 1) } else { 0 };
-            for index in (first..items.len()).filter(|index| !chosen.contains(index)) {
+            for index in (first..end).filter(|index| !chosen.contains(index)) {
                 extended.push(chosen.iter().copied().chain([index]).collect());
             }
             if extended.len() > ITEMS_MAX {
                 return Err(too_many_items());
             }
+            limits::check_items(extended.len() * (position + 1))?;
         }
         all = extended;
     }
@@ -199,7 +200,11 @@ fn zip(list: &Value, args: &mut FilterArgs, longest: bool) -> Result<Value, Erro
     }
     let fill_value =
         if longest { args.next("fillvalue")? } else { None }.unwrap_or_else(|| Value::from(()));
-    Ok(tuples(zip_lists(&lists, longest, &fill_value)))
+    let has_other_length = |list: &Vec<Value>| Some(list.len()) != lists.first().map(Vec::len);
+    if !longest && args.flag("strict", false)? && lists.iter().any(has_other_length) {
+        return Err(invalid("the lists passed to `zip` have different lengths"));
+    }
+    Ok(tuples(zip_lists(&lists, longest, &fill_value)?))
 }
 
 /// Zips `lists`, to the length of the shortest or, with `longest`, of the longest.
@@ -207,46 +212,67 @@ pub(in crate::template) fn zip_lists(
     lists: &[Vec<Value>],
     longest: bool,
     fill_value: &Value,
-) -> Vec<Vec<Value>> {
+) -> Result<Vec<Vec<Value>>, Error> {
     let lengths = lists.iter().map(Vec::len);
     let length = if longest { lengths.max() } else { lengths.min() }.unwrap_or(0);
     let item = |list: &Vec<Value>, index: usize| list.get(index).unwrap_or(fill_value).clone();
-    (0..length).map(|index| lists.iter().map(|list| item(list, index)).collect()).collect()
+    limits::check_items(length.saturating_mul(lists.len()))?;
+    Ok((0..length).map(|index| lists.iter().map(|list| item(list, index)).collect()).collect())
 }
 
 fn subelements(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let path = args.required("subelements")?;
     let skip_missing = args.flag("skip_missing", false)?;
-    let path = match path.as_str() {
-        Some(path) => path.to_owned(),
-        None => items_of(&path)?.iter().map(text_of).collect::<Result<Vec<_>, _>>()?.join("."),
+    let path: Vec<String> = match path.as_str() {
+        Some(path) => path.split('.').map(str::to_owned).collect(),
+        None if is_list(&path) => items_of(&path)?.iter().map(text_of).collect::<Result<_, _>>()?,
+        None => return Err(invalid("subelements must be a list or a string")),
     };
     let elements = match value.kind() {
         ValueKind::Map => pairs_of(value)?.into_iter().map(|(_, item)| item).collect(),
-        _ => items_of(value)?,
+        _ if is_list(value) => items_of(value)?,
+        _ => {
+            return Err(invalid(
+                "the input of `subelements` must be a list or mapping of mappings",
+            ));
+        }
     };
-    Ok(tuples(subelement_pairs(elements, &path, skip_missing)?))
+    Ok(tuples(
+        subelement_pairs(&elements, &path, skip_missing)?.into_iter().map(Vec::from).collect(),
+    ))
 }
 
 /// Pairs each element with each item of its list at `path`.
 pub(in crate::template) fn subelement_pairs(
-    elements: Vec<Value>,
-    path: &str,
+    elements: &[Value],
+    path: &[String],
     skip_missing: bool,
-) -> Result<Vec<Vec<Value>>, Error> {
+) -> Result<Vec<[Value; 2]>, Error> {
     let mut pairs = Vec::new();
-    for element in elements {
-        let list = attribute_of(&element, path).unwrap_or_default();
-        if list.is_undefined() {
-            if skip_missing {
-                continue;
+    'elements: for element in elements {
+        let mut list = element.clone();
+        for key in path {
+            if defined(&list)?.kind() != ValueKind::Map && !(skip_missing && list.is_none()) {
+                let found = type_name(&list);
+                return Err(invalid(format!(
+                    "the key before `{key}` should point to a dictionary, not {found}"
+                )));
             }
-            return Err(invalid(format!("an item passed to `subelements` has no key `{path}`")));
+            list = list.get_attr(key)?;
+            match (list.is_undefined(), skip_missing) {
+                (false, _) => {}
+                (true, true) => continue 'elements,
+                (true, false) => {
+                    return Err(invalid(format!("could not find '{key}' key in iterated item")));
+                }
+            }
         }
-        if !matches!(list.kind(), ValueKind::Seq | ValueKind::Iterable) {
-            return Err(invalid(format!("`{path}` must be a list, found a {}", list.kind())));
+        if !is_list(&list) {
+            let (path, found) = (path.join("."), type_name(&list));
+            return Err(invalid(format!("the key `{path}` should point to a list, not {found}")));
         }
-        pairs.extend(items_of(&list)?.into_iter().map(|item| vec![element.clone(), item]));
+        pairs.extend(items_of(&list)?.into_iter().map(|item| [element.clone(), item]));
+        limits::check_items(pairs.len() * 2)?;
     }
     Ok(pairs)
 }

@@ -1,18 +1,22 @@
 //! Filters on mappings.
 
-use minijinja::value::{Kwargs, Value, ValueKind};
+use minijinja::value::{Kwargs, Rest, Value, ValueKind};
 use minijinja::{Environment, Error};
 
-use super::{FilterArgs, add_filter, invalid, items_of};
-
-/// The maximum nesting depth that `combine(recursive=true)` follows.
-const DEPTH_MAX: usize = 64;
+use super::{FilterArgs, add_filter, defined, invalid, is_list, items_of, type_name};
+use crate::template::limits::{self, DEPTH_MAX};
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "combine", combine);
     add_filter(env, "dict2items", |mapping, args| {
         let key_name = args.text("key_name")?.unwrap_or_else(|| "key".to_owned());
         let value_name = args.text("value_name")?.unwrap_or_else(|| "value".to_owned());
+        if mapping.kind() != ValueKind::Map {
+            return Err(invalid(format!(
+                "dict2items requires a dictionary, not {}",
+                type_name(mapping)
+            )));
+        }
         let pairs = pairs_of(mapping)?.into_iter();
         let item = |(key, value)| {
             Value::from_pairs([(key_name.clone(), key), (value_name.clone(), value)])
@@ -22,6 +26,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "items2dict", |list, args| {
         let key_name = args.text("key_name")?.unwrap_or_else(|| "key".to_owned());
         let value_name = args.text("value_name")?.unwrap_or_else(|| "value".to_owned());
+        if !is_list(list) {
+            return Err(invalid(format!("items2dict requires a list, not {}", type_name(list))));
+        }
         let mut pairs = Vec::new();
         for item in items_of(list)? {
             let (key, value) =
@@ -37,7 +44,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
     });
     add_filter(env, "rekey_on_member", rekey);
     add_filter(env, "extract", extract);
-    env.add_function("dict", |from: Option<Value>, named: Kwargs| dict(from, &named));
+    env.add_function("dict", |rest: Rest<Value>, named: Kwargs| {
+        dict(FilterArgs::new(rest.0, named))
+    });
 }
 
 /// Returns the key `name` of a mapping, or that index of a list.
@@ -49,22 +58,26 @@ fn get_key_or_index(item: &Value, name: &str) -> Result<Value, Error> {
 }
 
 /// Implements Python's `dict`, from a mapping or pairs, plus keyword arguments.
-fn dict(from: Option<Value>, named: &Kwargs) -> Result<Value, Error> {
-    let mut pairs = match from {
-        None => Vec::new(),
-        Some(map) if map.kind() == ValueKind::Map => pairs_of(&map)?,
-        Some(list) => {
-            let pair = |item: Value| match items_of(&item)?.as_slice() {
-                [key, value] => Ok((key.clone(), value.clone())),
-                _ => Err(invalid("`dict` takes a mapping or a list of pairs")),
-            };
-            items_of(&list)?.into_iter().map(pair).collect::<Result<_, Error>>()?
-        }
+fn dict(mut args: FilterArgs) -> Result<Value, Error> {
+    let mut pairs = match args.rest().as_slice() {
+        [] => Vec::new(),
+        [from] => dict_pairs(from)?,
+        _ => return Err(invalid("`dict` takes at most one positional argument")),
     };
-    for name in named.args() {
-        pairs.push((Value::from(name), named.get(name)?));
-    }
+    pairs.extend(args.all_named()?.into_iter().map(|(name, value)| (Value::from(name), value)));
     Ok(Value::from_pairs(pairs))
+}
+
+/// Returns the keys and values of a mapping or of a list of pairs.
+pub(in crate::template) fn dict_pairs(from: &Value) -> Result<Vec<(Value, Value)>, Error> {
+    if from.kind() == ValueKind::Map {
+        return pairs_of(from);
+    }
+    let pair = |item: Value| match <[Value; 2]>::try_from(items_of(&item)?) {
+        Ok(pair) => Ok(pair.into()),
+        Err(_) => Err(invalid("expected a mapping or a list of pairs")),
+    };
+    items_of(from)?.into_iter().map(pair).collect()
 }
 
 /// The strategy for merging the lists of two mappings (`list_merge`).
@@ -111,7 +124,7 @@ impl ListMerge {
                 (new, old)
             }
         };
-        Ok(first.into_iter().chain(second).collect())
+        limits::collect(first.into_iter().chain(second)).map(Value::from)
     }
 }
 
@@ -144,7 +157,6 @@ fn merge(
     let depth = depth
         .checked_sub(1)
         .ok_or_else(|| invalid("a mapping passed to `combine` is nested too deeply"))?;
-    let is_list = |value: &Value| matches!(value.kind(), ValueKind::Seq | ValueKind::Iterable);
     for (key, value) in pairs_of(from)? {
         let Some((_, old)) = into.iter_mut().find(|(existing_key, _)| *existing_key == key) else {
             into.push((key, value));
@@ -165,8 +177,8 @@ fn merge(
 
 /// Returns the keys and values of a mapping.
 pub(in crate::template) fn pairs_of(value: &Value) -> Result<Vec<(Value, Value)>, Error> {
-    if value.kind() != ValueKind::Map {
-        return Err(invalid(format!("expected a mapping, found a {}", value.kind())));
+    if defined(value)?.kind() != ValueKind::Map {
+        return Err(invalid(format!("expected a mapping, found {}", type_name(value))));
     }
     value.try_iter()?.map(|key| value.get_item(&key).map(|item| (key, item))).collect()
 }

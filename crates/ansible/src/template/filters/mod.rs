@@ -6,37 +6,49 @@ mod cron;
 mod cycler;
 mod encode;
 mod hashes;
+mod jinja_tests;
 mod k3s;
 mod lists;
 mod maps;
 mod numbers;
 mod order;
+mod passwords;
 mod paths;
 mod pattern;
 mod quoting;
 mod random;
+mod sequences;
 mod tests;
 mod text;
 mod time;
+mod urls;
+mod wrap;
 
 use std::sync::Arc;
 
-pub(super) use args::{FilterArgs, is_yes};
-pub(super) use hashes::{crypt, random_salt};
+pub(super) use args::{FilterArgs, parse_boolean};
 pub(super) use lists::{subelement_pairs, zip_lists};
-pub(super) use maps::pairs_of;
-use minijinja::value::{Kwargs, Rest, Value, ValueKind};
+pub(super) use maps::{dict_pairs, pairs_of};
+use minijinja::value::{Kwargs, Rest, Tuple, Value, ValueKind};
 use minijinja::{Environment, Error, ErrorKind};
+pub(super) use order::sort_by_key;
+pub(super) use passwords::{HashOptions, PasswordScheme};
 pub(super) use paths::{dirname, expand_home, join, normalize};
+pub(super) use random::PythonRandom;
+pub(super) use sequences::join_texts;
+pub(super) use text::{center, replace, split, split_lines, to_string, type_name};
+pub(super) use time::{compare_times, is_time, time_arithmetic, time_as_text};
+pub(super) use urls::UrlParts;
 
-use super::engine::evaluate_or_undefined;
 use super::error::TemplateError;
+use super::evaluate::evaluate_or_undefined;
 use super::json::{from_json, to_json};
-use super::lenient::{ATTEMPT, PERCENT, TO_MUTABLE};
+use super::lenient::{ATTEMPT, TO_MUTABLE};
+use super::limits;
 use super::lookup_context::PluginKind;
-use super::lookups;
 use super::mutable::to_mutable;
-use super::scope::{TemplateScope, current_scope};
+use super::python::repr;
+use super::scope::{TemplateScope, current_scope, with_current_state};
 
 /// Adds all filters, tests and functions, each also under its collection's name
 /// (`ansible.builtin.…`).
@@ -57,7 +69,11 @@ pub(super) fn register(env: &mut Environment<'static>) {
     tests::register(env);
     text::register(env);
     time::register(env);
-    lookups::register(env);
+    jinja_tests::register(env);
+    passwords::register(env);
+    sequences::register(env);
+    urls::register(env);
+    wrap::register(env);
     env.add_function(ATTEMPT, |expression: &str, names: Value| {
         evaluate_or_undefined(&current_scope()?, expression, &names)
             .map_err(|error| Error::new(ErrorKind::InvalidOperation, error.message))
@@ -65,38 +81,14 @@ pub(super) fn register(env: &mut Environment<'static>) {
     env.add_function(TO_MUTABLE, |value: Value| to_mutable(&value));
     env.add_function("cycler", cycler::cycler);
     env.add_function("joiner", minijinja_contrib::globals::joiner);
-    env.add_function("undef", |hint: Option<String>| {
-        let message = hint.unwrap_or_else(|| "the value is explicitly undefined".to_owned());
-        Err::<Value, _>(Error::new(ErrorKind::UndefinedError, message))
+    env.add_function("undef", |rest: Rest<Value>, named: Kwargs| {
+        let mut args = FilterArgs::new(rest.0, named);
+        let hint = args.text("hint")?;
+        args.finish()?;
+        Ok::<_, Error>(undefined_because(
+            hint.unwrap_or_else(|| "it must be overridden".to_owned()),
+        ))
     });
-    env.add_function(PERCENT, |format: &str, operand: Value| {
-        let operands =
-            if operand.is_tuple() { operand.try_iter()?.collect() } else { vec![operand] };
-        printf(format, operands)
-    });
-    env.add_filter("format", |format: &str, operands: Rest<Value>, named: Kwargs| {
-        printf(format, if operands.is_empty() { vec![Value::from(named)] } else { operands.0 })
-    });
-    add_filter(env, "last", |value, _| match value.as_str() {
-        Some(text) => Ok(text.chars().last().map(Value::from).unwrap_or_default()),
-        None => Ok(value.try_iter()?.last().unwrap_or_default()),
-    });
-}
-
-/// Implements Python's `%` formatting, in which `%d` truncates a fraction.
-fn printf(format: &str, mut operands: Vec<Value>) -> Result<String, Error> {
-    if operands.iter().any(Value::is_undefined) {
-        return Err(undefined());
-    }
-    let unescaped = format.replace("%%", "");
-    let kinds =
-        unescaped.split('%').skip(1).map(|rest| rest.chars().find(char::is_ascii_alphabetic));
-    for (operand, kind) in operands.iter_mut().zip(kinds) {
-        if matches!(kind, Some('d' | 'i')) && operand.is_number() && !operand.is_integer() {
-            *operand = i64::try_from(Value::from(f64::try_from(operand.clone())?.trunc()))?.into();
-        }
-    }
-    minijinja::formatting::format(minijinja::formatting::FormatStyle::Printf, format, &operands)
 }
 
 /// Returns the environment of `scope` extended with the missing filter or test that caused `error`,
@@ -144,68 +136,111 @@ pub(super) fn with_missing_plugin(
 /// The function that implements a filter.
 type Filter = fn(&Value, &mut FilterArgs) -> Result<Value, Error>;
 
-/// Adds a filter, which never sees an undefined input.
-fn add_filter(env: &mut Environment<'static>, name: &'static str, filter: Filter) {
-    let call = move |input: Value, rest: Rest<Value>, named: Kwargs| {
-        if input.is_undefined() {
-            return Err(undefined());
-        }
-        let mut args = FilterArgs::new(rest.0, named);
-        let value = filter(&input, &mut args)?;
-        args.finish()?;
-        Ok(value)
-    };
-    env.add_filter(format!("ansible.builtin.{name}"), call);
-    env.add_filter(name, call);
+/// Returns the short name of a filter or test, and its name in Ansible's collection.
+fn names_of(name: &str) -> [String; 2] {
+    [name.to_owned(), format!("ansible.builtin.{name}")]
+}
+
+/// Calls a filter or test, which never sees an undefined input and must use all its arguments.
+fn call_checked<T>(
+    function: fn(&Value, &mut FilterArgs) -> Result<T, Error>,
+    input: &Value,
+    mut args: FilterArgs,
+) -> Result<T, Error> {
+    limits::Size::default().add(defined(input)?.as_str().map_or(0, str::len))?;
+    let result = function(input, &mut args)?;
+    args.finish()?;
+    Ok(result)
+}
+
+fn add_filter(env: &mut Environment<'static>, name: &str, filter: Filter) {
+    add_filter_as(env, names_of(name), filter);
+}
+
+fn add_filter_as(env: &mut Environment<'static>, names: [String; 2], filter: Filter) {
+    for name in names {
+        env.add_filter(name, move |input: Value, rest: Rest<Value>, named: Kwargs| {
+            call_checked(filter, &input, FilterArgs::new(rest.0, named)).and_then(limits::checked)
+        });
+    }
 }
 
 /// The function that implements a test.
 type Test = fn(&Value, &mut FilterArgs) -> Result<bool, Error>;
 
-fn add_test(env: &mut Environment<'static>, name: &'static str, test: Test) {
-    let call = move |input: Value, rest: Rest<Value>, named: Kwargs| {
-        if input.is_undefined() {
-            return Err(undefined());
-        }
-        let mut args = FilterArgs::new(rest.0, named);
-        let passed = test(&input, &mut args)?;
-        args.finish()?;
-        Ok::<_, Error>(passed)
-    };
-    env.add_test(format!("ansible.builtin.{name}"), call);
-    env.add_test(name, call);
+fn add_test(env: &mut Environment<'static>, name: &str, test: Test) {
+    for name in names_of(name) {
+        add_test_as(env, name, test);
+    }
 }
 
-fn undefined() -> Error {
-    Error::new(ErrorKind::UndefinedError, "the input is undefined")
+fn add_test_as(env: &mut Environment<'static>, name: String, test: Test) {
+    env.add_test(name, move |input: Value, rest: Rest<Value>, named: Kwargs| {
+        call_checked(test, &input, FilterArgs::new(rest.0, named))
+    });
+}
+
+/// Returns `value` unless it is undefined.
+pub(super) fn defined(value: &Value) -> Result<&Value, Error> {
+    if value.is_undefined() {
+        // The engine's own error names the expression that is undefined.
+        value.get_attr("")?;
+    }
+    Ok(value)
+}
+
+/// Returns an undefined value, and records `cause` for the error that its use leads to.
+pub(super) fn undefined_because(cause: String) -> Value {
+    with_current_state(|state| state.add_undefined_cause(cause));
+    Value::UNDEFINED
 }
 
 pub(super) fn invalid(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidOperation, message.into())
 }
 
+pub(super) fn is_list(value: &Value) -> bool {
+    matches!(value.kind(), ValueKind::Seq | ValueKind::Iterable)
+}
+
+pub(super) fn tuple(items: Vec<Value>) -> Value {
+    Value::from(Tuple::new(items))
+}
+
+/// Returns the content of a string. Any other value is an error.
+pub(super) fn string_of(value: &Value) -> Result<&str, Error> {
+    let not_a_string = || invalid(format!("expected a string, found {}", type_name(value)));
+    defined(value)?.as_str().ok_or_else(not_a_string)
+}
+
 /// Returns a string's content, or the printed form of any other value.
 pub(super) fn text_of(value: &Value) -> Result<String, Error> {
-    match value.kind() {
-        ValueKind::Undefined => Err(undefined()),
-        ValueKind::Invalid | ValueKind::Plain => {
-            Err(invalid(format!("expected a string, found a {}", value.kind())))
-        }
-        _ => Ok(value.to_string()),
-    }
+    value.as_str().map_or_else(|| repr(value), |text| Ok(text.to_owned()))
 }
 
 /// Returns the items of a list, the keys of a mapping, or the characters of a string.
 pub(super) fn items_of(value: &Value) -> Result<Vec<Value>, Error> {
-    match value.kind() {
-        ValueKind::Seq | ValueKind::Iterable | ValueKind::Map => {
-            value.try_iter().map(Iterator::collect)
+    match defined(value)?.kind() {
+        ValueKind::Seq | ValueKind::Iterable | ValueKind::Map => limits::collect(value.try_iter()?),
+        ValueKind::String => limits::collect(string_of(value)?.chars().map(Value::from)),
+        _ => {
+            Err(invalid(format!("'{}' object is not iterable; expected a list", type_name(value))))
         }
-        ValueKind::String => {
-            let text = value.as_str().unwrap_or_default();
-            Ok(text.chars().map(|letter| Value::from(letter.to_string())).collect())
-        }
-        ValueKind::Undefined => Err(undefined()),
-        kind => Err(invalid(format!("expected a list, found a {kind}"))),
     }
+}
+
+/// Resolves a dotted path such as `a.b.0` in `value`. The result is undefined if a part is missing.
+pub(super) fn attribute_of(value: &Value, path: &str) -> Value {
+    path.split('.').fold(value.clone(), |value, part| {
+        let by_index = part.parse().ok().and_then(|index| value.get_item_by_index(index).ok());
+        let by_index = by_index.filter(|item| !item.is_undefined());
+        by_index.or_else(|| value.get_attr(part).ok()).unwrap_or_default()
+    })
+}
+
+/// Like [`attribute_of`], but a missing attribute is an error.
+fn required_attribute(value: &Value, path: &str) -> Result<Value, Error> {
+    Some(attribute_of(value, path)).filter(|found| !found.is_undefined()).ok_or_else(|| {
+        Error::new(ErrorKind::UndefinedError, format!("an item has no attribute `{path}`"))
+    })
 }

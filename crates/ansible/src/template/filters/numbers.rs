@@ -3,12 +3,13 @@
 use minijinja::value::{Value, ValueKind};
 use minijinja::{Environment, Error};
 
-use super::{FilterArgs, add_filter, invalid, text_of};
+use super::{FilterArgs, add_filter, invalid, text_of, type_name};
+use crate::template::operators::{as_float, integer};
 
 /// The size units, largest first, each with its power of two.
 const UNITS: [(char, i32, &str); 9] = [
     ('Y', 80, "yotta"),
-    ('Z', 70, "zeta"),
+    ('Z', 70, "zetta"),
     ('E', 60, "exa"),
     ('P', 50, "peta"),
     ('T', 40, "tera"),
@@ -24,34 +25,42 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let fallback = args.next("default")?.unwrap_or_else(|| Value::from(0.0));
         let number = match value.as_str() {
             Some(text) => text.trim().replace('_', "").parse().ok(),
-            None => as_number(value),
+            None => as_float(value),
         };
         Ok(number.map_or(fallback, Value::from))
     });
     add_filter(env, "round", round);
+    add_filter(env, "abs", |value, _| minijinja::filters::abs(value.clone()));
     add_filter(env, "log", |value, args| {
         let number = number(value)?;
-        Ok(Value::from(match args.next("base")? {
+        finite(match args.next("base")? {
             None => number.ln(),
             Some(base) if base.as_i64() == Some(10) => number.log10(),
             Some(base) => number.ln() / self::number(&base)?.ln(),
-        }))
+        })
     });
     add_filter(env, "pow", |value, args| {
-        Ok(Value::from(number(value)?.powf(number(&args.required("y")?)?)))
+        finite(number(value)?.powf(number(&args.required("y")?)?))
     });
     add_filter(env, "root", |value, args| {
         let number = number(value)?;
-        Ok(Value::from(match args.next("base")? {
+        finite(match args.next("base")? {
             None => number.sqrt(),
             Some(base) if base.as_i64() == Some(2) => number.sqrt(),
             Some(base) => number.powf(1.0 / self::number(&base)?),
-        }))
+        })
     });
     add_filter(env, "human_readable", |value, args| {
         let size = number(value)?;
         let bits = args.flag("isbits", false)?;
-        let unit = args.text("unit")?.and_then(|unit| unit.to_uppercase().chars().next());
+        let unit = args.text("unit")?.map(|unit| {
+            let known =
+                UNITS.iter().find(|(letter, ..)| unit.eq_ignore_ascii_case(&letter.to_string()));
+            known.map(|(letter, ..)| *letter).ok_or_else(|| {
+                invalid(format!("`unit` must be one letter such as K, M or G, not `{unit}`"))
+            })
+        });
+        let unit = unit.transpose()?;
         let fits = |(letter, shift, _): &&(char, i32, &str)| match unit {
             Some(unit) => unit == *letter,
             None => size >= 2_f64.powi(*shift),
@@ -68,25 +77,25 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "human_to_bytes", human_to_bytes);
 }
 
-fn as_number(value: &Value) -> Option<f64> {
-    match value.kind() {
-        ValueKind::Bool => Some(f64::from(u8::from(value.is_true()))),
-        ValueKind::Number => f64::try_from(value.clone()).ok(),
-        _ => None,
-    }
+fn number(value: &Value) -> Result<f64, Error> {
+    let found = type_name(value);
+    as_float(value)
+        .ok_or_else(|| invalid(format!("the filter can only be used on numbers, not on {found}")))
 }
 
-fn number(value: &Value) -> Result<f64, Error> {
-    as_number(value).ok_or_else(|| invalid(format!("expected a number, found a {}", value.kind())))
+fn finite(number: f64) -> Result<Value, Error> {
+    number
+        .is_finite()
+        .then(|| Value::from(number))
+        .ok_or_else(|| invalid("the result is not a finite number"))
 }
 
 /// Implements Jinja's `int(default=0, base=10)`. A value that is not a number yields the default.
 fn int(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let default = args.next("default")?.unwrap_or_else(|| Value::from(0));
-    let base = args.integer("base")?.and_then(|base| u32::try_from(base).ok()).unwrap_or(10);
-    if !(2..=36).contains(&base) {
-        return Err(invalid(format!("invalid base {base} for `int`: it must be from 2 to 36")));
-    }
+    let base = args.integer("base")?.unwrap_or(10);
+    let base = u32::try_from(base).ok().filter(|base| *base == 0 || (2..=36).contains(base));
+    let base = base.ok_or_else(|| invalid("the `base` of `int` must be 0, or from 2 to 36"))?;
     if value.is_integer() {
         return Ok(value.clone());
     }
@@ -98,41 +107,39 @@ fn int(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     }
     let text = text_of(value)?;
     let text = text.trim().replace('_', "").to_ascii_lowercase();
-    let digits = match base {
-        16 => text.strip_prefix("0x").unwrap_or(&text),
-        8 => text.strip_prefix("0o").unwrap_or(&text),
-        2 => text.strip_prefix("0b").unwrap_or(&text),
-        _ => &text,
-    };
-    if let Ok(number) = i64::from_str_radix(digits, base) {
-        return Ok(Value::from(number));
+    let (sign, digits) = text.split_at(usize::from(text.starts_with(['-', '+'])));
+    // With base 0, the prefix selects the base.
+    let prefixed = [("0x", 16), ("0o", 8), ("0b", 2)]
+        .into_iter()
+        .filter(|(_, radix)| base == 0 || base == *radix)
+        .find_map(|(prefix, radix)| Some((digits.strip_prefix(prefix)?, radix)));
+    let (digits, radix) = prefixed.unwrap_or((digits, if base == 0 { 10 } else { base }));
+    let number = i128::from_str_radix(&format!("{sign}{digits}"), radix).ok();
+    match number.or_else(|| truncate(text.parse().ok()?)) {
+        None => Ok(default),
+        number => integer(number),
     }
-    let integer = digits.parse::<f64>().ok().filter(|_| base == 10);
-    Ok(integer.and_then(truncate_to_i64).map_or(default, Value::from))
 }
 
-/// Returns the integer part of `number`, if it is small enough to be exact.
+/// Returns the integer part of `number`, if it fits.
 #[expect(clippy::cast_possible_truncation, reason = "the range is checked")]
-fn truncate_to_i64(number: f64) -> Option<i64> {
-    (number.abs() < 9e15).then_some(number as i64)
+fn truncate(number: f64) -> Option<i128> {
+    (number.abs() < 1e38).then_some(number as i128)
 }
 
-/// Implements Jinja's `round`, which returns a float even without fractional digits.
+/// Implements Jinja's `round`, which keeps an integer only with the method `common`.
 fn round(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
-    let digits = args.integer("precision")?.unwrap_or(0);
+    let digits =
+        args.integer("precision")?.map(|digits| i32::try_from(Value::from(digits))).transpose()?;
     let method = args.text("method")?.unwrap_or_else(|| "common".to_owned());
-    let factor = 10_f64.powi(i32::try_from(digits).unwrap_or(0));
-    let scaled = number(value)? * factor;
-    let rounded = match method.as_str() {
-        // As in Python, ties round to the even neighbour.
-        "common" => scaled.round_ties_even(),
-        "ceil" => scaled.ceil(),
-        "floor" => scaled.floor(),
-        _ => return Err(invalid("the `method` of `round` must be common, ceil or floor")),
-    };
-    let rounded = Value::from(rounded / factor);
-    let integer = rounded.as_i64().filter(|_| value.is_integer() && method == "common");
-    Ok(integer.map_or(rounded, Value::from))
+    let keeps_type = value.is_integer() && method == "common";
+    let value = if keeps_type { value.clone() } else { Value::from(number(value)?) };
+    minijinja::filters::round(
+        value,
+        digits,
+        Some(&method),
+        std::iter::empty::<(&str, Value)>().collect(),
+    )
 }
 
 /// Parses a size such as `10M` or `1.5 GB`, or a bare number with a default unit.
@@ -150,7 +157,7 @@ fn human_to_bytes(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> 
         unit => unit.to_owned(),
     };
     let Some(first) = unit.chars().next().map(|first| first.to_ascii_uppercase()) else {
-        return truncate_to_i64(number.round_ties_even()).map(Value::from).ok_or_else(invalid_size);
+        return integer(truncate(number.round_ties_even()));
     };
     let (_, shift, name) =
         UNITS.iter().find(|(letter, ..)| *letter == first).ok_or_else(invalid_size)?;
@@ -163,7 +170,5 @@ fn human_to_bytes(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> 
             "`{text}`: the unit must be `{symbol}` or `{first}`, not `{unit}`"
         )));
     }
-    truncate_to_i64((number * 2_f64.powi(*shift)).round_ties_even())
-        .map(Value::from)
-        .ok_or_else(invalid_size)
+    integer(truncate((number * 2_f64.powi(*shift)).round_ties_even()))
 }

@@ -1,42 +1,132 @@
-//! Wraps the engine's `sort` and `dictsort` so that they also accept positional arguments, as in
-//! Python.
+//! Filters that order items: `sort`, `dictsort`, `min`, `max` and `groupby`.
 
-use minijinja::filters::{dictsort, sort};
-use minijinja::value::{Kwargs, Rest, Value};
-use minijinja::{Environment, Error, ErrorKind, State};
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use minijinja::value::{Enumerator, Object, ObjectRepr, Value};
+use minijinja::{Environment, Error};
+
+use super::{FilterArgs, add_filter, attribute_of, defined, invalid, items_of, pairs_of, tuple};
+use crate::template::operators::compare;
 
 pub(super) fn register(env: &mut Environment<'static>) {
-    env.add_filter("sort", sort_filter);
-    env.add_filter("dictsort", dictsort_filter);
+    add_filter(env, "sort", |list, args| {
+        let reverse = args.flag("reverse", false)?;
+        let case_sensitive = args.flag("case_sensitive", false)?;
+        let attributes = args.text("attribute")?;
+        let key = |item: &Value| match &attributes {
+            None => Ok(Value::from(vec![sort_key(item, None, case_sensitive)?])),
+            Some(paths) => paths
+                .split(',')
+                .map(|path| sort_key(item, Some(path.trim()), case_sensitive))
+                .collect(),
+        };
+        sort_by_key(items_of(list)?, reverse, key).map(Value::from)
+    });
+    add_filter(env, "dictsort", |mapping, args| {
+        let case_sensitive = args.flag("case_sensitive", false)?;
+        let index = match args.text("by")?.as_deref() {
+            None | Some("key") => "0",
+            Some("value") => "1",
+            Some(other) => {
+                return Err(invalid(format!("`by` must be key or value, not `{other}`")));
+            }
+        };
+        let pairs =
+            pairs_of(mapping)?.into_iter().map(|pair| tuple(Vec::from(<[Value; 2]>::from(pair))));
+        let key = |pair: &Value| sort_key(pair, Some(index), case_sensitive);
+        sort_by_key(pairs.collect(), args.flag("reverse", false)?, key).map(Value::from)
+    });
+    add_filter(env, "min", |list, args| extreme(list, args, Ordering::Less));
+    add_filter(env, "max", |list, args| extreme(list, args, Ordering::Greater));
+    add_filter(env, "groupby", groupby);
 }
 
-fn sort_filter(
-    state: &State<'_, '_>,
-    list: Value,
-    positional: Rest<Value>,
-    named: Kwargs,
+/// Returns what `item` is compared by: itself or its `attribute`, by default in lower case.
+pub(super) fn sort_key(
+    item: &Value,
+    attribute: Option<&str>,
+    case_sensitive: bool,
 ) -> Result<Value, Error> {
-    sort(state, list, to_kwargs(&["reverse", "case_sensitive", "attribute"], positional, named)?)
+    let key = match attribute {
+        Some(path) => super::required_attribute(item, path)?,
+        None => defined(item)?.clone(),
+    };
+    Ok(match key.as_str() {
+        Some(text) if !case_sensitive => Value::from(text.to_lowercase()),
+        _ => key,
+    })
 }
 
-fn dictsort_filter(map: &Value, positional: Rest<Value>, named: Kwargs) -> Result<Value, Error> {
-    dictsort(map, to_kwargs(&["case_sensitive", "by", "reverse"], positional, named)?)
+/// Sorts `items` stably. Fails if their keys cannot be compared, as in Python.
+pub(in crate::template) fn sort_by_key(
+    items: Vec<Value>,
+    reverse: bool,
+    key: impl Fn(&Value) -> Result<Value, Error>,
+) -> Result<Vec<Value>, Error> {
+    let keyed = items.into_iter().map(|item| Ok((key(&item)?, item)));
+    let mut keyed: Vec<(Value, Value)> = keyed.collect::<Result<_, Error>>()?;
+    // Sorting needs a total order. The engine's agrees with Python's wherever that is defined.
+    keyed.sort_by(|(left, _), (right, _)| if reverse { right.cmp(left) } else { left.cmp(right) });
+    for ((left, _), (right, _)) in keyed.iter().zip(keyed.iter().skip(1)) {
+        compare(left, right)?;
+    }
+    Ok(keyed.into_iter().map(|(_, item)| item).collect())
 }
 
-/// Converts all arguments to keyword arguments, assigning `names` to the positional ones in order.
-fn to_kwargs(names: &[&str], positional: Rest<Value>, named: Kwargs) -> Result<Kwargs, Error> {
-    if positional.0.is_empty() {
-        return Ok(named);
+/// Returns the first item that is `wanted` in relation to all others, or undefined.
+fn extreme(list: &Value, args: &mut FilterArgs, wanted: Ordering) -> Result<Value, Error> {
+    let case_sensitive = args.flag("case_sensitive", false)?;
+    let attribute = args.text("attribute")?;
+    let mut best: Option<(Value, Value)> = None;
+    for item in items_of(list)? {
+        let key = sort_key(&item, attribute.as_deref(), case_sensitive)?;
+        match &best {
+            Some((best_key, _)) if compare(&key, best_key)? != Some(wanted) => {}
+            _ => best = Some((key, item)),
+        }
     }
-    if positional.0.len() > names.len() {
-        return Err(Error::from(ErrorKind::TooManyArguments));
+    Ok(best.map(|(_, item)| item).unwrap_or_default())
+}
+
+fn groupby(list: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
+    let attribute = args.required_text("attribute")?;
+    let default = args.next("default")?.filter(|default| !default.is_none());
+    let case_sensitive = args.flag("case_sensitive", false)?;
+    let grouper = |item: &Value| match (&default, attribute_of(item, &attribute)) {
+        (Some(default), found) if found.is_undefined() => Ok(default.clone()),
+        _ => super::required_attribute(item, &attribute),
+    };
+    let key = |item: &Value| sort_key(&grouper(item)?, None, case_sensitive);
+    let sorted = sort_by_key(items_of(list)?, false, key)?;
+    let groups = sorted.chunk_by(|left, right| key(left).ok() == key(right).ok());
+    groups
+        .filter_map(|items| Some((items.first()?, Value::from(items.to_vec()))))
+        .map(|(first, list)| Ok(Value::from_object(Group { grouper: grouper(first)?, list })))
+        .collect()
+}
+
+/// An item of the result of `groupby`: a pair whose parts also have names.
+#[derive(Debug)]
+struct Group {
+    grouper: Value,
+    list: Value,
+}
+
+impl Object for Group {
+    fn repr(self: &Arc<Self>) -> ObjectRepr {
+        ObjectRepr::Seq
     }
-    let mut all: Vec<(String, Value)> =
-        names.iter().map(|name| (*name).to_owned()).zip(positional.0).collect();
-    let others: Vec<String> = named.args().map(str::to_owned).collect();
-    for name in others {
-        let value = named.get::<Value>(&name)?;
-        all.push((name, value));
+
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        match (key.as_usize(), key.as_str()) {
+            (Some(0), _) | (_, Some("grouper")) => Some(self.grouper.clone()),
+            (Some(1), _) | (_, Some("list")) => Some(self.list.clone()),
+            _ => None,
+        }
     }
-    Ok(all.into_iter().collect())
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Seq(2)
+    }
 }

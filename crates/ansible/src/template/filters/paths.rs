@@ -1,71 +1,95 @@
 //! Path filters. Most operate only on the string and do not access the disk.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use minijinja::value::{Tuple, Value};
+use minijinja::value::Value;
 use minijinja::{Environment, Error};
 
-use super::{FilterArgs, add_filter, invalid, items_of, text_of};
+use super::{FilterArgs, add_filter, invalid, is_list, items_of, string_of, tuple};
+use crate::template::limits;
 use crate::template::scope::lookup_context;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "basename", |path, _| {
-        Ok(Value::from(text_of(path)?.rsplit('/').next().unwrap_or_default()))
+        Ok(Value::from(string_of(path)?.rsplit('/').next().unwrap_or_default()))
     });
-    add_filter(env, "dirname", |path, _| text_of(path).map(|path| Value::from(dirname(&path))));
+    add_filter(env, "dirname", |path, _| string_of(path).map(|path| Value::from(dirname(path))));
     add_filter(env, "splitext", |path, _| {
-        let path = text_of(path)?;
-        let (root, extension) = splitext(&path);
+        let path = string_of(path)?;
+        let (root, extension) = splitext(path);
         Ok(pair(root, extension))
     });
-    add_filter(env, "normpath", |path, _| text_of(path).map(|path| Value::from(normalize(&path))));
+    add_filter(env, "normpath", |path, _| string_of(path).map(|path| Value::from(normalize(path))));
     add_filter(env, "path_join", |paths, _| {
-        let parts = match paths.as_str() {
-            Some(path) => vec![path.to_owned()],
-            None => items_of(paths)?.iter().map(text_of).collect::<Result<_, _>>()?,
-        };
+        if paths.as_str().is_some() {
+            return Ok(paths.clone());
+        }
+        let parts = path_list(paths)?;
         Ok(Value::from(parts.iter().fold(String::new(), |path, part| join(&path, part))))
     });
     add_filter(env, "commonpath", commonpath);
     add_filter(env, "relpath", relpath);
     add_filter(env, "realpath", |path, _| {
-        let path = to_absolute(&text_of(path)?)?;
-        Ok(Value::from(lookup_context()?.real(Path::new(&path)).display().to_string()))
+        Ok(Value::from(lookup_context()?.real(&on_control_node(path)?).display().to_string()))
     });
-    add_filter(env, "expanduser", |path, _| {
-        text_of(path).and_then(|path| expand_home(&path)).map(Value::from)
-    });
-    add_filter(env, "expandvars", |text, _| {
-        text_of(text).and_then(|text| expand_variables(&text)).map(Value::from)
-    });
+    add_filter(env, "expanduser", |path, _| expand_home(string_of(path)?).map(Value::from));
+    add_filter(env, "expandvars", |text, _| expand_variables(string_of(text)?).map(Value::from));
     add_filter(env, "fileglob", |pattern, _| {
         let context = lookup_context()?;
-        let matches = context.glob(&text_of(pattern)?).into_iter();
+        let matches = context.glob(&on_control_node(pattern)?.to_string_lossy()).into_iter();
         let files = matches.filter(|path| context.look(path).is_some_and(|entry| entry.is_file));
-        Ok(files.map(|path| Value::from(path.display().to_string())).collect())
+        // A relative pattern yields relative paths.
+        let base = if string_of(pattern)?.starts_with('/') {
+            PathBuf::new()
+        } else {
+            context.working_directory()
+        };
+        Ok(files
+            .map(|path| {
+                Value::from(path.strip_prefix(&base).unwrap_or(&path).display().to_string())
+            })
+            .collect())
     });
     add_filter(env, "win_basename", |path, _| {
-        let path = text_of(path)?;
-        let (_, rest) = drive(&path);
+        let path = string_of(path)?;
+        let (_, rest) = drive(path);
         Ok(Value::from(rest.rsplit(['\\', '/']).next().unwrap_or_default()))
     });
     add_filter(env, "win_dirname", |path, _| {
-        let path = text_of(path)?;
-        let (drive, rest) = drive(&path);
+        let path = string_of(path)?;
+        let (drive, rest) = drive(path);
         let end = rest.rfind(['\\', '/']).map_or(0, |index| index + 1);
         let head = rest.get(..end).unwrap_or_default();
         let bare = head.trim_end_matches(['\\', '/']);
         Ok(Value::from(format!("{drive}{}", if bare.is_empty() { head } else { bare })))
     });
     add_filter(env, "win_splitdrive", |path, _| {
-        let path = text_of(path)?;
-        let (drive, rest) = drive(&path);
+        let path = string_of(path)?;
+        let (drive, rest) = drive(path);
         Ok(pair(drive, rest))
     });
 }
 
+/// Resolves `path` against the working directory, as Ansible's path filters and tests do.
+pub(super) fn on_control_node(path: &Value) -> Result<PathBuf, Error> {
+    match string_of(path)? {
+        // An empty path would otherwise name the working directory, which exists.
+        "" => Ok(PathBuf::new()),
+        path => Ok(lookup_context()?.working_directory().join(path)),
+    }
+}
+
+/// Returns the paths in a list, which must not be empty.
+fn path_list(paths: &Value) -> Result<Vec<String>, Error> {
+    if !is_list(paths) || !paths.is_true() {
+        return Err(invalid("the filter expects a list with at least one path"));
+    }
+    limits::Size::of(paths)?;
+    items_of(paths)?.iter().map(|path| string_of(path).map(str::to_owned)).collect()
+}
+
 fn pair(first: &str, second: &str) -> Value {
-    Value::from(Tuple::new(vec![Value::from(first), Value::from(second)]))
+    tuple(vec![Value::from(first), Value::from(second)])
 }
 
 /// Splits a Windows path into its drive and the rest.
@@ -133,18 +157,17 @@ fn to_absolute(path: &str) -> Result<String, Error> {
     if path.starts_with('/') {
         return Ok(normalize(path));
     }
-    let cwd = lookup_context()?.real(Path::new("."));
+    let context = lookup_context()?;
+    let cwd = context.real(&context.working_directory().join("."));
     Ok(normalize(&join(&cwd.display().to_string(), path)))
 }
 
 fn commonpath(paths: &Value, _: &mut FilterArgs) -> Result<Value, Error> {
-    let paths: Vec<String> = items_of(paths)?.iter().map(text_of).collect::<Result<_, _>>()?;
+    let paths = path_list(paths)?;
     let split = |path: &String| -> Vec<String> {
         path.split('/').filter(|part| !part.is_empty() && *part != ".").map(str::to_owned).collect()
     };
-    let Some(first) = paths.first() else {
-        return Err(invalid("the list of paths passed to `commonpath` is empty"));
-    };
+    let first = &paths.first().cloned().unwrap_or_default();
     if paths.iter().any(|path| path.starts_with('/') != first.starts_with('/')) {
         return Err(invalid("cannot mix absolute and relative paths"));
     }
@@ -160,16 +183,16 @@ fn commonpath(paths: &Value, _: &mut FilterArgs) -> Result<Value, Error> {
 
 fn relpath(path: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let start = args.text("start")?.unwrap_or_else(|| ".".to_owned());
-    let (path, start) = (text_of(path)?, start);
-    // Two relative paths share the same base.
+    let path = string_of(path)?;
+    // Two relative paths share the same base, unless they leave it.
     let resolve = |text: &str| {
-        if path.starts_with('/') || start.starts_with('/') {
+        if [path, &start].iter().any(|text| text.starts_with('/') || text.contains("..")) {
             to_absolute(text)
         } else {
             Ok(normalize(&join("/", text)))
         }
     };
-    let (to, from) = (resolve(&path)?, resolve(&start)?);
+    let (to, from) = (resolve(path)?, resolve(&start)?);
     let split = |path: &str| -> Vec<String> {
         path.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect()
     };
@@ -180,18 +203,20 @@ fn relpath(path: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     Ok(Value::from(if parts.is_empty() { ".".to_owned() } else { parts.join("/") }))
 }
 
-/// Expands `~` and `~/…` to the current user's home directory.
+/// Expands `~` to the current user's home directory, and `~NAME` to that of a local user.
 pub(in crate::template) fn expand_home(path: &str) -> Result<String, Error> {
-    match path.strip_prefix('~') {
-        Some(rest) if rest.is_empty() || rest.starts_with('/') => {
-            let home = lookup_context()?.environment("HOME");
-            Ok(home.map_or_else(
-                || path.to_owned(),
-                |home| format!("{}{rest}", home.trim_end_matches('/')),
-            ))
-        }
-        _ => Ok(path.to_owned()),
-    }
+    let Some(rest) = path.strip_prefix('~') else { return Ok(path.to_owned()) };
+    let (user, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let context = lookup_context()?;
+    let home = if user.is_empty() {
+        context.environment("HOME")
+    } else {
+        let users = context.read(Path::new("/etc/passwd")).map_err(invalid)?.unwrap_or_default();
+        let users = String::from_utf8_lossy(&users);
+        let entry = users.lines().find(|line| line.split(':').next() == Some(user));
+        entry.and_then(|line| line.split(':').nth(5)).map(str::to_owned)
+    };
+    Ok(home.map_or_else(|| path.to_owned(), |home| format!("{}{rest}", home.trim_end_matches('/'))))
 }
 
 /// Expands `$NAME` and `${NAME}`. Unset variables are left unchanged.
@@ -212,7 +237,7 @@ fn expand_variables(text: &str) -> Result<String, Error> {
         };
         let (name, reference_len) = braced.map_or_else(bare, |(name, _)| (name, name.len() + 2));
         match context.environment(name).filter(|_| !name.is_empty()) {
-            Some(value) => out.push_str(&value),
+            Some(value) => limits::append(&mut out, &[&value])?,
             None => out.extend(["$", after.get(..reference_len).unwrap_or_default()]),
         }
         rest = after.get(reference_len..).unwrap_or_default();

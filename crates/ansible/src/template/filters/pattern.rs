@@ -1,18 +1,28 @@
 //! Filters and tests with Python's regular expressions.
 
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+
 use minijinja::value::Value;
 use minijinja::{Environment, Error};
 
 use super::{FilterArgs, add_filter, add_test, invalid, text_of};
 use crate::pattern::{Pattern, RegexFlags};
+use crate::template::limits::{self, Size};
+
+/// The maximum number of compiled patterns that a thread keeps.
+const CACHED_PATTERNS_MAX: usize = 256;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "regex_replace", |value, args| {
         let text = text_of(value)?;
         let (pattern, replacement) = (args.text("pattern")?, args.text("replacement")?);
         let pattern = compile(&pattern.unwrap_or_default(), args)?;
-        let max_count =
-            args.integer("count")?.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+        let max_count = match args.integer("count")? {
+            None | Some(0) => usize::MAX,
+            Some(count) => usize::try_from(count).unwrap_or(0),
+        };
         let expected_count = args.integer("mandatory_count")?.unwrap_or(0);
         let (replaced, count) =
             replace(&pattern, &text, &replacement.unwrap_or_default(), max_count)?;
@@ -51,55 +61,69 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_test(env, "regex", |value, args| matches(value, args, None));
 }
 
-fn compile(pattern: &str, args: &mut FilterArgs) -> Result<Pattern, Error> {
+/// Compiles `pattern` with the flags in the next two arguments.
+fn compile(pattern: &str, args: &mut FilterArgs) -> Result<Rc<Pattern>, Error> {
+    compile_cached(pattern, flags(args)?)
+}
+
+fn flags(args: &mut FilterArgs) -> Result<RegexFlags, Error> {
     let ignore_case = args.flag("ignorecase", false)?;
-    let multi_line = args.flag("multiline", false)?;
-    Pattern::new(pattern, RegexFlags { ignore_case, multi_line, dot_all: false }).map_err(invalid)
+    Ok(RegexFlags { ignore_case, multi_line: args.flag("multiline", false)?, dot_all: false })
+}
+
+/// Compiles `pattern` once, although `select` and `map` use it for each item, and tasks for each host.
+fn compile_cached(pattern: &str, flags: RegexFlags) -> Result<Rc<Pattern>, Error> {
+    type Cache = HashMap<(String, bool, bool), Rc<Pattern>>;
+    thread_local! {
+        static CACHE: RefCell<Cache> = RefCell::default();
+    }
+    CACHE.with_borrow_mut(|cache| {
+        let key = (pattern.to_owned(), flags.ignore_case, flags.multi_line);
+        if let Some(compiled) = cache.get(&key) {
+            return Ok(Rc::clone(compiled));
+        }
+        if cache.len() >= CACHED_PATTERNS_MAX {
+            cache.clear();
+        }
+        let compiled = Rc::new(Pattern::new(pattern, flags).map_err(invalid)?);
+        Ok(Rc::clone(cache.entry(key).or_insert(compiled)))
+    })
 }
 
 /// Returns whether the text matches: anywhere, at its start, or in full, depending on `kind`.
 fn matches(value: &Value, args: &mut FilterArgs, kind: Option<&str>) -> Result<bool, Error> {
     let text = text_of(value)?;
-    let pattern = args.text("pattern")?.unwrap_or_default();
-    let pattern = compile(&pattern, args)?;
+    let pattern = args.next("pattern")?.unwrap_or_else(|| Value::from(""));
+    let (pattern, flags) = (super::string_of(&pattern)?, flags(args)?);
     let kind = match kind {
         Some(kind) => kind.to_owned(),
         None => args.text("match_type")?.unwrap_or_else(|| "search".to_owned()),
     };
-    let found = pattern.search(&text).map_err(invalid)?;
-    let found = found
-        .and_then(|found| found.get(0).map(|full_match| (full_match.start(), full_match.end())));
-    Ok(match kind.as_str() {
-        "match" => found.is_some_and(|(start, _)| start == 0),
-        "fullmatch" => found == Some((0, text.len())),
-        _ => found.is_some(),
-    })
+    match kind.as_str() {
+        "search" => compile_cached(pattern, flags)?.matches(&text),
+        "match" => compile_cached(pattern, flags)?
+            .search(&text)
+            .map(|found| found.and_then(|found| found.get(0)).is_some_and(|all| all.start() == 0)),
+        "fullmatch" => Pattern::anchored(pattern, flags).and_then(|whole| whole.matches(&text)),
+        _ => Err(format!("`match_type` must be search, match or fullmatch, not `{kind}`")),
+    }
+    .map_err(invalid)
 }
 
-/// Replaces up to `max_count` matches (all if 0) and returns the text and the number of
-/// replacements.
+/// Replaces up to `max_count` matches and returns the text and the number of replacements.
 fn replace(
     pattern: &Pattern,
     text: &str,
     replacement: &str,
     max_count: usize,
 ) -> Result<(String, usize), Error> {
-    if max_count == 0 {
-        return pattern.replace_all(text, replacement).map_err(invalid);
-    }
-    let all_captures = pattern.find_all(text).map_err(invalid)?;
-    let mut out = String::with_capacity(text.len());
-    let mut last = 0;
-    let mut count = 0;
-    for captures in all_captures.iter().take(max_count) {
-        let Some(full_match) = captures.get(0) else { continue };
-        out.push_str(text.get(last..full_match.start()).unwrap_or_default());
-        out.push_str(&crate::pattern::expand(captures, replacement));
-        last = full_match.end();
-        count += 1;
-    }
-    out.push_str(text.get(last..).unwrap_or_default());
-    Ok((out, count))
+    let (mut out, mut appended) = (String::with_capacity(text.len()), Ok(()));
+    let count = pattern.replace(text, replacement, max_count, |part| {
+        appended = limits::append(&mut out, &[part]);
+        appended.is_ok()
+    });
+    appended?;
+    Ok((out, count.map_err(invalid)?))
 }
 
 /// Returns the first match, the list of the requested groups (`'\\1'`), or none if there is no
@@ -145,16 +169,18 @@ fn find_all(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let multi_line = args.flag("multiline", false)?;
     let ignore_case = args.flag("ignorecase", false)?;
     let flags = RegexFlags { multi_line, ignore_case, dot_all: false };
-    let pattern = Pattern::new(&pattern, flags).map_err(invalid)?;
+    let pattern = compile_cached(&pattern, flags)?;
     let count = pattern.groups().count();
-    let found = pattern.find_all(&text).map_err(invalid)?;
-    let items = found.iter().map(|found| {
+    let mut size = Size::default();
+    let items = pattern.find_iter(&text).map(|found| {
+        let found = found.map_err(invalid)?;
         let group = |index: usize| Value::from(found.get(index).map_or("", |part| part.as_str()));
-        match count {
-            1 => group(0),
-            2 => group(1),
-            _ => Value::from(minijinja::value::Tuple::new((1..count).map(group).collect())),
-        }
+        let item = if count > 2 {
+            super::tuple((1..count).map(group).collect())
+        } else {
+            group(count - 1)
+        };
+        size.add_value(&item).map(|()| item)
     });
-    Ok(items.collect())
+    items.collect()
 }

@@ -7,11 +7,13 @@ use rand_mt::Mt;
 use sha2::{Digest as _, Sha512};
 
 use super::{FilterArgs, add_filter, invalid, items_of, text_of};
+use crate::template::operators::integer;
 use crate::template::scope::lookup_context;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "shuffle", |list, args| {
-        let seed = args.next("seed")?;
+        // Unlike `random`, Ansible's `shuffle` does not take 0 or `''` for a seed.
+        let seed = args.next("seed")?.filter(Value::is_true);
         let mut items = items_of(list)?;
         let mut rng = PythonRandom::new(seed.as_ref())?;
         for last in (1..items.len()).rev() {
@@ -23,15 +25,18 @@ pub(super) fn register(env: &mut Environment<'static>) {
 }
 
 fn random(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
-    let start = args.integer("start")?;
-    let step = args.integer("step")?.filter(|step| *step != 0).unwrap_or(1);
+    let start = args.integer("start")?.filter(|start| *start != 0);
+    let step = args.integer("step")?.filter(|step| *step != 0);
     let seed = args.next("seed")?;
     let mut rng = PythonRandom::new(seed.as_ref())?;
     if let Some(end) = value.as_i64().filter(|_| value.is_integer()) {
-        let start = start.unwrap_or(0);
+        let [start, end, step] = [start.unwrap_or(0), end, step.unwrap_or(1)].map(i128::from);
         let count = usize::try_from((end - start + step - step.signum()) / step).unwrap_or(0);
-        let index = i64::try_from(rng.below(count)?).unwrap_or(0);
-        return Ok(Value::from(start + index * step));
+        let index = i128::try_from(rng.below(count)?).ok();
+        return integer(index.map(|index| start + index * step));
+    }
+    if start.or(step).is_some() {
+        return Err(invalid("start and step can only be used with integer values"));
     }
     let items = items_of(value)?;
     let index = rng.below(items.len())?;
@@ -39,12 +44,12 @@ fn random(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
 }
 
 /// A random number generator: Python's Mersenne Twister if there is a seed, otherwise the system's.
-struct PythonRandom(Option<Mt>);
+pub(in crate::template) struct PythonRandom(Option<Mt>);
 
 impl PythonRandom {
     /// Seeds the generator as Python does: the seed becomes one big integer whose 32-bit words,
     /// least significant first, are the key.
-    fn new(seed: Option<&Value>) -> Result<Self, Error> {
+    pub(in crate::template) fn new(seed: Option<&Value>) -> Result<Self, Error> {
         let Some(seed) = seed.filter(|seed| !seed.is_none()) else { return Ok(Self(None)) };
         let number = if let Some(number) = seed.as_i64() {
             number.unsigned_abs().to_be_bytes().to_vec()
@@ -74,7 +79,7 @@ impl PythonRandom {
     }
 
     /// Returns a random number below `end`.
-    fn below(&mut self, end: usize) -> Result<usize, Error> {
+    pub(in crate::template) fn below(&mut self, end: usize) -> Result<usize, Error> {
         let highest =
             end.checked_ilog2().ok_or_else(|| invalid("cannot choose from an empty sequence"))?;
         loop {

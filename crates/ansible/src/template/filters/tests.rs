@@ -1,38 +1,23 @@
 //! Ansible's tests for versions, sets, files and task results.
 
 use std::cmp::Ordering;
-use std::path::Path;
 
 use k3sup_rs_core::vault;
 use minijinja::value::{Value, ValueKind};
 use minijinja::{Environment, Error};
 
-use super::{FilterArgs, add_test, invalid, is_yes, items_of, text_of};
+use super::paths::on_control_node;
+use super::{FilterArgs, add_test, invalid, items_of, text_of};
 use crate::template::lookup_context::PathMetadata;
-use crate::template::scope::lookup_context;
-use crate::template::version::{compare_loose, compare_python, compare_semantic};
+use crate::template::scope::{current_scope, lookup_context};
+use crate::template::version::VersionScheme;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     for name in ["version", "version_compare"] {
         add_test(env, name, version);
     }
     add_test(env, "truthy", truthy);
-    // In Python, a sequence is anything that has a length and supports `[…]`.
-    env.add_test("sequence", |value: &Value| {
-        matches!(
-            value.kind(),
-            ValueKind::Seq | ValueKind::Iterable | ValueKind::Map | ValueKind::String
-        )
-    });
-    add_test(env, "callable", |_, _| Ok(false));
     add_test(env, "falsy", |value, args| truthy(value, args).map(|truthy| !truthy));
-    add_test(env, "contains", |list, args| {
-        let item = args.required("value")?;
-        match (list.as_str(), item.as_str()) {
-            (Some(text), Some(part)) => Ok(text.contains(part)),
-            _ => items_of(list).map(|items| items.contains(&item)),
-        }
-    });
     for name in ["subset", "issubset"] {
         add_test(env, name, |left, args| contains_all(&args.required("b")?, left));
     }
@@ -47,23 +32,17 @@ pub(super) fn register(env: &mut Environment<'static>) {
     results(env);
     files(env);
     add_test(env, "vault_encrypted", |value, _| {
-        Ok(value.as_str().is_some_and(|text| vault::is_encrypted(text.as_bytes())))
+        let Some(text) = value.as_str() else { return Ok(false) };
+        // A `!vault` variable has been decrypted by the time that a test sees it.
+        let was_decrypted =
+            current_scope()?.state.is_secret() && lookup_context()?.is_from_vault(text);
+        Ok(was_decrypted || vault::is_encrypted(text.as_bytes()))
     });
     add_test(env, "vaulted_file", |path, _| {
-        let path = text_of(path)?;
-        let bytes = lookup_context()?.read(Path::new(&path)).map_err(invalid)?;
+        let bytes = lookup_context()?.read(&on_control_node(path)?).map_err(invalid)?;
         let bytes = bytes.ok_or_else(|| invalid(format!("{path} does not exist")))?;
         Ok(vault::is_encrypted(&bytes))
     });
-    add_test(env, "uri", |value, args| address(value, args, true));
-    add_test(env, "url", |value, args| {
-        let text = text_of(value)?;
-        let has_host = text
-            .split_once("://")
-            .is_some_and(|(_, rest)| !rest.starts_with('/') && !rest.is_empty());
-        Ok(address(value, args, false)? && has_host)
-    });
-    add_test(env, "urn", |value, _| Ok(text_of(value)?.to_lowercase().starts_with("urn:")));
 }
 
 /// Registers the tests on task results.
@@ -76,7 +55,7 @@ fn results(env: &mut Environment<'static>) {
     }
     for name in ["changed", "change"] {
         add_test(env, name, |result, _| {
-            if !result.get_attr("changed")?.is_undefined() {
+            if field(result, "changed")?.is_some() {
                 return flag(result, "changed");
             }
             let results = result.get_attr("results")?;
@@ -92,15 +71,15 @@ fn results(env: &mut Environment<'static>) {
         flag(result, "unreachable").map(|unreachable| !unreachable)
     });
     add_test(env, "timedout", |result, _| {
-        let timedout = result.get_attr("timedout")?;
+        let timedout = field(result, "timedout")?.unwrap_or_default();
         Ok(timedout.kind() == ValueKind::Map && flag(&timedout, "period")?)
     });
     // A task that is not asynchronous counts as started and finished.
     add_test(env, "started", |result, _| {
-        Ok(result.get_attr("started")?.is_undefined() || flag(result, "started")?)
+        Ok(field(result, "started")?.is_none_or(|value| value.is_true()))
     });
     add_test(env, "finished", |result, _| {
-        Ok(result.get_attr("finished")?.is_undefined() || flag(result, "finished")?)
+        Ok(field(result, "finished")?.is_none_or(|value| value.is_true()))
     });
 }
 
@@ -122,30 +101,27 @@ fn files(env: &mut Environment<'static>) {
     add_test(env, "exists", |path, _| at(path, |entry| entry.id != (0, 0)));
     add_test(env, "link_exists", |path, _| at(path, |_| true));
     for name in ["abs", "is_abs"] {
-        add_test(env, name, |path, _| Ok(text_of(path)?.starts_with('/')));
+        add_test(env, name, |path, _| Ok(super::string_of(path)?.starts_with('/')));
     }
     for name in ["same_file", "is_same_file"] {
         add_test(env, name, |path, args| {
-            let other = args.required_text("other")?;
-            let outside = lookup_context()?;
-            let id = |path: &str| outside.look(Path::new(path)).map(|entry| entry.id);
-            Ok(id(&text_of(path)?).is_some_and(|one| id(&other) == Some(one)))
+            let id = |path: &Value| {
+                let entry = lookup_context()?.look(&on_control_node(path)?);
+                entry.map(|entry| entry.id).ok_or_else(|| invalid(format!("{path} does not exist")))
+            };
+            Ok(id(path)? == id(&args.required("f2")?)?)
         });
     }
 }
 
 fn at(path: &Value, holds: impl Fn(&PathMetadata) -> bool) -> Result<bool, Error> {
-    Ok(lookup_context()?.look(Path::new(&text_of(path)?)).is_some_and(|entry| holds(&entry)))
+    Ok(lookup_context()?.look(&on_control_node(path)?).is_some_and(|entry| holds(&entry)))
 }
 
 fn truthy(value: &Value, args: &mut FilterArgs) -> Result<bool, Error> {
     let convert = args.flag("convert_bool", false)?;
     Ok(match value.as_str() {
-        Some(text) if convert => {
-            let is_no =
-                matches!(text.to_lowercase().as_str(), "no" | "off" | "false" | "0" | "n" | "f");
-            is_yes(text) || (!is_no && !text.is_empty())
-        }
+        Some(text) if convert => super::parse_boolean(text).unwrap_or(!text.is_empty()),
         _ => value.is_true(),
     })
 }
@@ -155,40 +131,41 @@ fn contains_all(all: &Value, some: &Value) -> Result<bool, Error> {
     Ok(items_of(some)?.iter().all(|item| all.contains(item)))
 }
 
-/// Returns a flag of a task's result. A missing flag is false.
-fn flag(result: &Value, name: &str) -> Result<bool, Error> {
+/// Returns a field of a task's result.
+fn field(result: &Value, name: &str) -> Result<Option<Value>, Error> {
     if result.kind() != ValueKind::Map {
-        return Err(invalid(format!("expected a task's result, found a {}", result.kind())));
+        let found = super::type_name(result);
+        return Err(invalid(format!(
+            "the test expects a dictionary, a task's result, not {found}"
+        )));
     }
-    let value = result.get_attr(name)?;
-    Ok(!value.is_undefined() && value.is_true())
+    Ok(Some(result.get_attr(name)?).filter(|value| !value.is_undefined()))
 }
 
-/// Returns whether a string is a URI with one of the given schemes.
-fn address(value: &Value, args: &mut FilterArgs, any: bool) -> Result<bool, Error> {
-    let text = text_of(value)?;
-    let scheme = text.split_once(':').map(|(scheme, _)| scheme.to_lowercase()).unwrap_or_default();
-    let schemes = args.next("schemes")?;
-    let schemes = schemes.map(|schemes| items_of(&schemes)).transpose()?.unwrap_or_default();
-    let is_wanted = schemes.is_empty() || schemes.contains(&Value::from(scheme.as_str()));
-    Ok(is_wanted && (any || !scheme.is_empty()))
+/// Returns a flag of a task's result. A missing flag is false.
+fn flag(result: &Value, name: &str) -> Result<bool, Error> {
+    Ok(field(result, name)?.is_some_and(|value| value.is_true()))
 }
 
 fn version(value: &Value, args: &mut FilterArgs) -> Result<bool, Error> {
-    let other = args.required_text("version")?;
+    let other = args.required("version")?;
     let operator = args.text("operator")?.unwrap_or_else(|| "==".to_owned());
-    let strict = args.flag("strict", false)?;
-    let kind = args.text("version_type")?;
-    let left = text_of(value)?;
-    if left.is_empty() || other.is_empty() {
-        return Err(invalid("a version cannot be empty"));
-    }
-    let order = match kind.as_deref() {
-        None | Some("loose") if !strict => compare_loose(&left, &other),
-        None | Some("strict" | "pep440") => compare_python(&left, &other),
-        Some("semver" | "semantic") => compare_semantic(&left, &other),
-        Some(kind) => return Err(invalid(format!("unknown version type `{kind}`"))),
+    let strict = args.next("strict")?.filter(|strict| !strict.is_none());
+    let scheme = match (strict, args.text("version_type")?) {
+        (Some(_), Some(_)) => {
+            return Err(invalid("cannot specify both `strict` and `version_type`"));
+        }
+        (Some(strict), None) if strict.is_true() => VersionScheme::Strict,
+        (_, Some(name)) => VersionScheme::from_name(&name).map_err(invalid)?,
+        _ => VersionScheme::Loose,
     };
+    if !value.is_true() {
+        return Err(invalid("the input version value cannot be empty"));
+    }
+    if !other.is_true() {
+        return Err(invalid("the version parameter to compare against cannot be empty"));
+    }
+    let order = scheme.compare(&text_of(value)?, &text_of(&other)?).map_err(invalid)?;
     match operator.as_str() {
         "==" | "=" | "eq" => Ok(order == Ordering::Equal),
         "!=" | "<>" | "ne" => Ok(order != Ordering::Equal),

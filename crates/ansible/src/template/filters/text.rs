@@ -1,16 +1,26 @@
 //! String filters, and filters that choose between values.
 
 use minijinja::value::{Kwargs, Rest, Value, ValueKind};
-use minijinja::{Environment, Error, ErrorKind};
+use minijinja::{Environment, Error, State};
 
-use super::{FilterArgs, add_filter, invalid, is_yes, text_of};
+use super::{FilterArgs, add_filter, invalid, is_time, names_of, string_of, text_of};
+use crate::template::limits;
+use crate::template::printf::printf;
 
 pub(super) fn register(env: &mut Environment<'static>) {
-    for name in ["default", "d", "ansible.builtin.default", "ansible.builtin.d"] {
+    register_choices(env);
+    register_conversions(env);
+    register_layout(env);
+}
+
+/// Registers the filters that choose between values.
+fn register_choices(env: &mut Environment<'static>) {
+    for name in names_of("default").into_iter().chain(names_of("d")) {
         env.add_filter(name, default);
     }
-    env.add_filter("mandatory", mandatory);
-    env.add_filter("ansible.builtin.mandatory", mandatory);
+    for name in names_of("mandatory") {
+        env.add_filter(name, mandatory);
+    }
     add_filter(env, "bool", |value, _| Ok(Value::from(to_bool(value))));
     add_filter(env, "ternary", |value, args| {
         // The branch that is not chosen may be undefined.
@@ -24,30 +34,48 @@ pub(super) fn register(env: &mut Environment<'static>) {
             _ => no,
         })
     });
+}
+
+/// Registers the filters that convert or escape text.
+fn register_conversions(env: &mut Environment<'static>) {
+    for name in names_of("string") {
+        env.add_filter(name, |state: &State<'_, '_>, value: &Value| to_string(state, value));
+    }
+    add_filter(env, "safe", |value, _| text_of(value).map(Value::from_safe_string));
+    add_filter(env, "upper", |value, _| Ok(Value::from(text_of(value)?.to_uppercase())));
+    add_filter(env, "lower", |value, _| Ok(Value::from(text_of(value)?.to_lowercase())));
+    add_filter(env, "title", |value, _| {
+        Ok(minijinja::filters::title(text_of(value)?.into()).into())
+    });
+    add_filter(env, "capitalize", |value, _| {
+        let text = text_of(value)?;
+        let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
+        Ok(Value::from(first.to_uppercase() + &rest.to_lowercase()))
+    });
+    add_filter(env, "trim", |value, args| {
+        let text = text_of(value)?;
+        Ok(Value::from(match args.text("chars")? {
+            Some(chars) => text.trim_matches(|letter| chars.contains(letter)),
+            None => text.trim(),
+        }))
+    });
+    add_filter(env, "format", |value, args| {
+        let (mut operands, named) = (args.rest(), args.all_named()?);
+        match (operands.is_empty(), named.is_empty()) {
+            (_, true) => {}
+            (true, false) => operands.push(Value::from_pairs(named)),
+            (false, false) => {
+                return Err(invalid("`format` takes positional or keyword arguments, not both"));
+            }
+        }
+        printf(&text_of(value)?, &operands).map(Value::from)
+    });
     add_filter(env, "quote", |value, _| {
         let text = if value.is_none() { String::new() } else { text_of(value)? };
         shell_quote(&text).map(Value::from)
     });
     add_filter(env, "type_debug", |value, _| Ok(Value::from(type_name(value))));
-    add_filter(env, "comment", comment);
-    add_filter(env, "split", |value, args| {
-        let text = text_of(value)?;
-        let separator = args.text("sep")?;
-        let max_splits =
-            args.integer("maxsplit")?.and_then(|max_splits| usize::try_from(max_splits).ok());
-        Ok(split(&text, separator.as_deref(), max_splits).into_iter().map(Value::from).collect())
-    });
-    add_filter(env, "center", |value, args| {
-        let text = text_of(value)?;
-        let width =
-            args.integer("width")?.and_then(|width| usize::try_from(width).ok()).unwrap_or(80);
-        let padding = width.saturating_sub(text.chars().count());
-        // Python puts the odd space on the left if the width is odd.
-        let left = padding / 2 + (padding & width & 1);
-        Ok(Value::from(format!("{}{text}{}", " ".repeat(left), " ".repeat(padding - left))))
-    });
-    add_filter(env, "truncate", truncate);
-    add_filter(env, "wordwrap", wordwrap);
+    add_filter(env, "split", |value, args| split(string_of(value)?, args, false));
     add_filter(env, "wordcount", |value, _| {
         let text = text_of(value)?;
         let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
@@ -56,6 +84,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "filesizeformat", |value, args| {
         let binary = args.flag("binary", false)?;
         let size = text_of(value)?
+            .trim()
             .parse()
             .map_err(|_| invalid("the input of `filesizeformat` must be a number"))?;
         Ok(Value::from(minijinja_contrib::filters::filesizeformat(size, Some(binary))))
@@ -67,6 +96,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let space = args.flag("autospace", true)?;
         let mut parts = Vec::new();
         for (key, value) in super::pairs_of(value)? {
+            if string_of(&key)?.contains(|c: char| c.is_ascii_whitespace() || "/>=".contains(c)) {
+                return Err(invalid(format!("`{key}` is not a valid attribute name")));
+            }
             if !value.is_none() && !value.is_undefined() {
                 parts.push(format!("{key}=\"{}\"", escaped(&text_of(&value)?)));
             }
@@ -75,38 +107,76 @@ pub(super) fn register(env: &mut Environment<'static>) {
         Ok(Value::from(format!("{start}{}", parts.join(" "))))
     });
     add_filter(env, "forceescape", |value, _| {
-        text_of(value).map(|text| Value::from(escaped(&text)))
+        text_of(value).map(|text| Value::from_safe_string(escaped(&text)))
     });
     for name in ["escape", "e"] {
-        add_filter(env, name, |value, _| text_of(value).map(|text| Value::from(escaped(&text))));
+        add_filter(env, name, |value, _| {
+            let text = text_of(value)?;
+            Ok(Value::from_safe_string(if value.is_safe() { text } else { escaped(&text) }))
+        });
     }
-    add_filter(env, "replace", |value, args| {
-        let (old, new) = (args.required_text("old")?, args.required_text("new")?);
-        let count = args.integer("count")?.and_then(|count| usize::try_from(count).ok());
-        Ok(Value::from(text_of(value)?.replacen(&old, &new, count.unwrap_or(usize::MAX))))
+    add_filter(env, "replace", |value, args| replace(&text_of(value)?, args));
+}
+
+/// Registers the filters that pad, indent or cut text.
+fn register_layout(env: &mut Environment<'static>) {
+    add_filter(env, "center", |value, args| {
+        center(&text_of(value)?, args.size("width")?.unwrap_or(80), " ").map(Value::from)
     });
+    add_filter(env, "comment", comment);
     add_filter(env, "indent", indent);
-    add_filter(env, "urldecode", |value, _| {
-        text_of(value).map(|text| Value::from(url_decode(&text)))
-    });
-    add_filter(env, "urlencode", |value, _| {
-        if let Some(text) = value.as_str() {
-            return Ok(Value::from(url_encode(text, false)));
-        }
-        let pairs = match value.kind() {
-            ValueKind::Map => super::pairs_of(value)?,
-            ValueKind::Seq | ValueKind::Iterable => {
-                let pair =
-                    |pair: Value| Ok((pair.get_item_by_index(0)?, pair.get_item_by_index(1)?));
-                value.try_iter()?.map(pair).collect::<Result<_, Error>>()?
-            }
-            _ => return Ok(Value::from(url_encode(&text_of(value)?, false))),
+    add_filter(env, "truncate", truncate);
+}
+
+/// Converts `value` to a string. The result of an `if` without `else` may be undefined, and is empty.
+pub(in crate::template) fn to_string(state: &State<'_, '_>, value: &Value) -> Result<Value, Error> {
+    match value.kind() {
+        ValueKind::String | ValueKind::Undefined => minijinja::filters::string(state, value),
+        _ => text_of(value).map(Value::from),
+    }
+}
+
+/// Implements Python's `str.center`, which puts the odd character on the left if `width` is odd.
+pub(in crate::template) fn center(text: &str, width: usize, fill: &str) -> Result<String, Error> {
+    let padding = width.saturating_sub(text.chars().count());
+    limits::check_padding(padding.saturating_mul(fill.len()))?;
+    let left = padding / 2 + (padding & width & 1);
+    Ok(format!("{}{text}{}", fill.repeat(left), fill.repeat(padding - left)))
+}
+
+/// Implements Python's `str.replace(old, new, count=-1)`.
+pub(in crate::template) fn replace(text: &str, args: &mut FilterArgs) -> Result<Value, Error> {
+    let (old, new) = (text_of(&args.required("old")?)?, text_of(&args.required("new")?)?);
+    let count = args.integer("count")?.and_then(|count| usize::try_from(count).ok());
+    replace_within_limit(text, &old, &new, count.unwrap_or(usize::MAX)).map(Value::from)
+}
+
+fn replace_within_limit(text: &str, old: &str, new: &str, count: usize) -> Result<String, Error> {
+    if let Some(growth) = new.len().checked_sub(old.len()) {
+        let added = text.matches(old).take(count).count().saturating_mul(growth);
+        limits::check_text(text.len().saturating_add(added))?;
+    }
+    Ok(text.replacen(old, new, count))
+}
+
+/// Implements Python's `str.splitlines`.
+pub(in crate::template) fn split_lines(
+    mut text: &str,
+    keep_ends: bool,
+) -> impl Iterator<Item = &str> {
+    let is_break =
+        |c: char| matches!(c, '\n'..='\r' | '\x1c'..='\x1e' | '\u{85}' | '\u{2028}' | '\u{2029}');
+    std::iter::from_fn(move || {
+        let (line, rest) = text.split_at(text.find(is_break).unwrap_or(text.len()));
+        let ending = if rest.starts_with("\r\n") {
+            2
+        } else {
+            rest.chars().next().map_or(0, char::len_utf8)
         };
-        let part = |value: &Value| text_of(value).map(|text| url_encode(&text, true));
-        let pairs = pairs.iter().map(|(key, value)| Ok(format!("{}={}", part(key)?, part(value)?)));
-        Ok(Value::from(pairs.collect::<Result<Vec<_>, Error>>()?.join("&")))
-    });
-    add_filter(env, "urlsplit", urlsplit);
+        let (with_ending, rest) = text.split_at(line.len() + ending);
+        text = rest;
+        (!with_ending.is_empty()).then_some(if keep_ends { with_ending } else { line })
+    })
 }
 
 /// Implements Jinja's `indent(width=4, first=false, blank=false)`.
@@ -115,19 +185,14 @@ fn indent(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let (first, blank) = (args.flag("first", false)?, args.flag("blank", false)?);
     let prefix = match width.as_str() {
         Some(text) => text.to_owned(),
-        None => " ".repeat(width.as_usize().unwrap_or(4).min(1000)),
+        None => limits::repeat(" ", usize::try_from(i64::try_from(width)?).unwrap_or(0))?,
     };
-    let text = text_of(value)?;
+    let text = format!("{}\n", string_of(value)?);
     let mut out = String::with_capacity(text.len());
-    for (index, line) in text.split('\n').enumerate() {
-        if index > 0 {
-            out.push('\n');
-        }
+    for (index, line) in split_lines(&text, false).enumerate() {
         let is_indented = if index == 0 { first } else { blank || !line.is_empty() };
-        if is_indented {
-            out.push_str(&prefix);
-        }
-        out.push_str(line);
+        let newline = if index > 0 { "\n" } else { "" };
+        limits::append(&mut out, &[newline, if is_indented { &prefix } else { "" }, line])?;
     }
     Ok(Value::from(out))
 }
@@ -143,10 +208,12 @@ fn default(value: Value, rest: Rest<Value>, named: Kwargs) -> Result<Value, Erro
     Ok(if is_missing { fallback.unwrap_or_else(|| Value::from("")) } else { value })
 }
 
-fn mandatory(value: Value, message: Option<String>) -> Result<Value, Error> {
+fn mandatory(value: Value, rest: Rest<Value>, named: Kwargs) -> Result<Value, Error> {
+    let mut args = FilterArgs::new(rest.0, named);
+    let message = args.text("msg")?;
+    args.finish()?;
     if value.is_undefined() {
-        let message = message.unwrap_or_else(|| "a mandatory variable is not defined".to_owned());
-        return Err(Error::new(ErrorKind::InvalidOperation, message));
+        return Err(invalid(message.as_deref().unwrap_or("a mandatory variable is not defined")));
     }
     Ok(value)
 }
@@ -156,7 +223,9 @@ fn mandatory(value: Value, message: Option<String>) -> Result<Value, Error> {
 fn to_bool(value: &Value) -> bool {
     match value.kind() {
         ValueKind::Bool => value.is_true(),
-        ValueKind::String => value.as_str().is_some_and(is_yes),
+        ValueKind::String => value.as_str().is_some_and(|text| {
+            ["yes", "on", "true", "1"].iter().any(|word| text.eq_ignore_ascii_case(word))
+        }),
         ValueKind::Number => *value == Value::from(1),
         _ => false,
     }
@@ -175,7 +244,8 @@ pub(in crate::template) fn shell_quote(text: &str) -> Result<String, Error> {
     })
 }
 
-fn type_name(value: &Value) -> &'static str {
+/// Returns the name of the Python type that corresponds to `value`.
+pub(in crate::template) fn type_name(value: &Value) -> &'static str {
     match value.kind() {
         ValueKind::Undefined => "Undefined",
         ValueKind::None => "NoneType",
@@ -187,35 +257,51 @@ fn type_name(value: &Value) -> &'static str {
         ValueKind::Seq if value.is_tuple() => "tuple",
         ValueKind::Seq | ValueKind::Iterable => "list",
         ValueKind::Map => "dict",
+        _ if is_time(value) => "datetime",
         _ => "object",
     }
 }
 
-/// Implements Python's `str.split`. Without a separator, it splits at runs of whitespace.
+/// Implements Python's `str.split(sep=None, maxsplit=-1)`, and `rsplit` if `from_end` is set.
+/// Without a separator, it splits at runs of whitespace.
 pub(in crate::template) fn split(
     text: &str,
-    separator: Option<&str>,
-    max_splits: Option<usize>,
-) -> Vec<String> {
-    let pieces = max_splits.map_or(usize::MAX, |max_splits| max_splits.saturating_add(1));
-    if let Some(separator) = separator.filter(|separator| !separator.is_empty()) {
-        return text.splitn(pieces, separator).map(str::to_owned).collect();
+    args: &mut FilterArgs,
+    from_end: bool,
+) -> Result<Value, Error> {
+    let separator = args.text("sep")?;
+    let max_splits = args.integer("maxsplit")?.and_then(|count| usize::try_from(count).ok());
+    let pieces = max_splits.map_or(usize::MAX, |count| count.saturating_add(1));
+    let (mut rest, mut remaining) = (text, pieces);
+    let words = std::iter::from_fn(|| {
+        remaining = remaining.checked_sub(1)?;
+        let trimmed = if from_end { rest.trim_end() } else { rest.trim_start() };
+        let halves = match (remaining, from_end) {
+            (0, _) => None,
+            (_, true) => trimmed.rsplit_once(char::is_whitespace).map(|(rest, word)| (word, rest)),
+            (_, false) => trimmed.split_once(char::is_whitespace),
+        };
+        let word;
+        (word, rest) = halves.unwrap_or((trimmed, ""));
+        Some(word).filter(|word| !word.is_empty())
+    });
+    let mut parts = match separator.as_deref() {
+        None => limits::collect(words)?,
+        Some("") => return Err(invalid("the separator is empty")),
+        Some(separator) if from_end => limits::collect(text.rsplitn(pieces, separator))?,
+        Some(separator) => limits::collect(text.splitn(pieces, separator))?,
+    };
+    if from_end {
+        parts.reverse();
     }
-    let mut parts = Vec::new();
-    let mut rest = text.trim_start();
-    while !rest.is_empty() {
-        let end = rest.find(char::is_whitespace).filter(|_| parts.len() + 1 < pieces);
-        let (word, tail) = rest.split_at(end.unwrap_or(rest.len()));
-        parts.push(word.to_owned());
-        rest = tail.trim_start();
-    }
-    parts
+    Ok(parts.into_iter().map(Value::from).collect())
 }
 
 /// Formats text as a comment in the style of a language.
 fn comment(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
-    let text = text_of(value)?;
+    let text = string_of(value)?;
     let style = args.text("style")?.unwrap_or_else(|| "plain".to_owned());
+    args.keywords_only()?;
     let (beginning, decoration, end) = match style.as_str() {
         "plain" => ("", "# ", ""),
         "erlang" => ("", "% ", ""),
@@ -240,26 +326,25 @@ fn comment(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         (part("newline", "\n")?, part("beginning", beginning)?, part("end", end)?);
     let prefix = part("prefix", decoration.trim_end())?;
     let postfix = part("postfix", decoration.trim_end())?;
-    let mut count = |name: &str| -> Result<usize, Error> {
-        Ok(args.integer(name)?.and_then(|count| usize::try_from(count).ok()).unwrap_or(1).min(1000))
-    };
-    let (before, after) = (count("prefix_count")?, count("postfix_count")?);
+    let before = args.size("prefix_count")?.unwrap_or(1);
+    let after = args.size("postfix_count")?.unwrap_or(1);
     let mut out = String::new();
     if !beginning.is_empty() {
         out.extend([beginning.as_str(), newline.as_str()]);
     }
     if !prefix.is_empty() {
         let line = if prefix == newline { newline.clone() } else { format!("{prefix}{newline}") };
-        out.push_str(&line.repeat(before));
+        out.push_str(&limits::repeat(&line, before)?);
     }
     let lines =
-        format!("{decoration}{}", text.replace(&newline, &format!("{newline}{decoration}")));
+        replace_within_limit(text, &newline, &format!("{newline}{decoration}"), usize::MAX)?;
+    let lines = format!("{decoration}{lines}");
     // An empty line gets no trailing space.
     out.push_str(&lines.replace(
         &format!("{decoration}{newline}"),
         &format!("{}{newline}", decoration.trim_end()),
     ));
-    out.push_str(&format!("{newline}{postfix}").repeat(after));
+    out.push_str(&limits::repeat(&format!("{newline}{postfix}"), after)?);
     if !end.is_empty() {
         out.extend([newline.as_str(), end.as_str()]);
     }
@@ -268,15 +353,15 @@ fn comment(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
 
 /// Implements Jinja's `truncate(length=255, killwords=false, end='...', leeway=5)`.
 fn truncate(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
-    let text = text_of(value)?;
-    let size = |number: Option<i64>, fallback: usize| {
-        number.and_then(|number| usize::try_from(number).ok()).unwrap_or(fallback)
-    };
-    let length = size(args.integer("length")?, 255);
+    let text = string_of(value)?;
+    let length = args.size("length")?.unwrap_or(255);
     let kill_words = args.flag("killwords", false)?;
     let end = args.text("end")?.unwrap_or_else(|| "...".to_owned());
-    let leeway = size(args.integer("leeway")?, 5);
-    if text.chars().count() <= length + leeway {
+    let leeway = args.size("leeway")?.unwrap_or(5);
+    if length < end.chars().count() {
+        return Err(invalid("the `length` of `truncate` is less than that of its `end`"));
+    }
+    if text.chars().count() <= length.saturating_add(leeway) {
         return Ok(Value::from(text));
     }
     let truncated: String = text.chars().take(length.saturating_sub(end.chars().count())).collect();
@@ -285,39 +370,6 @@ fn truncate(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         _ => &truncated,
     };
     Ok(Value::from(format!("{truncated}{end}")))
-}
-
-/// Implements Jinja's `wordwrap(width=79, break_long_words=true, wrapstring='\n')`.
-fn wordwrap(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
-    let text = text_of(value)?;
-    let width =
-        args.integer("width")?.and_then(|width| usize::try_from(width).ok()).unwrap_or(79).max(1);
-    let break_words = args.flag("break_long_words", true)?;
-    let newline = args.text("wrapstring")?.unwrap_or_else(|| "\n".to_owned());
-    args.flag("break_on_hyphens", true)?;
-    let mut lines: Vec<String> = Vec::new();
-    for paragraph in text.lines() {
-        let mut line = String::new();
-        let mut length = 0;
-        for word in paragraph.split(' ') {
-            let mut word: Vec<char> = word.chars().collect();
-            if length > 0 && length + 1 + word.len() > width {
-                lines.push(std::mem::take(&mut line));
-                length = 0;
-            }
-            while break_words && word.len() > width {
-                lines.push(word.drain(..width).collect());
-            }
-            if length > 0 {
-                line.push(' ');
-                length += 1;
-            }
-            length += word.len();
-            line.extend(word);
-        }
-        lines.push(line);
-    }
-    Ok(Value::from(lines.join(&newline)))
 }
 
 fn escaped(text: &str) -> String {
@@ -333,94 +385,4 @@ fn escaped(text: &str) -> String {
         }
     }
     out
-}
-
-/// Percent-encodes `text` for a URL. In a query, `/` is also escaped and a space becomes `+`.
-fn url_encode(text: &str, in_query: bool) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'/' if !in_query => out.push('/'),
-            b' ' if in_query => out.push('+'),
-            b'_' | b'.' | b'-' | b'~' => out.push(char::from(byte)),
-            _ if byte.is_ascii_alphanumeric() => out.push(char::from(byte)),
-            _ => {
-                out.push('%');
-                out.push_str(&hex::encode_upper([byte]));
-            }
-        }
-    }
-    out
-}
-
-/// Decodes percent escapes such as `%20`, and `+`.
-fn url_decode(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut index = 0;
-    while let Some(byte) = bytes.get(index) {
-        let escaped = bytes.get(index + 1..index + 3).filter(|_| *byte == b'%');
-        let escaped = escaped.and_then(|digits| std::str::from_utf8(digits).ok());
-        if let Some(byte) = escaped.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            out.push(byte);
-            index += 3;
-        } else {
-            out.push(if *byte == b'+' { b' ' } else { *byte });
-            index += 1;
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
-}
-
-/// Returns the components of a URL, or the requested one.
-fn urlsplit(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
-    let url = text_of(value)?;
-    let (rest, fragment) = url.split_once('#').unwrap_or((&url, ""));
-    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let is_scheme = |text: &&(&str, &str)| {
-        text.0.starts_with(|c: char| c.is_ascii_alphabetic())
-            && text.0.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
-    };
-    let scheme = rest.split_once(':');
-    let (scheme, rest) = scheme.as_ref().filter(is_scheme).copied().unwrap_or(("", rest));
-    let (netloc, path) = match rest.strip_prefix("//") {
-        Some(rest) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
-        None => ("", rest),
-    };
-    let (login, server) = netloc.rsplit_once('@').map_or((None, netloc), |(a, b)| (Some(a), b));
-    let (user, password) = match login {
-        Some(login) => {
-            login.split_once(':').map_or((Some(login), None), |(a, b)| (Some(a), Some(b)))
-        }
-        None => (None, None),
-    };
-    let (host, port) = match server.strip_prefix('[').and_then(|inner| inner.split_once(']')) {
-        Some((host, port)) => (host, port.strip_prefix(':')),
-        None => server.split_once(':').map_or((server, None), |(host, port)| (host, Some(port))),
-    };
-    let text = |text: Option<&str>| text.map_or_else(|| Value::from(()), Value::from);
-    let parts = [
-        ("fragment", Value::from(fragment)),
-        ("hostname", text(Some(host.to_lowercase().as_str()).filter(|host| !host.is_empty()))),
-        ("netloc", Value::from(netloc)),
-        ("password", text(password)),
-        ("path", Value::from(path)),
-        (
-            "port",
-            port.and_then(|port| port.parse::<u16>().ok())
-                .map_or_else(|| Value::from(()), Value::from),
-        ),
-        ("query", Value::from(query)),
-        ("scheme", Value::from(scheme.to_lowercase())),
-        ("username", text(user)),
-    ];
-    match args.text("query")?.filter(|part| !part.is_empty()) {
-        Some(component) => {
-            let entry = parts.into_iter().find(|(name, _)| *name == component);
-            entry
-                .map(|(_, value)| value)
-                .ok_or_else(|| invalid(format!("unknown URL component `{component}`")))
-        }
-        None => Ok(Value::from_pairs(parts)),
-    }
 }

@@ -1,70 +1,115 @@
 //! Date and time functions: `now()`, `strftime`, `to_datetime`, and the difference of two times.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
-use chrono::format::{Item, StrftimeItems};
-use chrono::{
-    DateTime, Datelike, FixedOffset, NaiveDate, NaiveDateTime, Offset, TimeDelta, Timelike, Utc,
-};
-use minijinja::value::{DynObject, Kwargs, Object, ObjectRepr, Value};
+use chrono::format::{Item, Parsed, StrftimeItems};
+use chrono::{DateTime, Datelike, FixedOffset, NaiveDateTime, Offset, TimeDelta, Timelike, Utc};
+use minijinja::value::{DynObject, Kwargs, Object, ObjectRepr, Rest, Value};
 use minijinja::{Environment, Error, ErrorKind, State};
 
-use super::{FilterArgs, add_filter, invalid, text_of};
-use crate::template::lenient::MINUS;
+use super::{FilterArgs, add_filter, invalid, string_of, text_of};
+use crate::template::limits;
 use crate::template::scope::lookup_context;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "strftime", |format, args| {
         let second = args.next("second")?.filter(|second| !second.is_none());
         let utc = args.flag("utc", false)?;
-        let now = now()?;
         let time = match second {
             Some(second) => {
                 let second = text_of(&second)?;
-                let parsed = second.parse::<f64>().ok().and_then(moment);
-                parsed.ok_or_else(|| invalid(format!("`{second}` is not a Unix timestamp")))?
+                let parsed = second.trim().parse::<f64>().ok().and_then(moment);
+                parsed.ok_or_else(|| {
+                    invalid(format!(
+                        "Invalid value for epoch value: `{second}` is not a Unix timestamp"
+                    ))
+                })?
             }
-            None => now.to_utc(),
+            None => now()?.to_utc(),
         };
-        let offset = if utc { Utc.fix() } else { *now.offset() };
-        format_time(&text_of(format)?, time.with_timezone(&offset)).map(Value::from)
+        let offset = if utc { Utc.fix() } else { local_offset(time)? };
+        format_time(string_of(format)?, time.with_timezone(&offset)).map(Value::from)
     });
     add_filter(env, "to_datetime", |value, args| {
         let format = args.text("format")?.unwrap_or_else(|| "%Y-%m-%d %H:%M:%S".to_owned());
-        let text = text_of(value)?;
-        let with_offset = DateTime::parse_from_str(&text, &format).map(|time| time.naive_local());
-        let time =
-            with_offset.or_else(|_| NaiveDateTime::parse_from_str(&text, &format)).or_else(|_| {
-                NaiveDate::parse_from_str(&text, &format)
-                    .map(|day| day.and_time(chrono::NaiveTime::MIN))
-            });
-        time.map(|time| Value::from_object(DateTimeValue(time)))
-            .map_err(|_| invalid(format!("`{text}` does not match the time format `{format}`")))
+        let text = string_of(value)?;
+        parse_time(text, &format)
+            .map(Value::from_object)
+            .ok_or_else(|| invalid(format!("`{text}` does not match the time format `{format}`")))
     });
-    env.add_function("now", |named: Kwargs| {
-        let mut args = FilterArgs::new(Vec::new(), named);
+    env.add_function("now", |rest: Rest<Value>, named: Kwargs| {
+        let mut args = FilterArgs::new(rest.0, named);
         let (utc, format) = (args.flag("utc", false)?, args.text("fmt")?);
         args.finish()?;
         let now = now()?;
         let now = if utc { now.with_timezone(&Utc.fix()) } else { now };
         match format {
             Some(format) => format_time(&format, now).map(Value::from),
-            None => Ok(Value::from_object(DateTimeValue(now.naive_local()))),
+            None => Ok(Value::from_object(DateTimeValue(now.naive_local(), None))),
         }
     });
-    env.add_function(MINUS, |left: Value, right: Value| {
-        let moment =
-            |value: &Value| value.downcast_object_ref::<DateTimeValue>().map(|moment| moment.0);
-        match (moment(&left), moment(&right)) {
-            (Some(left), Some(right)) => Ok(Value::from_object(TimeDeltaValue(left - right))),
-            _ => Err(invalid(format!(
-                "cannot compute the difference of a {} and a {}",
-                left.kind(),
-                right.kind()
-            ))),
-        }
-    });
+}
+
+/// Returns whether `value` is a time or the difference of two.
+pub(in crate::template) fn is_time(value: &Value) -> bool {
+    as_time(value).is_some() || as_delta(value).is_some()
+}
+
+/// Returns the text that stands for a time in a task's arguments and results.
+pub(in crate::template) fn time_as_text(value: &Value) -> Option<String> {
+    as_time(value).map(DateTimeValue::iso_format)
+}
+
+fn as_time(value: &Value) -> Option<DateTimeValue> {
+    value.downcast_object_ref().copied()
+}
+
+fn as_delta(value: &Value) -> Option<TimeDelta> {
+    value.downcast_object_ref::<TimeDeltaValue>().map(|delta| delta.0)
+}
+
+/// Adds or subtracts times and their differences. Returns `None` for other operands.
+pub(in crate::template) fn time_arithmetic(
+    left: &Value,
+    right: &Value,
+    subtract: bool,
+) -> Option<Value> {
+    if let Some((left, right)) = as_time(left).zip(as_time(right)).filter(|_| subtract) {
+        return Some(Value::from_object(TimeDeltaValue(left.since(right)?)));
+    }
+    let delta = as_delta(right).map(|delta| if subtract { -delta } else { delta })?;
+    Some(match as_time(left) {
+        Some(time) => Value::from_object(DateTimeValue(time.0.checked_add_signed(delta)?, time.1)),
+        None => Value::from_object(TimeDeltaValue(as_delta(left)?.checked_add(&delta)?)),
+    })
+}
+
+/// Compares two times or two differences. Returns `None` for other operands.
+pub(in crate::template) fn compare_times(left: &Value, right: &Value) -> Option<Ordering> {
+    Some(as_delta(&time_arithmetic(left, right, true)?)?.cmp(&TimeDelta::zero()))
+}
+
+/// Implements Python's `strptime`, in which missing fields are those of 1900-01-01 00:00.
+fn parse_time(text: &str, format: &str) -> Option<DateTimeValue> {
+    let mut parsed = Parsed::new();
+    let format = format.replace(".%f", "%.f").replace("%f", "%6f").replace("%z", "%#z");
+    chrono::format::parse(&mut parsed, text, StrftimeItems::new(&format)).ok()?;
+    // A field that has been parsed cannot be set again, so these fail where they are not needed.
+    if parsed.year_mod_100().is_none() {
+        let _ = parsed.set_year(1900);
+    }
+    if parsed.ordinal().is_none() {
+        let _ = (parsed.set_month(1), parsed.set_day(1));
+    }
+    let _ = (parsed.set_ampm(false), parsed.set_hour12(12), parsed.set_minute(0));
+    let time = parsed.to_naive_date().ok()?.and_time(parsed.to_naive_time().ok()?);
+    Some(DateTimeValue(time, parsed.to_fixed_offset().ok()))
+}
+
+fn local_offset(time: DateTime<Utc>) -> Result<FixedOffset, Error> {
+    lookup_context()?.offset_at(time).map_or_else(|| now().map(|now| *now.offset()), Ok)
 }
 
 fn now() -> Result<DateTime<FixedOffset>, Error> {
@@ -82,21 +127,45 @@ fn moment(seconds: f64) -> Option<DateTime<Utc>> {
 }
 
 fn format_time(format: &str, time: DateTime<FixedOffset>) -> Result<String, Error> {
-    let items: Vec<Item<'_>> = StrftimeItems::new(format).collect();
+    // Python's `%f` has microseconds, and its `%Z` is a name where one is known.
+    let zone = if time.offset().local_minus_utc() == 0 { "UTC" } else { "%Z" };
+    let parts = format.split("%%").map(|part| part.replace("%f", "%6f").replace("%Z", zone));
+    let translated = parts.collect::<Vec<_>>().join("%%");
+    let items: Vec<Item<'_>> = limits::collect(StrftimeItems::new(&translated))?;
     if items.contains(&Item::Error) {
         return Err(invalid(format!("`{format}` is not a valid time format")));
     }
-    Ok(time.format_with_items(items.into_iter()).to_string())
+    let mut text = String::new();
+    let written = time.format_with_items(items.into_iter()).write_to(&mut text);
+    written.map(|()| text).map_err(|_| invalid(format!("`{format}` is not a valid time format")))
 }
 
-/// A date and time without a time zone.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct DateTimeValue(NaiveDateTime);
+/// A date and time, with its UTC offset if one was parsed.
+#[derive(Clone, Copy)]
+struct DateTimeValue(NaiveDateTime, Option<FixedOffset>);
+
+impl DateTimeValue {
+    fn in_zone(self, default: FixedOffset) -> Result<DateTime<FixedOffset>, Error> {
+        let time = self.0.and_local_timezone(self.1.unwrap_or(default)).single();
+        time.ok_or_else(|| invalid("the time is out of range"))
+    }
+
+    /// Returns the time since `earlier`, or `None` if only one of them has an offset.
+    fn since(self, earlier: Self) -> Option<TimeDelta> {
+        let time = |time: Self| time.in_zone(Utc.fix()).ok();
+        (self.1.is_some() == earlier.1.is_some()).then_some(time(self)? - time(earlier)?)
+    }
+
+    fn iso_format(self) -> String {
+        format!("{self:?}").replace(' ', "T")
+    }
+}
 
 impl fmt::Debug for DateTimeValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let micros = if self.0.nanosecond() >= 1000 { "%.6f" } else { "" };
-        write!(f, "{}", self.0.format(&format!("%Y-%m-%d %H:%M:%S{micros}")))
+        write!(f, "{}", self.0.format(&format!("%Y-%m-%d %H:%M:%S{micros}")))?;
+        self.1.map_or(Ok(()), |offset| write!(f, "{offset}"))
     }
 }
 
@@ -118,8 +187,8 @@ impl Object for DateTimeValue {
         })
     }
 
-    fn custom_cmp(self: &Arc<Self>, other: &DynObject) -> Option<std::cmp::Ordering> {
-        Some(self.0.cmp(&other.downcast_ref::<Self>()?.0))
+    fn custom_cmp(self: &Arc<Self>, other: &DynObject) -> Option<Ordering> {
+        Some(self.since(*other.downcast_ref::<Self>()?)?.cmp(&TimeDelta::zero()))
     }
 
     #[expect(clippy::cast_precision_loss, reason = "timestamps of realistic dates fit exactly")]
@@ -131,13 +200,15 @@ impl Object for DateTimeValue {
     ) -> Result<Value, Error> {
         match (method, args) {
             ("strftime", [format]) => {
-                format_time(&text_of(format)?, self.0.and_utc().fixed_offset()).map(Value::from)
+                format_time(&text_of(format)?, self.in_zone(Utc.fix())?).map(Value::from)
             }
-            ("isoformat", []) => Ok(Value::from(format!("{self:?}").replace(' ', "T"))),
+            ("isoformat", []) => Ok(Value::from(self.iso_format())),
             ("timestamp", []) => {
-                let offset = i64::from(now()?.offset().local_minus_utc());
-                Ok(Value::from((self.0.and_utc().timestamp() - offset) as f64))
+                let time = self.in_zone(local_offset(self.0.and_utc())?)?;
+                Ok(Value::from(time.timestamp_micros() as f64 / 1e6))
             }
+            ("weekday", []) => Ok(Value::from(self.0.weekday().num_days_from_monday())),
+            ("isoweekday", []) => Ok(Value::from(self.0.weekday().number_from_monday())),
             ("date", []) => Ok(Value::from(self.0.date().to_string())),
             _ => Err(Error::from(ErrorKind::UnknownMethod)),
         }
@@ -184,8 +255,7 @@ impl Object for TimeDeltaValue {
         _: &[Value],
     ) -> Result<Value, Error> {
         match method {
-            #[expect(clippy::cast_precision_loss, reason = "Python also returns a float")]
-            "total_seconds" => Ok(Value::from(self.0.num_milliseconds() as f64 / 1000.0)),
+            "total_seconds" => Ok(Value::from(self.0.as_seconds_f64())),
             _ => Err(Error::from(ErrorKind::UnknownMethod)),
         }
     }

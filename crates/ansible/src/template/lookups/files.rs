@@ -6,11 +6,13 @@ use std::path::Path;
 
 use k3sup_rs_core::vault;
 use minijinja::Error;
-use minijinja::value::{Value, ValueKind};
+use minijinja::value::Value;
 
-use super::{FilterArgs, LookupCall, invalid, items_of, lookup_context};
+use super::{LookupCall, invalid, items_of, lookup_context};
+use crate::template::encoding::Encoding;
+use crate::template::error::TemplateError;
 use crate::template::file::{TemplateFile, render};
-use crate::template::filters::{dirname, expand_home, join, normalize, pairs_of, text_of};
+use crate::template::filters::{dirname, expand_home, join, normalize, text_of};
 use crate::template::header::Syntax;
 use crate::template::json::to_json;
 use crate::template::scope::TemplateScope;
@@ -36,7 +38,11 @@ pub(super) fn base_dir(scope: &TemplateScope) -> String {
 }
 
 /// Finds the first existing path for `name`. `kind` is `files` or `templates`.
-fn find_file(scope: &TemplateScope, kind: &str, name: &str) -> Result<Option<String>, Error> {
+pub(super) fn find_file(
+    scope: &TemplateScope,
+    kind: &str,
+    name: &str,
+) -> Result<Option<String>, Error> {
     let context = lookup_context()?;
     let exists =
         |path: &String| context.look(Path::new(path)).is_some_and(|entry| entry.id != (0, 0));
@@ -55,25 +61,27 @@ fn find_file(scope: &TemplateScope, kind: &str, name: &str) -> Result<Option<Str
 
 /// Reads a text file. An encrypted file is decrypted and marks the result as secret.
 pub(in crate::template) fn text(scope: &TemplateScope, path: &str) -> Result<String, Error> {
-    let bytes = lookup_context()?.read(Path::new(path)).map_err(invalid)?;
-    let bytes = bytes.ok_or_else(|| invalid(format!("{path} does not exist")))?;
-    let text =
-        String::from_utf8(bytes).map_err(|_| invalid(format!("{path} is not UTF-8 text")))?;
-    if vault::is_encrypted(text.as_bytes()) {
-        return scope
-            .open_vault(&text)
-            .map_err(|error| invalid(format!("{path}: {}", error.message)));
-    }
-    Ok(text)
+    decode(scope, path, Encoding::default())
 }
 
-/// Finds and reads the file `name`.
-pub(super) fn find_and_read(
+fn decode(scope: &TemplateScope, path: &str, encoding: Encoding) -> Result<String, Error> {
+    let bytes = lookup_context()?.read(Path::new(path)).map_err(invalid)?;
+    let bytes = bytes.ok_or_else(|| invalid(format!("{path} does not exist")))?;
+    let text = if vault::is_encrypted(&bytes) {
+        scope.open_vault(&String::from_utf8_lossy(&bytes)).map_err(|error| error.message)
+    } else {
+        encoding.decode(&bytes)
+    };
+    text.map_err(|reason| invalid(format!("{path}: {reason}")))
+}
+
+/// Finds the file `name` in `files/` and reads it.
+pub(super) fn find_and_decode(
     scope: &TemplateScope,
-    kind: &str,
     name: &str,
+    encoding: Encoding,
 ) -> Result<String, Error> {
-    text(scope, &require_file(scope, kind, name)?)
+    decode(scope, &require_file(scope, "files", name)?, encoding)
 }
 
 /// Returns the path of the file `name`, or an error if it is not found.
@@ -87,43 +95,48 @@ fn require_file(scope: &TemplateScope, kind: &str, name: &str) -> Result<String,
     )))
 }
 
-pub(super) fn file(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
-    let (lstrip, rstrip) = (args.flag("lstrip", false)?, args.flag("rstrip", true)?);
+pub(super) fn file(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
+    let (lstrip, rstrip) =
+        (call.options.flag("lstrip", false)?, call.options.flag("rstrip", true)?);
     let mut results = Vec::new();
     for name in call.texts()? {
-        let text = find_and_read(call.scope, "files", &name)?;
+        let text = find_and_decode(call.scope, &name, Encoding::default())?;
         let text = if lstrip { text.trim_start() } else { &text };
         results.push(Value::from(if rstrip { text.trim_end() } else { text }));
     }
     Ok(results)
 }
 
-pub(super) fn unvault(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
+pub(super) fn unvault(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
     let texts = call.texts()?.into_iter();
-    texts.map(|name| find_and_read(call.scope, "files", &name).map(Value::from)).collect()
+    texts
+        .map(|name| find_and_decode(call.scope, &name, Encoding::default()).map(Value::from))
+        .collect()
 }
 
-pub(super) fn template(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
+pub(super) fn template(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
     let mut syntax = Syntax::default();
     for name in [
         "variable_start_string",
         "variable_end_string",
         "comment_start_string",
         "comment_end_string",
-        "trim_blocks",
     ] {
-        if let Some(value) = args.text(name)? {
+        if let Some(value) = call.options.text(name)? {
             syntax.set(name, &value).map_err(|error| invalid(error.message))?;
         }
     }
-    let extra_vars = args.next("template_vars")?;
-    for ignored in ["convert_data", "jinja2_native"] {
-        args.next(ignored)?;
+    if call.options.value("trim_blocks")?.is_some() {
+        syntax.trim_blocks = Some(call.options.flag("trim_blocks", true)?);
+    }
+    for name in ["convert_data", "jinja2_native"] {
+        if call.options.value(name)?.is_some() {
+            let reason = "has no effect, as in Ansible 2.19: the result is always text";
+            lookup_context()?.warn(format!("`{name}` of the `template` lookup {reason}"));
+        }
     }
     let mut template_vars = BTreeMap::new();
-    for (name, value) in
-        extra_vars.map(|extra_vars| pairs_of(&extra_vars)).transpose()?.unwrap_or_default()
-    {
+    for (name, value) in call.options.pairs("template_vars")? {
         template_vars.insert(text_of(&name)?, Var::Plain(to_json(&value)?));
     }
     let mut results = Vec::new();
@@ -133,12 +146,15 @@ pub(super) fn template(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<V
         let mut scope = call.scope.clone();
         scope.vars.push(template_vars.clone());
         let text = render(scope, file, syntax.clone());
-        results.push(text.map_err(|error| invalid(format!("{name}: {}", error.message)))?.into());
+        let located = |error: TemplateError| {
+            TemplateError { message: format!("{name}: {}", error.message), ..error }.into_jinja()
+        };
+        results.push(Value::from(text.map_err(located)?));
     }
     Ok(results)
 }
 
-pub(super) fn fileglob(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
+pub(super) fn fileglob(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
     let context = lookup_context()?;
     let mut results = Vec::new();
     for term in call.texts()? {
@@ -164,86 +180,4 @@ pub(super) fn fileglob(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<
         }
     }
     Ok(results)
-}
-
-/// The candidates of `first_found`: each file combined with each path.
-#[derive(Default)]
-struct FirstFoundSearch {
-    files: Vec<String>,
-    skip: bool,
-}
-
-impl FirstFoundSearch {
-    fn add(&mut self, term: &Value, paths: &[String]) -> Result<(), Error> {
-        match term.kind() {
-            ValueKind::Map => {
-                let list =
-                    |name: &str, separators: &[char]| split_list(&term.get_attr(name)?, separators);
-                let paths = list("paths", &[',', ':', ';'])?;
-                for file in list("files", &[',', ';'])? {
-                    self.add(&Value::from(file), &paths)?;
-                }
-                self.skip = term.get_attr("skip")?.is_true();
-            }
-            ValueKind::Seq | ValueKind::Iterable => {
-                for term in items_of(term)? {
-                    self.add(&term, paths)?;
-                }
-            }
-            _ => {
-                let file = text_of(term)?;
-                if paths.is_empty() {
-                    self.files.push(file);
-                } else {
-                    self.files.extend(paths.iter().map(|path| join(path, &file)));
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Returns the strings of a list or a single string, split at `separators`.
-fn split_list(value: &Value, separators: &[char]) -> Result<Vec<String>, Error> {
-    let texts = match value.kind() {
-        ValueKind::Undefined | ValueKind::None => return Ok(Vec::new()),
-        ValueKind::Seq | ValueKind::Iterable => {
-            items_of(value)?.iter().map(text_of).collect::<Result<Vec<_>, _>>()?
-        }
-        _ => vec![text_of(value)?],
-    };
-    let parts =
-        texts.iter().flat_map(|text| text.split(separators)).filter(|part| !part.is_empty());
-    Ok(parts.map(str::to_owned).collect())
-}
-
-pub(super) fn first_found(
-    call: &LookupCall<'_>,
-    args: &mut FilterArgs,
-) -> Result<Vec<Value>, Error> {
-    let none = Value::from(());
-    let paths = split_list(&args.next("paths")?.unwrap_or_else(|| none.clone()), &[',', ':', ';'])?;
-    let files = split_list(&args.next("files")?.unwrap_or(none), &[',', ';'])?;
-    let skip = args.flag("skip", false)?;
-    let mut search = FirstFoundSearch::default();
-    for term in &call.terms {
-        search.add(term, &paths)?;
-    }
-    if call.terms.is_empty() {
-        search.add(&files.into_iter().map(Value::from).collect(), &paths)?;
-    }
-    // A loop may belong to a task that needs files, templates or variables.
-    let kinds: &[&str] =
-        if call.is_loop { &["files", "templates", "vars", "tasks"] } else { &["files"] };
-    for file in &search.files {
-        for kind in kinds {
-            if let Some(path) = find_file(call.scope, kind, file)? {
-                return Ok(vec![Value::from(path)]);
-            }
-        }
-    }
-    if skip || search.skip {
-        return Ok(Vec::new());
-    }
-    Err(invalid(format!("`first_found` found none of these files: {}", search.files.join(", "))))
 }

@@ -1,234 +1,286 @@
 //! Ansible's lookups: `lookup('file', …)`, `query(…)`, and the items of `with_…`.
 
+mod csvfile;
 mod external;
 mod files;
+mod first_found;
+mod ini;
 mod lists;
-mod tables;
+mod options;
+mod password;
+mod url;
 
 pub(super) use files::{search_path, text as text_of_file};
-use minijinja::value::{Kwargs, Rest, Value, ValueKind};
+use lists::flatten_once;
+use minijinja::value::{Kwargs, Rest, Value};
 use minijinja::{Environment, Error};
+use options::LookupOptions;
 use serde_json::{Map, Value as Json};
 
-use super::engine::{OMIT, evaluate_json, render_text};
+use super::engine::OMIT;
 use super::error::{ErrorKind, TemplateError};
-use super::filters::{FilterArgs, invalid, items_of};
-use super::json::{from_json, to_json};
+use super::evaluate::{evaluate_json, render_text};
+use super::filters::{FilterArgs, defined, invalid, is_list, items_of, join_texts, text_of};
+use super::json::{from_json, mapping, to_json};
+use super::limits::Size;
 use super::lookup_context::PluginKind;
 use super::scope::{TemplateScope, current_scope, lookup_context};
+use super::trust::Trust::{self, Trusted, Untrusted};
 
-/// One invocation of a lookup.
+/// One invocation of a built-in lookup.
 struct LookupCall<'a> {
     scope: &'a TemplateScope,
     terms: Vec<Value>,
-    /// Whether the lookup produces the items of a `with_…` loop.
-    is_loop: bool,
+    options: LookupOptions,
+    /// For the items of a `with_…` loop, the task's module. It is empty if it is not known.
+    loop_module: Option<&'a str>,
 }
 
-/// The `name=value` options written inside a lookup term.
-type TermOptions = Vec<(String, String)>;
+/// A built-in lookup.
+struct Lookup {
+    name: &'static str,
+    run: fn(&LookupCall<'_>) -> Result<Vec<Value>, Error>,
+    /// Only results that come from the terms or from variables are trusted: a file may have been
+    /// fetched from a host, and a command may query one.
+    trust: Trust,
+    options: &'static [&'static str],
+}
 
-type Lookup = fn(&LookupCall<'_>, &mut FilterArgs) -> Result<Vec<Value>, Error>;
+const fn lookup(
+    name: &'static str,
+    run: fn(&LookupCall<'_>) -> Result<Vec<Value>, Error>,
+    trust: Trust,
+    options: &'static [&'static str],
+) -> Lookup {
+    Lookup { name, run, trust, options }
+}
 
-/// The built-in lookups by name, except `varnames`, which `run` handles separately.
-const LOOKUPS: [(&str, Lookup); 24] = [
-    ("csvfile", tables::csvfile),
-    ("dict", lists::dict),
-    ("env", external::env),
-    ("file", files::file),
-    ("fileglob", files::fileglob),
-    ("first_found", files::first_found),
-    ("flattened", lists::flattened),
-    ("indexed_items", lists::indexed_items),
-    ("ini", tables::ini),
-    ("inventory_hostnames", lists::inventory_hostnames),
-    ("items", lists::items),
-    ("lines", external::lines),
-    ("list", lists::list),
-    ("nested", lists::nested),
-    ("password", external::password),
-    ("pipe", external::pipe),
-    ("random_choice", lists::random_choice),
-    ("sequence", lists::sequence),
-    ("subelements", lists::subelements),
-    ("template", files::template),
-    ("together", lists::together),
-    ("unvault", files::unvault),
-    ("url", external::url),
-    ("vars", external::vars),
+#[rustfmt::skip]
+static LOOKUPS: [Lookup; 26] = [
+    lookup("config", external::config, Untrusted, &[
+        "on_missing", "plugin_name", "plugin_type", "show_origin",
+    ]),
+    lookup("csvfile", csvfile::csvfile, Untrusted, &[
+        "col", "default", "delimiter", "encoding", "file", "keycol",
+    ]),
+    lookup("dict", lists::dict, Trusted, &[]),
+    lookup("env", external::env, Untrusted, &["default"]),
+    lookup("file", files::file, Untrusted, &["lstrip", "rstrip"]),
+    lookup("fileglob", files::fileglob, Untrusted, &[]),
+    lookup("first_found", first_found::first_found, Untrusted, &["files", "paths", "skip"]),
+    lookup("flattened", lists::flattened, Trusted, &[]),
+    lookup("indexed_items", lists::indexed_items, Trusted, &[]),
+    lookup("ini", ini::ini, Untrusted, &[
+        "allow_no_value", "allow_none", "case_sensitive", "default", "encoding", "file",
+        "interpolation", "re", "section", "type",
+    ]),
+    lookup("inventory_hostnames", lists::inventory_hostnames, Untrusted, &[]),
+    lookup("items", lists::items, Trusted, &[]),
+    lookup("lines", external::lines, Untrusted, &[]),
+    lookup("list", lists::list, Trusted, &[]),
+    lookup("nested", lists::nested, Trusted, &[]),
+    lookup("password", password::password, Untrusted, &[
+        "chars", "encrypt", "ident", "length", "seed",
+    ]),
+    lookup("pipe", external::pipe, Untrusted, &[]),
+    lookup("random_choice", lists::random_choice, Trusted, &[]),
+    lookup("sequence", lists::sequence, Trusted, &["count", "end", "format", "start", "stride"]),
+    lookup("subelements", lists::subelements, Trusted, &["skip_missing"]),
+    lookup("template", files::template, Untrusted, &[
+        "comment_end_string", "comment_start_string", "convert_data", "jinja2_native",
+        "template_vars", "trim_blocks", "variable_end_string", "variable_start_string",
+    ]),
+    lookup("together", lists::together, Trusted, &[]),
+    lookup("unvault", files::unvault, Untrusted, &[]),
+    lookup("url", url::url, Untrusted, &[
+        "ca_path", "ciphers", "follow_redirects", "force", "force_basic_auth", "headers",
+        "http_agent", "password", "split_lines", "timeout", "unix_socket", "unredirected_headers",
+        "use_gssapi", "use_netrc", "use_proxy", "username", "validate_certs",
+    ]),
+    lookup("varnames", external::varnames, Untrusted, &[]),
+    lookup("vars", external::vars, Trusted, &["default"]),
 ];
 
-/// Lookups whose results come only from their terms or from variables. The results of all others
-/// are untrusted: a file may have been fetched from a host, and a command may query one.
-const TRUST_PRESERVING_LOOKUPS: [&str; 11] = [
-    "dict",
-    "flattened",
-    "indexed_items",
-    "items",
-    "list",
-    "nested",
-    "random_choice",
-    "sequence",
-    "subelements",
-    "together",
-    "vars",
-];
+fn find(name: &str) -> Option<&'static Lookup> {
+    let prefixes = ["ansible.builtin.", "ansible.legacy.", "community.general."];
+    let short_name = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
+    LOOKUPS.iter().find(|lookup| lookup.name == short_name)
+}
+
+/// Returns the options that the lookup `name` accepts, or `None` if it is not built in.
+pub fn lookup_options(name: &str) -> Option<&'static [&'static str]> {
+    find(name).map(|lookup| lookup.options)
+}
 
 pub(super) fn register(env: &mut Environment<'static>) {
-    env.add_function("lookup", |name: &str, terms: Rest<Value>, named: Kwargs| {
-        let want_list = named.get::<Option<bool>>("wantlist")?.unwrap_or(false);
-        let results = call_lookup(name, terms.0, named)?;
-        Ok::<_, Error>(match results {
-            Some(results) if want_list => Value::from(results),
-            Some(results) => join_results(results),
-            None if want_list => Value::from(Vec::<Value>::new()),
-            None => Value::from(()),
-        })
-    });
-    for function in ["query", "q"] {
-        env.add_function(function, |name: &str, terms: Rest<Value>, named: Kwargs| {
-            named.get::<Option<bool>>("wantlist")?;
-            Ok::<_, Error>(Value::from(call_lookup(name, terms.0, named)?.unwrap_or_default()))
+    for (function, is_query) in [("lookup", false), ("query", true), ("q", true)] {
+        env.add_function(function, move |name: &str, terms: Rest<Value>, named: Kwargs| {
+            call_lookup(name, terms.0, named, is_query)
         });
     }
 }
 
 /// Returns a single result as it is, and joins several strings with commas.
-fn join_results(mut results: Vec<Value>) -> Value {
+fn join_results(mut results: Vec<Value>) -> Result<Value, Error> {
     if results.len() == 1 {
-        return results.pop().unwrap_or_default();
+        return Ok(results.pop().unwrap_or_default());
     }
-    let texts: Option<Vec<&str>> = results.iter().map(Value::as_str).collect();
-    match texts {
-        Some(texts) if !texts.is_empty() => Value::from(texts.join(",")),
-        _ => Value::from(results),
+    if !results.is_empty() && results.iter().all(|result| result.as_str().is_some()) {
+        return join_texts(",", &results).map(Value::from);
     }
+    Ok(Value::from(results))
 }
 
-/// Runs a lookup. Returns `None` if it fails and errors are ignored.
-fn call_lookup(name: &str, terms: Vec<Value>, named: Kwargs) -> Result<Option<Vec<Value>>, Error> {
-    let ignores_errors =
-        matches!(named.get::<Option<String>>("errors")?.as_deref(), Some("ignore" | "warn"));
+/// Implements `lookup` and `query`.
+fn call_lookup(
+    name: &str,
+    terms: Vec<Value>,
+    named: Kwargs,
+    is_query: bool,
+) -> Result<Value, Error> {
+    let mut general = LookupOptions::new("lookup", &["errors", "wantlist"]);
+    let mut named = FilterArgs::new(Vec::new(), named).all_named()?;
+    for (name, value) in
+        named.extract_if(.., |(name, _)| matches!(name.as_str(), "errors" | "wantlist"))
+    {
+        general.set(&name, value)?;
+    }
+    let wants_list = general.flag("wantlist", false)? || is_query;
+    let errors = general.choice("errors", &["strict", "warn", "ignore"])?;
     let scope = current_scope()?;
-    let terms = terms
-        .into_iter()
-        .map(|term| render_literal_term(&scope, term))
-        .collect::<Result<_, _>>()?;
-    let call = LookupCall { scope: &scope, terms, is_loop: false };
-    match run(name, &call, &mut FilterArgs::new(Vec::new(), named)) {
-        Err(_) if ignores_errors => Ok(None),
-        result => result.map(Some),
+    let terms = terms.into_iter().map(|term| render_literal_term(&scope, term));
+    // `errors` covers what the lookup finds, not a mistake in the call.
+    match run(&scope, name, terms.collect::<Result<_, _>>()?, named, None)? {
+        Ok(results) if wants_list => Ok(Value::from(results)),
+        Ok(results) => join_results(results),
+        Err(error)
+            if errors == "strict" || error.kind() == minijinja::ErrorKind::UndefinedError =>
+        {
+            Err(error)
+        }
+        Err(error) => {
+            if errors == "warn" {
+                let reason = scope.state.explain(&error);
+                lookup_context()?.warn(format!("the `{name}` lookup failed: {reason}"));
+            }
+            Ok(if wants_list { Value::from(Vec::<Value>::new()) } else { Value::from(()) })
+        }
     }
 }
 
 /// Renders a term that is a template, if the author wrote it as a literal in the expression.
 fn render_literal_term(scope: &TemplateScope, term: Value) -> Result<Value, Error> {
-    match term.as_str() {
+    match defined(&term)?.as_str() {
         Some(text) if text.contains("{{") && TemplateScope::is_literal_in_source(text) => {
-            let rendered = render_text(scope, text).map_err(|error| invalid(error.message))?;
+            let rendered = render_text(scope, text).map_err(TemplateError::into_jinja)?;
             Ok(Value::from(rendered))
         }
         _ => Ok(term),
     }
 }
 
-fn run(name: &str, call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
-    let prefixes = ["ansible.builtin.", "community.general."];
-    let short_name = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
-    if !TRUST_PRESERVING_LOOKUPS.contains(&short_name) {
-        call.scope.state.mark_untrusted();
+/// Runs a lookup. The outer error is an unknown lookup or option, the inner one the lookup's own.
+fn run(
+    scope: &TemplateScope,
+    name: &str,
+    terms: Vec<Value>,
+    named: Vec<(String, Value)>,
+    loop_module: Option<&str>,
+) -> Result<Result<Vec<Value>, Error>, Error> {
+    let Some(lookup) = find(name) else { return run_plugin(scope, name, &terms, named) };
+    let mut size = Size::default();
+    terms.iter().try_for_each(|term| size.add_value(term))?;
+    let mut options = LookupOptions::new(lookup.name, lookup.options);
+    for (name, value) in named {
+        options.set(&name, value)?;
     }
-    if let Some((_, lookup)) = LOOKUPS.iter().find(|(lookup_names, _)| *lookup_names == short_name)
-    {
-        let results = lookup(call, args)?;
-        args.finish()?;
-        return Ok(results);
+    if lookup.trust == Untrusted {
+        scope.state.mark_untrusted();
     }
-    if short_name == "varnames" {
-        return external::varnames(call);
-    }
-    let context = call.scope.vars.outside();
-    let plugin_context = context.filter(|context| context.has_plugin(PluginKind::Lookup, name));
-    let Some(plugin) = plugin_context else {
-        let lookup_names: Vec<&str> = LOOKUPS.iter().map(|(name, _)| *name).collect();
-        return Err(invalid(
-            match k3sup_rs_core::yaml::did_you_mean(short_name, lookup_names.iter().copied()) {
-                Some(suggestion) => {
-                    format!("unknown lookup `{name}`; did you mean `{suggestion}`?")
-                }
-                None => format!(
-                    "unknown lookup `{name}`; the available lookups are {}",
-                    lookup_names.join(", ")
-                ),
-            },
-        ));
-    };
-    let terms: Vec<Json> = call.terms.iter().map(to_json).collect::<Result<_, _>>()?;
-    let mut named = Map::new();
-    for (name, value) in args.all_named()? {
-        named.insert(name, to_json(&value)?);
-    }
-    let results = plugin.plugin(PluginKind::Lookup, name, &terms, &named).map_err(invalid)?;
-    items_of(&from_json(&results))
+    Ok((lookup.run)(&LookupCall { scope, terms, options, loop_module }))
 }
 
-/// Returns the items of a `with_NAME: terms` loop.
+/// Like [`run`], for a lookup of the project or of a collection.
+fn run_plugin(
+    scope: &TemplateScope,
+    name: &str,
+    terms: &[Value],
+    named: Vec<(String, Value)>,
+) -> Result<Result<Vec<Value>, Error>, Error> {
+    let context = scope.vars.outside();
+    let Some(context) = context.filter(|context| context.has_plugin(PluginKind::Lookup, name))
+    else {
+        let names = LOOKUPS.each_ref().map(|lookup| lookup.name);
+        let short_name = name.rsplit('.').next().unwrap_or(name);
+        let hint = match k3sup_rs_core::yaml::did_you_mean(short_name, names) {
+            Some(suggestion) => format!("did you mean `{suggestion}`?"),
+            None => format!("the available lookups are {}", names.join(", ")),
+        };
+        return Err(invalid(format!("unknown lookup `{name}`; {hint}")));
+    };
+    scope.state.mark_untrusted();
+    let terms: Vec<Json> = terms.iter().map(to_json).collect::<Result<_, _>>()?;
+    let named = named.into_iter().map(|(name, value)| Ok((name, to_json(&value)?)));
+    let named: Map<String, Json> = named.collect::<Result<_, Error>>()?;
+    let results = context.plugin(PluginKind::Lookup, name, &terms, &named).map_err(invalid);
+    Ok(results.and_then(|results| items_of(&from_json(&results))))
+}
+
+/// Returns the items of a `with_NAME: terms` loop over `module`.
 pub(super) fn loop_items(
     scope: &TemplateScope,
     name: &str,
     terms: &Json,
+    module: &str,
 ) -> Result<Vec<Json>, TemplateError> {
-    let explain = |error: Error| scope.state.explain(&error);
-    let terms = match terms {
-        // Undefined entries in a list of candidate files are skipped.
-        Json::Array(items) if name.ends_with("first_found") => {
-            let mut candidates = Vec::new();
-            for item in items {
-                match evaluate_json(scope, item) {
-                    Ok(item) => candidates.push(item),
-                    Err(error) if error.kind == ErrorKind::Undefined => {
-                        scope.state.clear_undefined_causes();
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
-            Value::from(candidates)
-        }
-        terms => evaluate_json(scope, terms)?,
+    let terms = if name.ends_with("first_found") {
+        evaluate_candidates(scope, terms, true)?
+    } else {
+        evaluate_json(scope, terms)?
     };
     if terms.as_str() == Some(OMIT) {
         return Ok(Vec::new());
     }
-    let terms = match terms.kind() {
-        ValueKind::Seq | ValueKind::Iterable => items_of(&terms).map_err(explain)?,
-        _ => vec![terms],
+    let items = || {
+        let terms = if is_list(&terms) { items_of(&terms)? } else { vec![terms.clone()] };
+        let results = Value::from(run(scope, name, terms, Vec::new(), Some(module))??);
+        Ok(match to_json(&results)? {
+            Json::Array(items) => items,
+            _ => Vec::new(),
+        })
     };
-    let call = LookupCall { scope, terms, is_loop: true };
-    let named: Kwargs = std::iter::empty::<(&str, Value)>().collect();
-    let results = run(name, &call, &mut FilterArgs::new(Vec::new(), named)).map_err(explain)?;
-    results.iter().map(to_json).collect::<Result<_, _>>().map_err(explain)
+    items().map_err(|error| scope.state.explain(&error))
+}
+
+/// Evaluates the terms of `with_first_found`, in which any part but the whole may be undefined.
+fn evaluate_candidates(
+    scope: &TemplateScope,
+    terms: &Json,
+    is_whole: bool,
+) -> Result<Value, TemplateError> {
+    let part = |part| evaluate_candidates(scope, part, false);
+    match (terms, terms.as_object().filter(|map| map.contains_key("files"))) {
+        (Json::Array(items), _) => items.iter().map(part).collect(),
+        (_, Some(map)) => {
+            let pairs = map.iter().map(|(key, item)| Ok((key.as_str(), part(item)?)));
+            pairs.collect::<Result<_, _>>().map(mapping)
+        }
+        _ => match evaluate_json(scope, terms) {
+            Err(error)
+                if !is_whole
+                    && error.kind == ErrorKind::Undefined
+                    && scope.state.failure().is_none() =>
+            {
+                scope.state.clear_undefined_causes();
+                Ok(Value::UNDEFINED)
+            }
+            result => result,
+        },
+    }
 }
 
 impl LookupCall<'_> {
     fn texts(&self) -> Result<Vec<String>, Error> {
-        self.terms.iter().map(super::filters::text_of).collect()
-    }
-
-    /// Splits a term into its plain words and its `key=value` options, as written in older
-    /// playbooks.
-    fn split_options(term: &str) -> Result<(Vec<String>, TermOptions), Error> {
-        let words =
-            shell_words::split(term).map_err(|_| invalid("a lookup term has an unclosed quote"))?;
-        let mut rest = Vec::new();
-        let mut options = Vec::new();
-        for word in words {
-            match word.split_once('=') {
-                Some((name, value)) if !name.is_empty() && !name.contains('/') => {
-                    options.push((name.to_owned(), value.to_owned()));
-                }
-                _ => rest.push(word),
-            }
-        }
-        Ok((rest, options))
+        self.terms.iter().map(text_of).collect()
     }
 }

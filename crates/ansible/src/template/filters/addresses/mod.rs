@@ -7,18 +7,22 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use hardware::{hwaddr, parse_mac};
 use ipnet::IpNet;
-use minijinja::value::{Kwargs, Rest, Value, ValueKind};
+use minijinja::value::{Value, ValueKind};
 use minijinja::{Environment, Error};
 use network::{AddressInNetwork, address_value, false_value, number, offset_address};
 
-use super::{Filter, FilterArgs, Test, add_filter, invalid, items_of, text_of, undefined};
+use super::{
+    Filter, FilterArgs, Test, add_filter, add_filter_as, add_test_as, invalid, items_of, text_of,
+};
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_address_filter(env, "ipaddr", |value, args| run_query(value, args, None));
     add_address_filter(env, "ipv4", |value, args| run_query(value, args, Some(4)));
     add_address_filter(env, "ipv6", |value, args| run_query(value, args, Some(6)));
     add_address_filter(env, "ipwrap", |value, args| {
-        args.text("query")?;
+        if args.text("query")?.is_some_and(|query| !query.is_empty()) {
+            return Err(invalid("the `query` of `ipwrap` is not supported; apply `ipaddr` first"));
+        }
         let wrapped = |value: &Value| match AddressInNetwork::parse(value, None) {
             Some(parsed) => parsed.query("wrap", value),
             None => Ok(value.clone()),
@@ -66,7 +70,13 @@ pub(super) fn register(env: &mut Environment<'static>) {
         Ok(items_of(value)?.into_iter().filter(is_inside).collect())
     });
     add_address_filter(env, "cidr_merge", |value, args| {
-        let span = args.text("action")?.is_some_and(|action| action == "span");
+        let span = match args.text("action")?.as_deref() {
+            None | Some("merge") => false,
+            Some("span") => true,
+            Some(other) => {
+                return Err(invalid(format!("`action` must be merge or span, not `{other}`")));
+            }
+        };
         let addresses: Vec<AddressInNetwork> =
             items_of(value)?.iter().map(require_address).collect::<Result<_, _>>()?;
         if !span {
@@ -109,20 +119,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
 
 fn add_address_filter(env: &mut Environment<'static>, name: &'static str, filter: Filter) {
     add_filter(env, name, filter);
-    for collection in ["ansible.utils", "ansible.netcommon"] {
-        env.add_filter(
-            format!("{collection}.{name}"),
-            move |input: Value, rest: Rest<Value>, named: Kwargs| {
-                if input.is_undefined() {
-                    return Err(undefined());
-                }
-                let mut args = FilterArgs::new(rest.0, named);
-                let value = filter(&input, &mut args)?;
-                args.finish()?;
-                Ok(value)
-            },
-        );
-    }
+    let names =
+        ["ansible.utils", "ansible.netcommon"].map(|collection| format!("{collection}.{name}"));
+    add_filter_as(env, names, filter);
 }
 
 fn register_tests(env: &mut Environment<'static>) {
@@ -159,15 +158,7 @@ fn register_tests(env: &mut Environment<'static>) {
         ("mac", |value, _| Ok(parse_mac(&text_of(value)?).is_some())),
     ];
     for (name, test) in TESTS {
-        env.add_test(
-            format!("ansible.utils.{name}"),
-            move |input: Value, rest: Rest<Value>, named: Kwargs| {
-                if input.is_undefined() {
-                    return Err(undefined());
-                }
-                test(&input, &mut FilterArgs::new(rest.0, named))
-            },
-        );
+        add_test_as(env, format!("ansible.utils.{name}"), test);
     }
 }
 
@@ -190,6 +181,7 @@ fn run_query(value: &Value, args: &mut FilterArgs, version: Option<u8>) -> Resul
             .and_then(|version| u8::try_from(version).ok())
             .filter(|v| *v != 0),
     };
+    // `alias` only names the filter in error messages.
     args.text("alias")?;
     let query_one = |value: &Value| match AddressInNetwork::parse(value, version) {
         Some(parsed) => parsed.query(&query, value),

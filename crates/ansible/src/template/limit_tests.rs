@@ -1,0 +1,98 @@
+//! Tests that every way to grow a value ends in an error instead of exhausting memory.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value as Json, json};
+
+use super::*;
+
+fn evaluate(text: &str) -> Result<Json, TemplateError> {
+    let vars = Vars::new().with(BTreeMap::from([
+        ("big".to_owned(), Var::Template(json!("{{ 'a' * 1000000 }}"))),
+        ("copies".to_owned(), Var::Template(json!(vec!["{{ [big] * 30 }}"; 100]))),
+        ("output".to_owned(), Var::Plain(json!("a".repeat(OUTPUT_BYTES_MAX + 1)))),
+    ]));
+    let engine = Engine::with_loader(|_| Ok(Some("{{ 'a' * 5000000 }}".to_owned())));
+    engine.evaluate(&json!(text), &vars).map(|evaluated| evaluated.value)
+}
+
+#[track_caller]
+fn assert_refused(text: &str) {
+    let error = evaluate(text).map(drop).expect_err(text).message;
+    let reasons = ["size limit", "nested too deeply", "more than 100000", "too many elements"];
+    assert!(reasons.iter().any(|reason| error.contains(reason)), "{text}: {error}");
+}
+
+#[test]
+fn expressions_cannot_exceed_the_limits() {
+    for expression in [
+        "'a' * 5000000",
+        "big ~ big ~ big ~ big ~ big",
+        "[1] * 99000000",
+        "(1,) * 99000000",
+        "([big] * 9000) | string",
+        "([big] * 9000) | to_json",
+        "([big] * 9000) | join",
+        "([big] * 9000) | map('string')",
+        "big.join(['a'] * 9000)",
+        "'a' | center(3000000000)",
+        "'a' | indent(3000000000)",
+        "'a' | comment(prefix_count=3000000000)",
+        "[[1]] | to_json(indent=3000000000)",
+        "([1] * 9000) | to_json(indent=big)",
+        "'%3000000000d' | format(1)",
+        "'%.3000000000f' % 1",
+        "'%*s' % (3000000000, 1)",
+        "('%(a)s' * 9000) % {'a': big}",
+        "'{:3000000000}'.format(1)",
+        "('{0}' * 9000).format(big)",
+        "'a'.ljust(3000000000)",
+        "'a'.zfill(3000000000)",
+        "'\t'.expandtabs(3000000000)",
+        "('a' * 9000) | replace('a', big)",
+        "('a' * 9000).replace('', big)",
+        "('a' * 9000) | regex_replace('a', big)",
+        "('a ' * 9000) | wordwrap(1, wrapstring=big)",
+        "range(3000000000)",
+        "range(999) | product(range(999))",
+        "[1] | product(repeat=3000000000)",
+        "range(20) | permutations",
+        "[1] | batch(3000000000, 0)",
+        "[1] | slice(3000000000)",
+        "query('sequence', 'count=9 format=%3000000000d')",
+        "copies",
+    ] {
+        assert_refused(&format!("{{{{ ({expression}) | length }}}}"));
+    }
+}
+
+#[test]
+fn loops_cannot_exceed_the_limits() {
+    for (start, step) in [
+        ("'a'", "n.v ~ n.v"),
+        ("'a'", "n.v + n.v"),
+        ("big", "n.v | b64encode"),
+        ("[big]", "n.v + n.v"),
+        ("[big]", "[n.v, n.v]"),
+        ("[]", "[n.v]"),
+        ("{}", "n.v | combine({i: big})"),
+    ] {
+        assert_refused(&format!(
+            "{{% set n = namespace(v={start}) %}}\
+             {{% for i in range(9000) %}}{{% set n.v = {step} %}}{{% endfor %}}"
+        ));
+    }
+    let literal = "a".repeat(100_000);
+    for body in ["{{ big }}", &literal, "{% set _ = list.append(big) %}", "{% include 'a' %}"] {
+        assert_refused(&format!(
+            "{{% set list = [] %}}{{% set text %}}\
+             {{% for i in range(9000) %}}{body}{{% endfor %}}{{% endset %}}"
+        ));
+    }
+}
+
+#[test]
+fn large_results_can_still_be_processed() {
+    let length = evaluate("{{ (output | upper ~ 'b') | length }}");
+    assert_eq!(length, Ok(json!(OUTPUT_BYTES_MAX + 2)));
+}
