@@ -7,7 +7,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use k3sup_rs_ansible::config::Config;
 use k3sup_rs_ansible::playbook::{Playbook, Setting, SpannedText};
-use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_ansible::template::{Engine, LookupContext};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_ssh::{RemoteError, Session};
 use parking_lot::Mutex;
@@ -126,6 +126,8 @@ impl PlayDefaults {
 pub(super) struct RunContext<'a> {
     pub(super) options: Options,
     pub(super) engine: Engine,
+    /// The control node, which collects the warnings of lookups.
+    pub(super) control_node: Option<Arc<dyn LookupContext>>,
     pub(super) library: Library,
     pub(super) connector: &'a dyn Connector,
     pub(super) masker: Masker,
@@ -179,6 +181,9 @@ impl RunContext<'_> {
     }
 
     pub(super) fn emit_result(&self, mut result: TaskResult) {
+        for warning in self.control_node.iter().flat_map(|node| node.take_warnings()) {
+            self.warn(warning);
+        }
         let mask = |text: &mut Option<String>| {
             if let Some(text) = text {
                 *text = self.masker.mask(text);

@@ -275,6 +275,7 @@ impl<'a> Run<'a> {
             context: Rc::new(RunContext {
                 options: job.options,
                 engine,
+                control_node: fleet.outside.clone(),
                 library,
                 connector: job.connector,
                 masker,

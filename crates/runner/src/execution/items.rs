@@ -29,7 +29,7 @@ pub(crate) fn loop_iterations(
     let Some(control) = &step.task.loop_ else { return Ok(vec![LoopIteration::default()]) };
     let to_outcome = |error| Box::new(ItemOutcome::from_template_error(&error, &step.task.mark));
     let (EvaluatedValue { value, secret }, trust) =
-        evaluate_loop_items(context, control, vars).map_err(to_outcome)?;
+        evaluate_loop_items(context, control, step.task.module.name, vars).map_err(to_outcome)?;
     let Json::Array(items) = value else {
         return Err(Box::new(ItemOutcome::failed("the value of `loop` is not a list")));
     };
@@ -63,12 +63,13 @@ pub(crate) fn loop_iterations(
 fn evaluate_loop_items(
     context: &RunContext<'_>,
     control: &Loop,
+    module: &str,
     vars: &Vars,
 ) -> Result<(EvaluatedValue, Trust), TemplateError> {
     let engine = &context.engine;
     match control.with.as_deref() {
         None => engine.evaluate_with_trust(&control.items, vars),
-        Some(name) => engine.lookup_with_trust(name, &control.items, vars),
+        Some(name) => engine.loop_items(name, &control.items, module, vars),
     }
 }
 
