@@ -7,6 +7,7 @@
 
 mod answers;
 pub mod error;
+mod files;
 mod http;
 mod machine;
 mod mark;
@@ -20,6 +21,7 @@ pub use answers::{
     PathKind, PortListener, ReadResult, SavedSnapshot, ServiceFacts, UserFacts,
 };
 use bytes::Bytes;
+pub use files::PathDetails;
 pub use http::{DownloadTarget, HostHttpResponse, HttpRequest};
 pub use machine::{MachineFacts, Mount, Nic, NicAddress};
 pub use mark::{PROTOCOL_FINGERPRINT, has_protocol_fingerprint};
@@ -38,7 +40,7 @@ use crate::layout::K3sNode;
 pub const COMMAND: [&str; 2] = ["host", "--marker"];
 
 /// Version of this protocol; the executor refuses any other.
-pub const PROTOCOL_VERSION: u32 = 5;
+pub const PROTOCOL_VERSION: u32 = 6;
 
 /// One message to the executor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -295,6 +297,13 @@ pub enum Read {
     K3sSandboxFailures {
         /// The server to query.
         node: K3sNode,
+    },
+    /// The metadata of a path that [`Read::Path`] leaves out: [`ReadResult::Details`].
+    Details {
+        /// Absolute path.
+        path: String,
+        /// Follow a final symbolic link.
+        follow: bool,
     },
 }
 
@@ -578,4 +587,13 @@ pub enum Change {
         /// The step.
         step: StoreMaintenance,
     },
+    /// Report the metadata that the preceding changes have given a path, without another round
+    /// trip: [`ChangeResult::Path`].
+    Inspect {
+        /// Absolute path; a link is not followed.
+        path: String,
+    },
+    /// Apply this [`Change::PutFile`], and overwrite the file in place if it cannot be replaced: it
+    /// is a mount point, or its directory is not writable. Readers may then see a partial file.
+    PutFileOrOverwrite(Box<Change>),
 }

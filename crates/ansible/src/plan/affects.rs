@@ -5,7 +5,8 @@ use k3sup_rs_cluster::protocol::{Change, Read};
 /// Returns whether `change` may alter the result of `read`. Errs on the side of true.
 pub fn affects(change: &Change, read: &Read) -> bool {
     match change {
-        Change::Lock { .. } | Change::Unlock { .. } => false,
+        Change::Lock { .. } | Change::Unlock { .. } | Change::Inspect { .. } => false,
+        Change::PutFileOrOverwrite(change) => affects(change, read),
         // A command may change anything except host facts and remote HTTP resources, and a package
         // adds files, users and services.
         Change::Run(_) | Change::Packages { .. } => !matches!(read, Read::Facts | Read::Http(_)),
@@ -14,15 +15,17 @@ pub fn affects(change: &Change, read: &Read) -> bool {
                 || request.save.as_ref().is_some_and(|save| touches(&save.path, read, true))
         }
         Change::PutFile { path, .. }
-        | Change::HardLink { path, .. }
         | Change::SetTimes { path, .. }
-        | Change::Link { path, .. }
         | Change::SetAttributes { path, .. } => touches(path, read, false),
+        // The target's link count changes too.
+        Change::HardLink { path, target } => {
+            touches(path, read, false) || touches(target, read, false)
+        }
         Change::MakeDirectory { path, .. } => mkdir_affects(path, read),
         Change::UnpackSnapshot { to, .. } | Change::BumpSnapshot { to, .. } => {
             touches(to, read, false)
         }
-        Change::Remove { path } => touches(path, read, true),
+        Change::Remove { path } | Change::Link { path, .. } => touches(path, read, true),
         Change::Move { from, to } => touches(from, read, true) || touches(to, read, true),
         // Like a command, a service may write anything, and it keeps doing so.
         Change::Service { .. } => is_volatile(read) || reads_files(read),
@@ -77,6 +80,7 @@ pub fn reads_files(read: &Read) -> bool {
     matches!(
         read,
         Read::Path { .. }
+            | Read::Details { .. }
             | Read::File { .. }
             | Read::FilePart { .. }
             | Read::Directory { .. }
@@ -94,6 +98,7 @@ pub fn is_cheap(read: &Read) -> bool {
     !matches!(
         read,
         Read::Command(_)
+            | Read::Details { .. }
             | Read::Digest { .. }
             | Read::Glob { .. }
             | Read::Http(_)
@@ -107,9 +112,9 @@ pub fn is_cheap(read: &Read) -> bool {
 /// descendants.
 fn touches(path: &str, read: &Read, recursive: bool) -> bool {
     match read {
-        Read::Path { path: read_path, follow, .. } => {
+        Read::Path { path: read_path, follow, .. } | Read::Details { path: read_path, follow } => {
             *follow
-                || read_path == path
+                || may_be_same(read_path, path)
                 || is_ancestor(read_path, path)
                 || (recursive && is_ancestor(path, read_path))
         }
@@ -125,7 +130,7 @@ fn touches(path: &str, read: &Read, recursive: bool) -> bool {
         | Read::Digest { path: read_path, .. }
         | Read::FilePart { path: read_path, .. }
         | Read::Snapshot { path: read_path } => {
-            read_path == path || (recursive && is_ancestor(path, read_path))
+            may_be_same(read_path, path) || (recursive && is_ancestor(path, read_path))
         }
         Read::Directory { path: read_path } | Read::Snapshots { dir: read_path, .. } => {
             read_path == path
@@ -154,14 +159,20 @@ fn is_unit_of(name: &str, path: &str) -> bool {
 
 fn mkdir_affects(path: &str, read: &Read) -> bool {
     match read {
-        Read::Path { path: read_path, follow, .. } => {
-            *follow || read_path == path || is_ancestor(read_path, path)
+        Read::Path { path: read_path, follow, .. } | Read::Details { path: read_path, follow } => {
+            *follow || may_be_same(read_path, path) || is_ancestor(read_path, path)
         }
         Read::Directory { path: read_path } => read_path == path || is_ancestor(read_path, path),
         Read::Command(_) => true,
         Read::Glob { .. } | Read::Tree { .. } => touches(path, read, false),
         _ => false,
     }
+}
+
+/// Returns whether two paths may name one file, directly or through a linked directory such as
+/// `/var/run`.
+fn may_be_same(one: &str, other: &str) -> bool {
+    one.trim_end_matches('/').rsplit('/').next() == other.trim_end_matches('/').rsplit('/').next()
 }
 
 /// Returns whether `path` is under `parent`.
@@ -172,6 +183,17 @@ fn is_ancestor(parent: &str, path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn links_make_other_paths_stale() {
+        let read = |path: &str| Read::Path { path: path.to_owned(), follow: false, hash: false };
+        let link = Change::Link { path: "/srv/current".into(), target: "v2".into() };
+        assert!(affects(&link, &read("/srv/current/app.conf")));
+        assert!(!affects(&link, &read("/srv/v1")));
+        let hard_link = Change::HardLink { path: "/srv/b".into(), target: "/srv/a".into() };
+        assert!(affects(&hard_link, &read("/srv/a")));
+        assert!(affects(&Change::Remove { path: "/run/a.pid".into() }, &read("/var/run/a.pid")));
+    }
 
     #[test]
     fn unit_files_are_matched_to_their_units() {

@@ -14,6 +14,8 @@ pub fn describe(change: &Change) -> String {
             };
             format!("write {content_summary} to {path} (mode {mode:04o})")
         }
+        Change::PutFileOrOverwrite(change) => describe(change),
+        Change::Inspect { path } => format!("inspect {path}"),
         Change::MakeDirectory { path, mode, .. } => format!("create {path} (mode {mode:04o})"),
         Change::Link { path, target } => format!("link {path} to {target}"),
         Change::SetAttributes { path, .. } => format!("set the mode and owner of {path}"),

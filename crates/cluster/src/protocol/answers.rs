@@ -68,6 +68,8 @@ pub enum ReadResult {
     Tree(Option<Vec<(String, PathFacts)>>),
     /// The result of [`Read::Http`].
     Http(HostHttpResponse),
+    /// The result of [`Read::Details`]; `None` if the path does not exist.
+    Details(Option<super::PathDetails>),
 }
 
 /// Operating system, hardware, addresses and clock of a host.
@@ -288,6 +290,8 @@ pub enum ChangeResult {
     Snapshot(SavedSnapshot),
     /// The result of [`Change::ProbeK3sPods`]: each node's name and outcome.
     PodProbes(Vec<(String, super::PodProbe)>),
+    /// The result of [`Change::Inspect`]; `None` if the path does not exist.
+    Path(Option<Box<PathFacts>>),
 }
 
 /// A snapshot that K3s has saved.

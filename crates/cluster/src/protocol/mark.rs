@@ -1,12 +1,25 @@
 //! A fingerprint that identifies an executor binary with exactly this protocol, without running it.
 
+use k3sup_rs_core::member::LogEnd;
+use k3sup_rs_core::pki::inspect::CertificateView;
+
+// Messages also carry these types, whose sources are in another crate. A change to their fields
+// does not compile until it is repeated here, and this file is one of the sources.
+const _: fn(LogEnd) -> (u64, u64) = |LogEnd { term, index }| (term, index);
+const _: fn(CertificateView) -> (String, String, String, u64) =
+    |CertificateView { file, subject, issuer, not_after_unix_s }| {
+        (file, subject, issuer, not_after_unix_s)
+    };
+
 /// The sources that determine the message format.
-const SOURCES: [&[u8]; 14] = [
+const SOURCES: [&[u8]; 16] = [
     env!("CARGO_PKG_VERSION").as_bytes(),
     include_bytes!("../protocol.rs"),
     include_bytes!("answers.rs"),
+    include_bytes!("files.rs"),
     include_bytes!("http.rs"),
     include_bytes!("machine.rs"),
+    include_bytes!("mark.rs"),
     include_bytes!("measure.rs"),
     include_bytes!("parts.rs"),
     include_bytes!("pods.rs"),

@@ -131,9 +131,14 @@ fn walk_directory(
             return Err(HostError::new(HostErrorKind::TooLarge, message));
         }
         let path = format!("{}/{name}", directory.trim_end_matches('/'));
-        let Some(facts) = stat(&path, follow, hash)?.or(stat(&path, false, hash)?) else {
-            continue;
+        let facts = match stat(&path, follow, hash) {
+            Ok(Some(facts)) => Some(facts),
+            // The directory can be listed but not entered.
+            Err(error) if error.kind == HostErrorKind::Permission && !follow => None,
+            // A dangling or circular link is listed as a link.
+            _ => stat(&path, false, hash)?,
         };
+        let Some(facts) = facts else { continue };
         let is_directory = facts.kind == PathKind::Directory;
         entries.push((path.clone(), facts));
         if is_directory {
@@ -169,6 +174,10 @@ pub(crate) fn glob(pattern: &str) -> HostResult<Vec<String>> {
 pub(crate) fn digest(path: &str, algorithm: &str) -> HostResult<String> {
     let path = absolute(path)?;
     let mut hasher = Digester::for_algorithm(algorithm)?;
+    // A device such as `/dev/zero` has no end.
+    if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
+        return Err(HostError::other(format!("{} is not a regular file", path.display())));
+    }
     let mut file = match open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
@@ -212,7 +221,7 @@ impl Digester {
     }
 }
 
-fn stat_following_links(path: &Path) -> HostResult<Option<fs::Metadata>> {
+pub(super) fn stat_following_links(path: &Path) -> HostResult<Option<fs::Metadata>> {
     match fs::metadata(path) {
         Ok(metadata) => Ok(Some(metadata)),
         Err(error)
@@ -226,7 +235,7 @@ fn stat_following_links(path: &Path) -> HostResult<Option<fs::Metadata>> {
 
 /// Opens a regular file for reading. The open is non-blocking, so that a FIFO at the path cannot
 /// hang the executor.
-fn open(path: &Path) -> io::Result<File> {
+pub(super) fn open(path: &Path) -> io::Result<File> {
     let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or(0);
     OpenOptions::new().read(true).custom_flags(flags).open(path)
 }

@@ -3,10 +3,12 @@
 //! All functions in this module block. Paths must be absolute and free of `..`, so that a plan
 //! shows exactly which paths are touched.
 
+mod details;
 mod hashes;
 mod inspect;
 mod put;
 mod upload;
+mod xattrs;
 
 #[cfg(test)]
 mod tests;
@@ -19,6 +21,7 @@ use std::os::unix::fs::{
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+pub(crate) use details::{details, report};
 pub use hashes::HashCache;
 pub(crate) use inspect::{
     Digester, digest, free_space, glob, hash_file, list_names, part, read_file, stat,

@@ -7,15 +7,17 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, FileContent, HostError};
+use k3sup_rs_cluster::protocol::{
+    Change, ChangeResult, CommandSpec, FileContent, HostError, HostErrorKind,
+};
 use k3sup_rs_core::digest::Sha256;
 use time::OffsetDateTime;
 use time::macros::format_description;
 
 use super::upload::{PART_SUFFIX, PartialFile};
 use super::{
-    HashCache, MODE_BITS, Owner, absolute, create_private, io_error, lstat, parent, sync_directory,
-    temporary_beside,
+    HashCache, MODE_BITS, Owner, absolute, apply_mode_and_owner, create_private, io_error, lstat,
+    parent, sync_directory, temporary_beside, xattrs,
 };
 use crate::commands;
 use crate::serve::blocking;
@@ -26,12 +28,17 @@ const SELINUX: &str = "/sys/fs/selinux/enforce";
 /// The timeout for a `validate` command, in milliseconds.
 const VALIDATE_TIMEOUT_MS: u64 = 60_000;
 
-/// Applies [`Change::PutFile`]. Uses the file in `partial` if it was uploaded for this destination.
+/// Applies [`Change::PutFile`] or [`Change::PutFileOrOverwrite`]. Uses the file in `partial` if it
+/// was uploaded for this destination.
 pub(crate) async fn put(
     change: Change,
     partial: &mut Option<PartialFile>,
     hashes: &HashCache,
 ) -> HostResult<ChangeResult> {
+    let (change, may_overwrite) = match change {
+        Change::PutFileOrOverwrite(change) => (*change, true),
+        change => (change, false),
+    };
     let Change::PutFile { path, content, mode, owner, group, backup, validate } = change else {
         return Err(HostError::other("expected a `PutFile` change"));
     };
@@ -44,7 +51,12 @@ pub(crate) async fn put(
     let temporary = blocking({
         let (path, hashes) = (path.clone(), hashes.clone());
         let partial = partial.take_if(|partial| partial.is_for(&path));
-        move || write(&path, &content, partial, &hashes, mode, owner)
+        move || match write(&path, &content, partial, &hashes, mode, owner) {
+            Err(error) if may_overwrite && is_unwritable(&error) && Path::new(&path).is_file() => {
+                write_elsewhere(absolute(&path)?, &content, &hashes)
+            }
+            written => written,
+        }
     })
     .await?;
     run_validator(&validate, &temporary.path, &destination).await?;
@@ -52,7 +64,8 @@ pub(crate) async fn put(
     let hashes = hashes.clone();
     let backup_path = blocking(move || {
         let path = absolute(&path)?;
-        let backup_path = move_into_place(temporary, path, backup)?;
+        let overwrite_with = may_overwrite.then_some((mode, owner));
+        let backup_path = move_into_place(temporary, path, backup, overwrite_with)?;
         // With whole-second timestamps, a change by the next task could go undetected.
         let metadata = lstat(path)?.filter(|metadata| metadata.ctime_nsec() != 0);
         if let Some((sha256, metadata)) = sha256.zip(metadata) {
@@ -95,8 +108,10 @@ async fn run_validator(validate: &[String], temporary: &Path, path: &str) -> Hos
         validator_output.map(|text| text.trim().replace(&*name, path)).join("\n");
     let reason = if output.timed_out { "timed out" } else { validator_output.trim() };
     let command = validate.join(" ").replace("%s", path);
-    Err(HostError::other(format!("`{command}` rejected the new content of {path}: {reason}"))
-        .hint("the old file is still in place"))
+    Err(HostError::other(format!(
+        "failed to validate: `{command}` rejected the new content of {path}: {reason}"
+    ))
+    .hint("the old file is still in place"))
 }
 
 /// A temporary file that is removed on drop unless it was moved into place.
@@ -151,11 +166,28 @@ fn write(
     temporary.is_new = old_metadata.is_none();
     set_owner(&file, old_metadata.as_ref(), owner, path)?;
     if old_metadata.is_some_and(|old_metadata| old_metadata.is_file()) {
-        copy_selinux_label(&file, path);
+        xattrs::copy(path, &file, mode)?;
     }
     file.set_permissions(fs::Permissions::from_mode(mode & MODE_BITS))
         .map_err(io_error("set the mode of", path))?;
     file.sync_all().map_err(io_error("write", path))?;
+    Ok(temporary)
+}
+
+fn is_unwritable(error: &HostError) -> bool {
+    matches!(error.kind, HostErrorKind::Permission | HostErrorKind::ReadOnly)
+}
+
+/// Writes the new content of `path` to a private file in the directory for temporary files.
+fn write_elsewhere(
+    path: &Path,
+    content: &FileContent,
+    hashes: &HashCache,
+) -> HostResult<TemporaryFile> {
+    let name = temporary_beside(&std::env::temp_dir().join("content"))?;
+    let mut file = create_private(&name).map_err(io_error("write", &name))?;
+    let temporary = TemporaryFile { path: name, is_persisted: false, is_new: false };
+    write_content(&mut file, content, hashes, path)?;
     Ok(temporary)
 }
 
@@ -183,17 +215,39 @@ fn take_upload(
     Ok((file, temporary))
 }
 
-/// Renames the finished file into place and returns the path of the backup, if one was made.
+/// Renames the finished file into place and returns the path of the backup, if one was made. If
+/// that is impossible, `overwrite_with` allows writing into the old file, with this mode and owner.
 fn move_into_place(
     mut temporary: TemporaryFile,
     path: &Path,
     backup: bool,
+    overwrite_with: Option<(u32, Owner)>,
 ) -> HostResult<Option<PathBuf>> {
-    let needs_backup = backup && lstat(path)?.is_some_and(|old_metadata| old_metadata.is_file());
-    let backup_path = needs_backup.then(|| make_backup(path)).transpose()?;
-    fs::rename(&temporary.path, path).map_err(io_error("write", path))?;
-    temporary.is_persisted = true;
-    sync_directory(parent(path)?).map(|()| backup_path)
+    let is_file = lstat(path)?.is_some_and(|old_metadata| old_metadata.is_file());
+    let backup_path = (backup && is_file).then(|| make_backup(path, overwrite_with.is_none()));
+    let backup_path = backup_path.transpose()?;
+    match (fs::rename(&temporary.path, path), overwrite_with) {
+        (Ok(()), _) => {
+            temporary.is_persisted = true;
+            sync_directory(parent(path)?)?;
+        }
+        (Err(_), Some((mode, owner))) if is_file => {
+            apply_mode_and_owner(path, Some(mode), owner)?;
+            let overwrite = |mut new: File| copy_and_sync(&mut new, &mut File::create(path)?);
+            File::open(&temporary.path).and_then(overwrite).map_err(io_error("write", path))?;
+        }
+        (Err(error), _) if error.kind() == io::ErrorKind::ResourceBusy => {
+            return Err(HostError::io("replace", path.display(), &error)
+                .hint("it is a mount point; set `unsafe_writes: true` to overwrite it in place"));
+        }
+        (Err(error), _) => return Err(HostError::io("write", path.display(), &error)),
+    }
+    Ok(backup_path)
+}
+
+fn copy_and_sync(from: &mut File, to: &mut File) -> io::Result<()> {
+    io::copy(from, to)?;
+    to.sync_all()
 }
 
 fn write_content(
@@ -294,31 +348,51 @@ fn set_owner(
         .map_err(|error| HostError::io("set the owner of", path.display(), &error.into()))
 }
 
-/// Copies the SELinux label of `old` to `file`. With its directory's label, a program could get
-/// fewer or more privileges than intended. Without SELinux there is no label, and a user who cannot
-/// set labels gets the directory's.
-fn copy_selinux_label(file: &File, old: &Path) {
-    const NAME: &str = "security.selinux";
-    let mut label = [0; 1024];
-    let length = rustix::fs::getxattr(old, NAME, &mut label).unwrap_or(0);
-    if let Some(label @ [_, ..]) = label.get(..length) {
-        let _ = rustix::fs::fsetxattr(file, NAME, label, rustix::fs::XattrFlags::empty());
-    }
-}
-
-/// Backs up the old file under a timestamped name in the same directory. The backup is a hard link,
-/// so the original path never disappears.
-fn make_backup(path: &Path) -> HostResult<PathBuf> {
+/// Backs up the old file under a timestamped name in the same directory. The original path never
+/// disappears: the backup is a hard link with `as_link`, and otherwise a private copy.
+fn make_backup(path: &Path, as_link: bool) -> HostResult<PathBuf> {
     let format = format_description!("[year]-[month]-[day]T[hour][minute][second]Z");
     let date = OffsetDateTime::now_utc().format(&format).unwrap_or_default();
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     for attempt in 0..100 {
         let suffix = if attempt == 0 { String::new() } else { format!(".{attempt}") };
         let backup_path = path.with_file_name(format!("{name}.{date}{suffix}~"));
-        match fs::hard_link(path, &backup_path) {
+        let result = if as_link {
+            fs::hard_link(path, &backup_path)
+        } else {
+            File::open(path)
+                .and_then(|mut old| copy_and_sync(&mut old, &mut create_private(&backup_path)?))
+        };
+        match result {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             other => return other.map(|()| backup_path).map_err(io_error("back up", path)),
         }
     }
     Err(HostError::other(format!("too many backups of {} already exist", path.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unsafe_writes_overwrite_a_file_that_cannot_be_replaced() {
+        // A rename between two file systems fails, as one over a mount point does.
+        let (here, other) =
+            (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
+        let path = here.path().join("hosts");
+        fs::write(&path, "the old content").unwrap();
+        let inode = fs::metadata(&path).unwrap().ino();
+        let temporary = || {
+            let path = other.path().join("new");
+            fs::write(&path, "new").unwrap();
+            TemporaryFile { path, is_new: false, is_persisted: false }
+        };
+        assert!(move_into_place(temporary(), &path, false, None).is_err());
+        let backup = move_into_place(temporary(), &path, true, Some((0o640, Owner::default())));
+        assert_eq!(fs::read_to_string(backup.unwrap().unwrap()).unwrap(), "the old content");
+        assert_eq!(fs::read_to_string(&path).unwrap(), "new");
+        let metadata = fs::metadata(&path).unwrap();
+        assert_eq!((metadata.ino(), metadata.mode() & MODE_BITS), (inode, 0o640));
+    }
 }

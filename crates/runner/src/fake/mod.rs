@@ -215,6 +215,7 @@ impl FakeWorld {
                 let names = host.files.keys().filter(|path| *path == pattern).cloned();
                 ReadResult::Names(Some(names.collect()))
             }
+            Read::Details { .. } => ReadResult::Details(None),
             Read::Tree { .. } => ReadResult::Tree(None),
             Read::K3sTokenHash { .. } | Read::Digest { .. } => ReadResult::Text(String::new()),
             Read::TcpText { .. } => ReadResult::File(None),
@@ -289,7 +290,9 @@ impl FakeWorld {
                     PackageAction::Remove => host.packages.retain(|name| !names.contains(name)),
                 }
             }
+            Change::PutFileOrOverwrite(change) => return self.change(name, change),
             Change::ReloadUnits
+            | Change::Inspect { .. }
             | Change::SetTimes { .. }
             | Change::ForgetNode { .. }
             | Change::HandOver { .. }
