@@ -5,6 +5,7 @@ use k3sup_rs_cluster::protocol::{Change, PathFacts, PathKind};
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Value as Json};
 
+use super::coerce::CoercingDeserializer;
 use super::types::{ModuleInput, ModulePlan, PlanError};
 use crate::modules::files::mode::Mode;
 
@@ -23,6 +24,11 @@ pub(super) use file_keys;
 /// Returns the first of `keys` that is present, if it is a string.
 pub(super) fn text<'a>(args: &'a Map<String, Json>, keys: &[&str]) -> Option<&'a str> {
     keys.iter().find_map(|key| args.get(*key)).and_then(Json::as_str)
+}
+
+/// Returns the boolean argument `key`, if it is present and valid.
+pub(super) fn flag(args: &Map<String, Json>, key: &str) -> Option<bool> {
+    bool::deserialize(CoercingDeserializer(args.get(key)?.clone())).ok()
 }
 
 /// Returns the K3s node settings that the run injected, if the host has any.
@@ -72,6 +78,16 @@ impl Attributes {
 
     pub(super) fn group(&self) -> Option<String> {
         self.group.as_ref().map(|account| account.0.clone())
+    }
+
+    /// Returns the change that creates the directory `path` and its parents with these attributes.
+    pub(super) fn make_directory(&self, path: &str) -> Change {
+        Change::MakeDirectory {
+            path: path.to_owned(),
+            mode: self.mode.as_ref().map_or(0o755, |mode| mode.for_new(true)),
+            owner: self.owner(),
+            group: self.group(),
+        }
     }
 
     /// Adds a change that sets the attributes of `path`, if any of them differs.

@@ -38,7 +38,7 @@ impl DiffSide {
         }
     }
 
-    fn display_text(&self) -> String {
+    pub(super) fn display_text(&self) -> String {
         match self {
             Self::Absent => String::new(),
             Self::Text(text) => text.clone(),

@@ -1,9 +1,10 @@
 //! The observed state of a host, which modules query.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use k3sup_rs_cluster::protocol::{
-    Facts, HostError, Output, PackageFacts, PathFacts, Read, ReadResult, ServiceFacts, UserFacts,
+    Facts, HostError, Output, PackageFacts, PathFacts, PathKind, Read, ReadResult, ServiceFacts,
+    UserFacts,
 };
 
 use super::types::PlanError;
@@ -42,9 +43,33 @@ impl HostState {
         reads
     }
 
-    /// Drops the results of the reads for which `is_stale` returns true.
+    /// Drops the results of the reads for which `is_stale` returns true, and the results that may
+    /// describe the same files under another name: hard links, and symbolic links.
     pub fn forget(&mut self, mut is_stale: impl FnMut(&Read) -> bool) {
-        self.results.retain(|read, _| !is_stale(read));
+        let stale: Vec<_> = self.results.extract_if(|read, _| is_stale(read)).collect();
+        if !stale.iter().any(|(read, _)| matches!(read, Read::Path { .. })) {
+            return;
+        }
+        let inode = |facts: &PathFacts| (facts.inode.device, facts.inode.number);
+        let stale_facts = stale.iter().filter_map(|(_, result)| path_facts(result));
+        let inodes: HashSet<_> =
+            stale_facts.filter(|facts| facts.inode.number != 0).map(inode).collect();
+        let is_alias =
+            |facts: &PathFacts| facts.kind == PathKind::Link || inodes.contains(&inode(facts));
+        let aliases: Vec<_> =
+            self.results.extract_if(|_, result| path_facts(result).is_some_and(is_alias)).collect();
+        let paths: HashSet<&String> = (stale.iter().chain(&aliases))
+            .filter_map(|(read, _)| match read {
+                Read::Path { path, .. } => Some(path),
+                _ => None,
+            })
+            .collect();
+        self.results.retain(|read, _| match read {
+            Read::File { path, .. } | Read::Digest { path, .. } | Read::Details { path, .. } => {
+                !paths.contains(path)
+            }
+            _ => true,
+        });
     }
 
     /// Returns the result of `read`. A failed read fails the task.
@@ -68,6 +93,19 @@ impl HostState {
     pub(super) fn path(&self, path: &str, hash: bool) -> Result<Option<&PathFacts>, PlanError> {
         match self.get(&path_read(path, hash))? {
             ReadResult::Path(facts) => Ok(facts.as_ref()),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// Returns the metadata of `path` if it has been read already, with or without a hash.
+    pub(super) fn peek_path(&self, path: &str) -> Option<&PathFacts> {
+        [true, false].into_iter().find_map(|hash| path_facts(self.answer(&path_read(path, hash))?))
+    }
+
+    /// Returns a file's hash in hex, or an empty string if it does not exist.
+    pub(super) fn digest(&self, path: &str, algorithm: &str) -> Result<&str, PlanError> {
+        match self.get(&digest_read(path, algorithm))? {
+            ReadResult::Text(digest) => Ok(digest),
             other => Err(unexpected_response(other)),
         }
     }
@@ -123,10 +161,21 @@ impl HostState {
     }
 }
 
+fn path_facts(result: &Result<ReadResult, HostError>) -> Option<&PathFacts> {
+    match result {
+        Ok(ReadResult::Path(facts)) => facts.as_ref(),
+        _ => None,
+    }
+}
+
 /// Returns the read for a path itself, without following a link. With `hash`, the host also
 /// computes the SHA-256 hash of a regular file.
 pub(super) fn path_read(path: &str, hash: bool) -> Read {
     Read::Path { path: path.to_owned(), follow: false, hash }
+}
+
+pub(super) fn digest_read(path: &str, algorithm: &str) -> Read {
+    Read::Digest { path: path.to_owned(), algorithm: algorithm.to_owned() }
 }
 
 pub(super) fn unexpected_response(observed: &ReadResult) -> PlanError {

@@ -11,7 +11,7 @@ use serde_json::{Map, Value as Json};
 use super::coerce::CoercingDeserializer;
 use super::diff::Diff;
 pub use super::host_state::HostState;
-pub(super) use super::host_state::{path_read, unexpected_response};
+pub(super) use super::host_state::{digest_read, path_read, unexpected_response};
 pub use super::wait_condition::{Wait, WaitCondition};
 use crate::template::Trust;
 
@@ -106,6 +106,10 @@ pub struct ModuleInput {
     pub interpreter: Option<String>,
     /// The permission bits of the `src` file on the control node.
     pub local_mode: Option<u32>,
+    /// Whether the task registers its result. Otherwise fields that cost time may be left out.
+    pub is_registered: bool,
+    /// The SHA-1 hash of [`Self::local`] in hex, if the task verifies or registers it.
+    pub local_sha1: Option<String>,
     /// The absolute directory in which commands run and relative paths start, or `None` for the
     /// directory in which the login starts.
     pub working_directory: Option<String>,
@@ -268,6 +272,8 @@ pub enum FetchItemKind {
     Directory,
     /// A symbolic link to this path.
     Link(String),
+    /// A file that had this SHA-256, and is also accepted if it changes while it is read.
+    UnverifiedFile(String),
 }
 
 impl ModulePlan {

@@ -41,7 +41,7 @@ pub(crate) async fn fetch(
         return Ok(Err(write_error(error)));
     }
     let sha256 = match &file.what {
-        FetchItemKind::File(sha256) => sha256,
+        FetchItemKind::File(sha256) | FetchItemKind::UnverifiedFile(sha256) => sha256,
         FetchItemKind::Directory => {
             let result = ensure_directory(&destination, file.mode).map_err(write_error);
             return Ok(
@@ -55,12 +55,25 @@ pub(crate) async fn fetch(
             );
         }
     };
+    if destination.is_dir() {
+        return Ok(Err(format!(
+            "dest is an existing directory, use a trailing slash to fetch into {}",
+            destination.display()
+        )));
+    }
     let existing = fs::read(&destination).ok();
     let is_same = |bytes: &Vec<u8>| hex::encode(sha2::Sha256::digest(bytes)) == *sha256;
     let result_fields = |changed: bool, bytes: &[u8]| {
         let checksum = hex::encode(sha1::Sha1::digest(bytes));
         let destination = destination.to_string_lossy();
-        let result_fields = json!({ "changed": changed, "dest": destination, "checksum": checksum, "remote_checksum": checksum });
+        let result_fields = json!({
+            "changed": changed,
+            "dest": destination,
+            "checksum": checksum,
+            "remote_checksum": checksum,
+            "md5sum": hex::encode(md5::Md5::digest(bytes)),
+            "remote_md5sum": null,
+        });
         result_fields.as_object().cloned().unwrap_or_default()
     };
     if let Some(bytes) = existing.filter(is_same) {
@@ -82,8 +95,11 @@ pub(crate) async fn fetch(
             Err(error) => return Ok(Err(error.message)),
         }
     }
-    if !is_same(&bytes) {
-        return Ok(Err(format!("{} changed while it was being read", file.from)));
+    if matches!(file.what, FetchItemKind::File(_)) && !is_same(&bytes) {
+        return Ok(Err(format!(
+            "{} changed while it was being read; set `validate_checksum: false` to accept that",
+            file.from
+        )));
     }
     // Another host may have written to the same directory in the meantime.
     let written = remove_links()

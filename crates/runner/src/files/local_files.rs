@@ -1,12 +1,15 @@
 //! Reads files on the control node that are to be copied to hosts.
 
 use std::collections::BTreeMap;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use k3sup_rs_ansible::modules::LocalFile;
+use k3sup_rs_ansible::modules::{self, LocalFile};
+use k3sup_rs_core::vault::is_encrypted;
 use parking_lot::Mutex;
+use sha1::Digest as _;
 
 /// The cache slot for a large file, filled once it has been hashed.
 type HashSlot = Arc<Mutex<Option<LocalFile>>>;
@@ -21,6 +24,32 @@ pub enum LocalContent {
     Short(Vec<u8>),
     /// A reference to a file that is too large to hold in memory for each host.
     Long(LocalFile),
+}
+
+/// Returns the text of `content` if it is encrypted with `ansible-vault`.
+pub(crate) fn encrypted_text(content: &modules::LocalContent) -> io::Result<Option<String>> {
+    match content {
+        modules::LocalContent::Short(bytes) => {
+            Ok(is_encrypted(bytes).then(|| String::from_utf8_lossy(bytes).into_owned()))
+        }
+        modules::LocalContent::Long(file) => {
+            let mut header = [0; 64];
+            fs::File::open(&file.path)?.read_exact(&mut header)?;
+            is_encrypted(&header).then(|| fs::read_to_string(&file.path)).transpose()
+        }
+    }
+}
+
+/// Returns the SHA-1 hash of `file` in hex, which is Ansible's checksum.
+pub(crate) fn sha1(file: &LocalFile) -> io::Result<String> {
+    let (mut file, mut hasher) = (fs::File::open(&file.path)?, sha1::Sha1::new());
+    let mut chunk = vec![0; 256 * 1024];
+    loop {
+        let length = file.read(&mut chunk)?;
+        let Some(bytes @ [_, ..]) = chunk.get(..length) else { break };
+        hasher.update(bytes);
+    }
+    Ok(hex::encode(hasher.finalize()))
 }
 
 /// Reads local files. Each large file is hashed once per run.

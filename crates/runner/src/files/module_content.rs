@@ -8,10 +8,11 @@ use bytes::Bytes;
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::modules::{LocalTree, ModuleInput, TreeFile, split_script_line};
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::{Syntax, TemplateError, TemplateFile, Vars};
+use k3sup_rs_ansible::template::{Encoding, Syntax, TemplateError, TemplateFile, Vars};
+use k3sup_rs_core::vault::is_encrypted;
 use serde_json::Value as Json;
 
-use super::local_files::LocalContent;
+use super::local_files::{self, LocalContent};
 use super::source_files::playbook_directory;
 use super::tree;
 use crate::context::RunContext;
@@ -51,6 +52,7 @@ pub(crate) fn content(
     host.name().clone_into(&mut input.host);
     input.ones_own = context.library.is_user_playbook();
     input.is_here = is_local_host(&host.fleet.connection_vars());
+    input.is_registered = input.ones_own && step.task.register.is_some();
     if input.ones_own && input.is_here {
         input.working_directory = playbook_directory(&step.task.place);
     }
@@ -61,36 +63,52 @@ pub(crate) fn content(
     }
     let text = |key: &str| input.args.get(key).and_then(Json::as_str).map(str::to_owned);
     let bool_arg = |key: &str| {
-        let value = input.args.get(key);
+        let value = input.args.get(key).filter(|value| !value.is_null());
         value.map(|value| match value {
             Json::String(text) => {
-                ["yes", "true", "on", "1"].contains(&text.to_lowercase().as_str())
+                ["yes", "y", "true", "t", "on", "1"].contains(&text.trim().to_lowercase().as_str())
             }
-            value => value.as_bool().unwrap_or(false),
+            value => value.as_bool().unwrap_or(value.as_u64() == Some(1)),
         })
     };
     let remote = bool_arg("remote_src").unwrap_or(false);
-    match (name, text("src")) {
+    let follow = match name {
+        "synchronize" => bool_arg("copy_links").unwrap_or(false),
+        _ => bool_arg("local_follow").unwrap_or(true),
+    };
+    let decrypts = name != "synchronize" && bool_arg("decrypt").unwrap_or(true);
+    let supply = |input: &mut ModuleInput, src: &str| {
+        supply_file_or_tree(context, step, input, src, follow, decrypts.then_some(vars))
+    };
+    match (name, text("src").filter(|src| !src.is_empty())) {
         ("template", Some(src)) => supply_template(context, step, vars, input, &src),
-        ("copy", Some(src)) if !remote => supply_file_or_tree(context, step, input, &src, true),
+        ("copy", Some(src)) if !remote => supply(input, &src).and_then(|()| supply_sha1(input)),
         ("unarchive", Some(src))
             if !remote && bool_arg("copy") != Some(false) && !src.contains("://") =>
         {
-            supply_file_or_tree(context, step, input, &src, true)
+            supply(input, &src)
         }
-        ("uri", Some(src)) if !remote => supply_file_or_tree(context, step, input, &src, true),
+        ("uri", Some(src)) if !remote => supply(input, &src),
         ("uri", None) if !remote && text("body_format").as_deref() == Some("form-multipart") => {
             supply_form_files(context, step, input)
         }
+        ("synchronize", _)
+            if vars.host().is_some_and(|owner| owner != host.name())
+                && step.inherited.delegate_to.is_some() =>
+        {
+            Err(failed_outcome(
+                "`synchronize` with `delegate_to` is not supported: it copies only between the \
+                 control node and the task's host; run rsync with `command` instead"
+                    .to_owned(),
+            ))
+        }
         ("synchronize", Some(src)) if text("mode").as_deref() != Some("pull") => {
-            supply_file_or_tree(context, step, input, &src, false)
+            supply(input, &src)
         }
-        ("assemble", Some(src)) if bool_arg("remote_src") == Some(false) => {
-            supply_file_or_tree(context, step, input, &src, true)
-        }
+        ("assemble", Some(src)) if bool_arg("remote_src") == Some(false) => supply(input, &src),
         ("script", _) => {
             let line = text("cmd").or(text("_raw_params")).unwrap_or_default();
-            supply_file_or_tree(context, step, input, &split_script_line(&line).0, true)
+            supply(input, &split_script_line(&line).0)
         }
         _ => Ok(()),
     }
@@ -104,7 +122,12 @@ fn supply_template(
     src: &str,
 ) -> ContentResult {
     let location = &step.task.place;
-    let template_file = context.library.template_at(src, location).map_err(failed_outcome)?;
+    let mut template_file = context.library.template_at(src, location).map_err(failed_outcome)?;
+    if is_encrypted(template_file.file.text.as_bytes()) {
+        let plain = decrypt(vars, input, src, &template_file.file.text)?;
+        template_file.file.text = String::from_utf8(plain)
+            .map_err(|_| failed_outcome(format!("the template {src} is not UTF-8")))?;
+    }
     let syntax = syntax(input)
         .map_err(|error| Box::new(ItemOutcome::from_template_error(&error, &step.task.mark)))?;
     // Built-in templates are written for their exact output and need no Ansible-specific handling.
@@ -135,7 +158,37 @@ fn supply_template(
         input.secrets.insert("content".to_owned());
     }
     input.local_mode = tree::file_mode(Path::new(&template_file.file.name));
-    input.content = Some(Bytes::from(rendered.text));
+    let encoding = input.args.get("output_encoding").and_then(Json::as_str);
+    input.content = Some(match encoding.filter(|name| !name.is_empty()) {
+        None => Bytes::from(rendered.text),
+        Some(name) => Encoding::from_name(name)
+            .and_then(|encoding| encoding.encode(&rendered.text))
+            .map_err(|error| failed_outcome(format!("argument `output_encoding`: {error}")))?
+            .into(),
+    });
+    Ok(())
+}
+
+/// Decrypts `encrypted`, the text of the file `name`, and marks the task's content as secret.
+fn decrypt(
+    vars: &Vars,
+    input: &mut ModuleInput,
+    name: &str,
+    encrypted: &str,
+) -> Result<Vec<u8>, Box<ItemOutcome>> {
+    input.secrets.insert("content".to_owned());
+    let control_node = vars.outside().ok_or_else(|| "no vault password was given".to_owned());
+    let plain = control_node.and_then(|control_node| control_node.open_vault_bytes(encrypted));
+    plain.map_err(|error| failed_outcome(format!("cannot decrypt {name}: {error}")))
+}
+
+/// Supplies the checksum of a large file, if the task has a use for it.
+fn supply_sha1(input: &mut ModuleInput) -> ContentResult {
+    let is_used = input.is_registered || input.args.contains_key("checksum");
+    if let Some(file) = input.local.as_ref().filter(|_| is_used) {
+        let read_error = |error| failed_outcome(format!("cannot read {}: {error}", file.path));
+        input.local_sha1 = Some(local_files::sha1(file).map_err(read_error)?);
+    }
     Ok(())
 }
 
@@ -145,33 +198,50 @@ fn syntax(input: &ModuleInput) -> Result<Syntax, TemplateError> {
     for name in SYNTAX_ARGUMENTS {
         match input.args.get(name) {
             Some(Json::String(text)) => syntax.set(name, text)?,
+            None | Some(Json::Null) => {}
             Some(other) => syntax.set(name, &other.to_string())?,
-            None => {}
         }
     }
     Ok(syntax)
 }
 
 /// Supplies the file `src`, or the directory with all of its content. With `follow`, symlinks are
-/// replaced by their targets.
+/// replaced by their targets. Encrypted files are decrypted if `vault_vars` gives access to the
+/// passwords.
 fn supply_file_or_tree(
     context: &RunContext<'_>,
     step: &TaskStep,
     input: &mut ModuleInput,
     src: &str,
     follow: bool,
+    vault_vars: Option<&Vars>,
 ) -> ContentResult {
+    let decrypt_file = |input: &mut ModuleInput,
+                        name: &str,
+                        content: &mut modules::LocalContent| {
+        let Some(vars) = vault_vars else { return ContentResult::Ok(()) };
+        let read_error = |error| failed_outcome(format!("cannot read {name}: {error}"));
+        if let Some(encrypted) = local_files::encrypted_text(content).map_err(read_error)? {
+            *content = modules::LocalContent::Short(decrypt(vars, input, name, &encrypted)?.into());
+        }
+        Ok(())
+    };
     let location = &step.task.place;
     let path = context.library.path_at("files", src.trim_end_matches('/'), location);
     if let Some(path) = path.as_ref().filter(|path| path.is_dir()) {
-        let local_tree = tree::read(&context.library, path, follow).map_err(failed_outcome)?;
+        let mut local_tree = tree::read(&context.library, path, follow).map_err(failed_outcome)?;
+        for file in &mut local_tree.files {
+            decrypt_file(input, &file.path, &mut file.content)?;
+        }
         input.tree = Some(local_tree);
         return Ok(());
     }
     input.local_mode = path.as_deref().and_then(tree::file_mode);
-    match context.library.file_at(src, location).map_err(failed_outcome)? {
-        LocalContent::Short(bytes) => input.content = Some(Bytes::from(bytes)),
-        LocalContent::Long(file) => input.local = Some(file),
+    let mut content = context.library.file_at(src, location).map_err(failed_outcome)?.into();
+    decrypt_file(input, src, &mut content)?;
+    match content {
+        modules::LocalContent::Short(bytes) => input.content = Some(bytes),
+        modules::LocalContent::Long(file) => input.local = Some(file),
     }
     Ok(())
 }

@@ -70,18 +70,15 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let before = editable.content.clone().unwrap_or_default();
     let after = with_block(&before, &args).map_err(PlanError::Failed)?;
     let is_new = editable.content.is_none();
-    let mut plan = if after == before && !is_new {
-        editable.plan_unchanged(input, host_state)?
-    } else {
-        editable.plan_write(input, host_state, &file, after.clone())?
-    };
     let message = match () {
         () if is_new => "File created",
         () if after == before => "",
         () if args.state == State::Absent || args.block.is_empty() => "Block removed",
         () => "Block inserted",
     };
-    plan.set_result("msg", message);
+    let (path, after) = (editable.path.clone(), (is_new || after != before).then_some(after));
+    let mut plan = editable.plan_edit(input, host_state, &file, after)?;
+    edit::set_line_result(&mut plan, host_state, &path, message);
     Ok(plan)
 }
 

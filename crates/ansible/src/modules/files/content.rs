@@ -35,6 +35,7 @@ pub(crate) struct DesiredFile {
 }
 
 /// The desired content of a file.
+#[derive(Clone)]
 pub(crate) enum DesiredContent {
     Bytes(Bytes),
     Secret(Bytes),
@@ -48,6 +49,20 @@ pub(crate) enum DesiredContent {
 }
 
 impl DesiredContent {
+    /// Returns `bytes` as content that is masked if it is `secret`.
+    pub(crate) fn from_bytes(bytes: Bytes, secret: bool) -> Self {
+        if secret { Self::Secret(bytes) } else { Self::Bytes(bytes) }
+    }
+
+    /// Returns the MD5 hash in hex, unless the content is a large file on the control node.
+    pub(crate) fn md5(&self, host_state: &HostState) -> Result<Option<String>, PlanError> {
+        Ok(match self {
+            Self::Bytes(bytes) | Self::Secret(bytes) => Some(hex::encode(md5::Md5::digest(bytes))),
+            Self::CopyOf { path, .. } => Some(host_state.digest(path, "md5")?.to_owned()),
+            Self::Local(_) => None,
+        })
+    }
+
     fn sha256(&self) -> String {
         match self {
             Self::Bytes(bytes) | Self::Secret(bytes) => hex::encode(sha2::Sha256::digest(bytes)),
@@ -66,22 +81,19 @@ impl DesiredContent {
         }
     }
 
-    fn into_file_content(self) -> Result<FileContent, PlanError> {
-        Ok(match self {
+    fn into_file_content(self) -> FileContent {
+        match self {
             Self::Bytes(bytes) => FileContent::Bytes(bytes),
-            Self::Secret(bytes) => match String::from_utf8(bytes.to_vec()) {
+            Self::Secret(bytes) => match std::str::from_utf8(&bytes) {
                 Ok(text) => FileContent::Secret(SecretText(Secret::new(text))),
-                Err(_) => {
-                    return Err(PlanError::failed(
-                        "file content that contains a secret must be text (UTF-8)",
-                    ));
-                }
+                // Plans and diffs give only the length of binary content.
+                Err(_) => FileContent::Bytes(bytes),
             },
             Self::CopyOf { path, sha256 } => FileContent::CopyOf { path, sha256 },
             Self::Local(LocalFile { path, sha256, size }) => {
                 FileContent::Local { path, sha256, size }
             }
-        })
+        }
     }
 }
 
@@ -91,9 +103,19 @@ pub(crate) fn plan(
     host_state: &HostState,
     desired: DesiredFile,
 ) -> Result<ModulePlan, PlanError> {
+    let existing = host_state.path(&desired.path, true)?;
+    plan_over(input, host_state, desired, existing)
+}
+
+/// Like [`plan`], for a path whose metadata is already known to be `existing`.
+pub(crate) fn plan_over(
+    input: &ModuleInput,
+    host_state: &HostState,
+    desired: DesiredFile,
+    existing: Option<&PathFacts>,
+) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
     let sha256 = desired.content.sha256();
-    let existing = host_state.path(&desired.path, true)?;
     if existing.is_some_and(|facts| facts.kind == PathKind::Directory) {
         return Err(PlanError::failed(format!(
             "{} is a directory, but a file is expected",
@@ -101,8 +123,8 @@ pub(crate) fn plan(
         )));
     }
     let mode = match (&desired.attributes.mode, existing) {
-        (Some(mode), Some(facts)) => mode.apply(facts.mode, false),
-        (Some(mode), None) => mode.for_new(false),
+        (Some(mode), Some(facts)) if facts.kind != PathKind::Link => mode.apply(facts.mode, false),
+        (Some(mode), _) => mode.for_new(false),
         (None, Some(facts)) if facts.kind == PathKind::File => facts.mode,
         (None, _) => desired.mode_new,
     };
@@ -131,7 +153,7 @@ pub(crate) fn plan(
         Some(_) => format!("the content of {} differs", desired.path),
     };
     let change = Change::PutFile {
-        content: desired.content.into_file_content()?,
+        content: desired.content.into_file_content(),
         mode,
         owner: desired.attributes.owner().or(existing.map(|facts| facts.owner.clone())),
         group: desired.attributes.group().or(existing.map(|facts| facts.group.clone())),
@@ -198,13 +220,11 @@ fn before(
 /// Splits `validate` into arguments. As in Ansible, no shell is used, and `%s` is replaced by the
 /// file path.
 pub(crate) fn parse_validate_command(text: Option<&str>) -> Result<Vec<String>, PlanError> {
-    let Some(text) = text else { return Ok(Vec::new()) };
+    let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(Vec::new()) };
     let words = shell_words::split(text)
         .map_err(|error| PlanError::failed(format!("argument `validate`: {error}")))?;
     if words.iter().any(|word| word.contains("%s")) {
         return Ok(words);
     }
-    Err(PlanError::failed(
-        "argument `validate` must contain %s, the placeholder for the file to validate",
-    ))
+    Err(PlanError::failed(format!("validate must contain %s: {text} (%s is the file to validate)")))
 }

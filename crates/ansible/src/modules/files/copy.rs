@@ -7,67 +7,74 @@
 //! The argument of `Mode::for_new` tells whether the path is a directory.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, PathKind, Read};
+use k3sup_rs_cluster::protocol::{PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::content::{self, DesiredContent, DesiredFile, parse_validate_command};
 use super::mode::Mode;
-use super::paths::file_name;
+use super::paths::{file_name, join, normalize_path, observe_path, trim_trailing_slashes};
+use super::results::{conclude_path, diff_field};
 use super::tree::{self, TreeCopyOptions, TreeSource};
-use crate::modules::args::{Attributes, file_keys, text};
+use crate::modules::args::{Attributes, file_keys, flag, text};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
 };
 use crate::template::plain_text;
 
-pub(crate) static COPY: ModuleSpec = module_spec(
-    "copy",
-    file_keys![
-        "dest",
-        "content",
-        "src",
-        "remote_src",
-        "backup",
-        "force",
-        "validate",
-        "directory_mode",
-        "follow",
-        "local_follow",
-        "checksum",
-        "decrypt"
-    ],
-    &["dest", "content|src"],
-    observe,
-    plan,
-);
+pub(crate) static COPY: ModuleSpec = ModuleSpec {
+    conclude: conclude_path,
+    ..module_spec(
+        "copy",
+        file_keys![
+            "dest",
+            "content",
+            "src",
+            "remote_src",
+            "backup",
+            "force",
+            "validate",
+            "directory_mode",
+            "follow",
+            "local_follow",
+            "checksum",
+            "decrypt"
+        ],
+        &["dest", "content|src"],
+        observe,
+        plan,
+    )
+};
 
-/// The `template` module. The runner renders the content and handles the delimiter and whitespace
-/// options.
-pub(crate) static TEMPLATE: ModuleSpec = module_spec(
-    "template",
-    file_keys![
-        "src",
-        "dest",
-        "backup",
-        "force",
-        "validate",
-        "follow",
-        "newline_sequence",
-        "trim_blocks",
-        "lstrip_blocks",
-        "variable_start_string",
-        "variable_end_string",
-        "block_start_string",
-        "block_end_string",
-        "comment_start_string",
-        "comment_end_string",
-        "output_encoding"
-    ],
-    &["src", "dest"],
-    observe,
-    plan,
-);
+/// The `template` module. The runner renders the content and handles the delimiter, whitespace
+/// and encoding options.
+pub(crate) static TEMPLATE: ModuleSpec = ModuleSpec {
+    conclude: conclude_path,
+    ..module_spec(
+        "template",
+        file_keys![
+            "src",
+            "dest",
+            "backup",
+            "force",
+            "validate",
+            "follow",
+            "newline_sequence",
+            "trim_blocks",
+            "lstrip_blocks",
+            "variable_start_string",
+            "variable_end_string",
+            "block_start_string",
+            "block_end_string",
+            "comment_start_string",
+            "comment_end_string",
+            "output_encoding"
+        ],
+        &["src", "dest"],
+        observe,
+        plan,
+    )
+};
 
 #[derive(Deserialize)]
 struct Args {
@@ -83,69 +90,87 @@ struct Args {
     directory_mode: Option<Mode>,
     #[serde(default)]
     follow: bool,
+    #[serde(default)]
+    local_follow: bool,
     checksum: Option<String>,
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    let absolute_path = |key: &str| text(args, &[key]).filter(|path| path.starts_with('/'));
-    let mut reads = Vec::new();
-    if let Some(dest) = absolute_path("dest") {
-        reads.push(path_read(dest.trim_end_matches('/'), true));
-        if let (true, Some(src)) = (dest.ends_with('/'), text(args, &["src"])) {
-            reads.push(path_read(&format!("{dest}{}", file_name(src)), true));
-        }
-    }
-    if let (Some(src), Some(_)) = (absolute_path("src"), args.get("remote_src")) {
-        reads.push(path_read(src.trim_end_matches('/'), true));
-    }
+    let src = text(args, &["src"]);
+    let mut reads = observe_path(text(args, &["dest"]), |dest| {
+        let inside = src.filter(|_| dest.ends_with('/')).map(|src| join(dest, file_name(src)));
+        let paths = std::iter::once(trim_trailing_slashes(dest)).chain(inside.as_deref());
+        paths.map(|path| path_read(path, true)).collect()
+    });
+    reads.extend(observe_path(src.filter(|_| flag(args, "remote_src") == Some(true)), |src| {
+        vec![path_read(trim_trailing_slashes(src), true)]
+    }));
     reads
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    if args.content.is_some() && args.src.is_some() {
-        return Err(PlanError::failed("`content` and `src` are mutually exclusive"));
+    let src = args.src.as_deref().filter(|src| !src.is_empty());
+    if args.content.is_some() && src.is_some() {
+        return Err(PlanError::failed("src and content are mutually exclusive"));
+    }
+    if args.dest.is_empty() {
+        return Err(PlanError::failed("dest is required, but it is empty"));
     }
     let dest = host_state.expand_login_path(input, &args.dest)?;
-    if args.remote_src {
-        return plan_remote_copy(input, host_state, args, &dest);
-    }
-    if let Some(tree) = &input.tree {
-        // A trailing slash selects the directory's contents instead of the directory itself.
-        let src = args.src.as_deref().unwrap_or_default();
-        let name = if src.ends_with('/') { "" } else { file_name(src) };
-        let dest = format!("{}/{name}", dest.trim_end_matches('/'));
-        let dest = if dest == "/" { "/" } else { dest.trim_end_matches('/') };
-        let options = TreeCopyOptions { directory_mode: args.directory_mode, delete: false };
-        return tree::plan(
-            input,
-            host_state,
-            &options,
-            &TreeSource::from_local(tree, false),
-            dest,
-            &|_| false,
-        );
-    }
     let secret = input.is_secret("content") || input.is_secret("src");
-    let src = args.src.clone();
-    let name = src.as_deref().map(file_name);
-    let content = match (&args.content, &input.content, &input.local) {
-        (Some(content), ..) => content_from_bytes(Bytes::from(plain_text(content)), secret),
-        (None, Some(bytes), _) => content_from_bytes(bytes.clone(), secret),
-        (None, None, Some(file)) => DesiredContent::Local(file.clone()),
-        (None, None, None) => {
-            return Err(PlanError::failed("either `content` or `src` is required"));
+    let content = match (&args.content, src, &input.tree, &input.content, &input.local) {
+        (Some(content), ..) => DesiredContent::from_bytes(Bytes::from(plain_text(content)), secret),
+        (None, Some(src), ..) if args.remote_src => {
+            return plan_remote_copy(input, host_state, &args, src, &dest);
         }
+        (None, Some(src), Some(tree), ..) => {
+            let source = TreeSource::from_local(tree, false, secret);
+            return plan_tree(input, host_state, &args, &source, src, &dest);
+        }
+        (None, _, _, Some(bytes), _) => DesiredContent::from_bytes(bytes.clone(), secret),
+        (None, _, _, None, Some(file)) => DesiredContent::Local(file.clone()),
+        _ => return Err(PlanError::failed("src (or content) is required")),
     };
     let mode_new = if secret && !input.ones_own { 0o600 } else { 0o644 };
-    plan_file(input, host_state, args, &dest, name, content, mode_new)
+    plan_file(input, host_state, &args, &dest, src.map(file_name), content, mode_new)
+}
+
+/// Plans the copy of the directory `src` into `dest`.
+fn plan_tree(
+    input: &ModuleInput,
+    host_state: &HostState,
+    args: &Args,
+    source: &TreeSource,
+    src: &str,
+    dest: &str,
+) -> Result<ModulePlan, PlanError> {
+    if args.checksum.as_ref().is_some_and(|checksum| !checksum.is_empty()) {
+        return Err(PlanError::failed(format!(
+            "`checksum` needs a file, but {src} is a directory"
+        )));
+    }
+    let options = TreeCopyOptions {
+        attributes: Attributes::from_input(input)?,
+        directory_mode: args.directory_mode.clone(),
+        keeps_existing: args.force == Some(false),
+        backup: args.backup,
+        validate: parse_validate_command(args.validate.as_deref())?,
+        ..TreeCopyOptions::default()
+    };
+    // A trailing slash selects the directory's contents instead of the directory itself.
+    let name = if src.ends_with('/') { "" } else { file_name(src) };
+    let root = normalize_path(join(dest, name));
+    let mut plan = tree::plan(input, host_state, &options, source, &root)?;
+    plan.set_result("src", src);
+    Ok(plan)
 }
 
 /// Plans a single file at `dest`, or inside `dest` if that is a directory.
 fn plan_file(
     input: &ModuleInput,
     host_state: &HostState,
-    args: Args,
+    args: &Args,
     dest: &str,
     name: Option<&str>,
     content: DesiredContent,
@@ -155,98 +180,104 @@ fn plan_file(
     if attributes.mode == Some(Mode::Preserve) {
         attributes.mode = Some(Mode::Bits(input.local_mode.unwrap_or(mode_new)));
     }
-    let trimmed = dest.trim_end_matches('/');
-    let (resolved, existing) = host_state.resolve_links(trimmed, true)?;
+    let trimmed = trim_trailing_slashes(dest);
+    let (_, existing) = host_state.resolve_links(trimmed, true)?;
     let is_directory = existing.is_some_and(|existing| existing.kind == PathKind::Directory);
     let path = match name {
-        Some(name) if is_directory || dest.ends_with('/') => format!("{trimmed}/{name}"),
-        None if is_directory || dest.ends_with('/') => {
-            let reason = format!("{dest} is a directory: `content` requires a file path");
+        _ if !is_directory && !dest.ends_with('/') => trimmed.to_owned(),
+        Some(name) => join(trimmed, name),
+        None => {
+            let reason = format!("can not use content with a dir as dest: {dest}");
             return Err(PlanError::failed(reason));
         }
-        _ if args.follow => resolved,
-        _ => trimmed.to_owned(),
     };
+    let path = if args.follow { host_state.resolve_links(&path, true)?.0 } else { path };
+    let world_accessible =
+        attributes.mode.as_ref().is_some_and(|mode| mode.for_new(false) & 0o007 != 0);
+    if matches!(content, DesiredContent::Secret(_)) && !input.ones_own && world_accessible {
+        return Err(PlanError::failed(format!(
+            "{path} would contain a secret and be accessible to all users: its mode must end in 0"
+        )));
+    }
+    let directory = Attributes { mode: args.directory_mode.clone(), ..attributes.clone() };
     let wanted = DesiredFile {
-        path,
-        content,
+        path: path.clone(),
+        content: content.clone(),
         attributes,
         mode_new,
         backup: args.backup,
         force: args.force.unwrap_or(true),
         validate: parse_validate_command(args.validate.as_deref())?,
     };
-    let world_accessible =
-        wanted.attributes.mode.as_ref().is_some_and(|mode| mode.for_new(false) & 0o007 != 0);
-    if matches!(wanted.content, DesiredContent::Secret(_)) && !input.ones_own && world_accessible {
-        return Err(PlanError::failed(format!(
-            "{} would contain a secret and be accessible to all users: its mode must end in 0",
-            wanted.path
-        )));
-    }
     let mut plan = content::plan(input, host_state, wanted)?;
-    if let (Some(wanted), Some(existing)) = (&args.checksum, plan.result.get("checksum"))
-        && existing.as_str() != Some(wanted)
+    set_checksums(input, host_state, &mut plan, args, &content)?;
+    if dest.ends_with('/') && !is_directory {
+        plan.changes.insert(0, directory.make_directory(trimmed));
+    }
+    if let Some(src) = &args.src {
+        plan.set_result("src", src.as_str());
+    }
+    plan.set_result("diff", plan.diffs.iter().map(diff_field).collect::<Vec<_>>());
+    plan.report_path(input, host_state, &path);
+    Ok(plan)
+}
+
+/// Completes the result's `checksum` and `md5sum`, and verifies the argument `checksum`.
+fn set_checksums(
+    input: &ModuleInput,
+    host_state: &HostState,
+    plan: &mut ModulePlan,
+    args: &Args,
+    content: &DesiredContent,
+) -> Result<(), PlanError> {
+    let expected = args.checksum.as_deref().filter(|checksum| !checksum.is_empty());
+    match content {
+        DesiredContent::CopyOf { path, .. } if input.is_registered || expected.is_some() => {
+            plan.set_result("checksum", host_state.digest(path, "sha1")?);
+        }
+        DesiredContent::Local(_) if input.local_sha1.is_some() => {
+            plan.set_result("checksum", input.local_sha1.clone());
+        }
+        _ => {}
+    }
+    if let (Some(expected), Some(actual)) = (expected, text(&plan.result, &["checksum"]))
+        && !actual.eq_ignore_ascii_case(expected)
     {
         return Err(PlanError::failed(format!(
-            "the checksum of the content is {existing}, not {wanted}"
+            "Copied file does not match the expected checksum: its SHA-1 is {actual}, not {expected}"
         )));
     }
-    if dest.ends_with('/') && !is_directory {
-        let create_directory = Change::MakeDirectory {
-            path: trimmed.to_owned(),
-            mode: args.directory_mode.map_or(0o755, |mode| mode.for_new(true)),
-            owner: None,
-            group: None,
-        };
-        plan.changes.insert(0, create_directory);
+    // As in Ansible, only a task that changes the file reports it.
+    if input.is_registered && !plan.changes.is_empty() {
+        plan.set_result("md5sum", content.md5(host_state)?);
     }
-    if let Some(src) = args.src {
-        plan.set_result("src", src);
-    }
-    Ok(plan)
+    Ok(())
 }
 
 /// Plans a copy whose source is already on the host (`remote_src`).
 fn plan_remote_copy(
     input: &ModuleInput,
     host_state: &HostState,
-    args: Args,
+    args: &Args,
+    src: &str,
     dest: &str,
 ) -> Result<ModulePlan, PlanError> {
-    let Some(src) = &args.src else {
-        return Err(PlanError::failed("`remote_src` needs `src`"));
-    };
     let src = host_state.expand_login_path(input, src)?;
-    let (resolved_src, source_facts) = host_state.resolve_links(src.trim_end_matches('/'), true)?;
-    let Some(source_facts) = source_facts else {
-        return Err(PlanError::failed(format!("{src} does not exist on the host")));
+    let (path, facts) = host_state.resolve_links(trim_trailing_slashes(&src), true)?;
+    let Some(facts) = facts else {
+        return Err(PlanError::failed(format!("Source {src} not found on the host")));
     };
-    if source_facts.kind == PathKind::Directory {
-        let dest_exists = host_state.path(dest.trim_end_matches('/'), true)?.is_some();
-        let into_subdirectory = !src.ends_with('/') && (dest_exists || dest.ends_with('/'));
-        let name = if into_subdirectory { file_name(&src) } else { "" };
-        let dest = format!("{}/{name}", dest.trim_end_matches('/'));
-        let source = TreeSource::on_host(host_state, &resolved_src)?;
-        let options = TreeCopyOptions { directory_mode: args.directory_mode, delete: false };
-        return tree::plan(
-            input,
-            host_state,
-            &options,
-            &source,
-            dest.trim_end_matches('/'),
-            &|_| false,
-        );
+    match (facts.kind, facts.sha256.clone()) {
+        (PathKind::Directory, _) => {
+            let source = TreeSource::on_host(host_state, &path, args.local_follow)?;
+            plan_tree(input, host_state, args, &source, &src, dest)
+        }
+        (_, Some(sha256)) => {
+            let input = ModuleInput { local_mode: Some(facts.mode), ..input.clone() };
+            let content = DesiredContent::CopyOf { path, sha256 };
+            plan_file(&input, host_state, args, dest, Some(file_name(&src)), content, facts.mode)
+        }
+        (PathKind::File, None) => Err(PlanError::failed(format!("Source {src} not readable"))),
+        _ => Err(PlanError::failed(format!("Cannot copy invalid source '{src}': not a file"))),
     }
-    let Some(sha256) = source_facts.sha256.clone() else {
-        return Err(PlanError::failed(format!("{src} is not a file")));
-    };
-    let mode = source_facts.mode;
-    let input = ModuleInput { local_mode: Some(mode), ..input.clone() };
-    let content = DesiredContent::CopyOf { path: resolved_src, sha256 };
-    plan_file(&input, host_state, args, dest, Some(file_name(&src)), content, mode)
-}
-
-fn content_from_bytes(bytes: Bytes, secret: bool) -> DesiredContent {
-    if secret { DesiredContent::Secret(bytes) } else { DesiredContent::Bytes(bytes) }
 }

@@ -8,14 +8,24 @@ use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Change, PathKind, Read, ReadResult};
 use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
 use serde::Deserialize;
-use serde_json::{Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
 
 use super::content::{self, DesiredContent, DesiredFile, parse_validate_command};
 use super::paths::{observe_path, parent};
+use super::results::{attribute_changes, diff_field};
 use crate::modules::args::{Attributes, State, text};
+use crate::modules::diff::{Diff, DiffSide};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, PlanError, path_read, unexpected_response,
 };
+use crate::template::Encoding;
+
+/// The start of the private-use characters that stand for the bytes of a file that are not UTF-8.
+const ESCAPED_BYTES: u32 = 0x10_FF00;
+
+/// The arguments whose values end up in the file.
+const CONTENT_ARGUMENTS: [&str; 7] =
+    ["line", "block", "content", "value", "values", "replace", "key"];
 
 /// The arguments common to all modules that edit a text file.
 #[derive(Deserialize)]
@@ -50,8 +60,17 @@ pub(crate) struct EditableFile {
     pub(crate) path: String,
     /// The content, or `None` if the file does not exist.
     pub(crate) content: Option<String>,
-    /// Whether the file is not UTF-8, in which case each character represents one byte.
-    bytewise: bool,
+    format: TextFormat,
+    /// The permission bits of a new file that replaces a link, which are those of its target.
+    link_mode: Option<u32>,
+}
+
+/// The way in which a file's bytes map to the edited text.
+enum TextFormat {
+    Utf8,
+    /// UTF-8 with invalid bytes, which are kept as the characters from [`ESCAPED_BYTES`].
+    Escaped,
+    Encoded(Encoding),
 }
 
 impl EditableFile {
@@ -68,8 +87,10 @@ impl EditableFile {
         match (&editable.content, state) {
             (None, State::Absent) => Ok(None),
             (None, State::Present) if !create => {
-                let reason =
-                    format!("{} does not exist; set `create: true` to create it", editable.path);
+                let reason = format!(
+                    "Destination {} does not exist ! Set `create: true` to create it",
+                    editable.path
+                );
                 Err(PlanError::failed(reason))
             }
             _ => Ok(Some(editable)),
@@ -78,23 +99,71 @@ impl EditableFile {
 
     /// Reads the text file at `path`.
     pub(crate) fn open(host_state: &HostState, path: &str) -> Result<Self, PlanError> {
+        Self::open_encoded(host_state, path, None)
+    }
+
+    /// Reads the text file at `path`, which has the `encoding` or else is mostly UTF-8.
+    pub(crate) fn open_encoded(
+        host_state: &HostState,
+        path: &str,
+        encoding: Option<Encoding>,
+    ) -> Result<Self, PlanError> {
         let (path, existing) = host_state.resolve_links(path, true)?;
         if existing.is_some_and(|facts| facts.kind == PathKind::Directory) {
-            return Err(PlanError::failed(format!("{path} is a directory")));
+            return Err(PlanError::failed(format!("Path {path} is a directory !")));
         }
         let bytes = match host_state.get(&file_read(&path))? {
-            ReadResult::File(bytes) => bytes,
+            ReadResult::File(bytes) => bytes.as_deref(),
             other => return Err(unexpected_response(other)),
         };
-        let (text, bytewise) = match bytes.as_ref().map(|bytes| std::str::from_utf8(bytes)) {
-            None => (None, false),
-            Some(Ok(text)) => (Some(text.to_owned()), false),
-            Some(Err(_)) => {
-                let bytes = bytes.as_deref().unwrap_or_default();
-                (Some(bytes.iter().copied().map(char::from).collect()), true)
+        let (content, format) = match (bytes, encoding) {
+            (None, _) => (None, TextFormat::Utf8),
+            (Some(bytes), Some(encoding)) => {
+                let text = encoding.decode(bytes);
+                let text = text.map_err(|error| PlanError::failed(format!("{path}: {error}")))?;
+                (Some(text), TextFormat::Encoded(encoding))
             }
+            (Some(bytes), None) => match std::str::from_utf8(bytes) {
+                Ok(text) => (Some(text.to_owned()), TextFormat::Utf8),
+                Err(_) => (Some(escape_invalid_bytes(bytes)), TextFormat::Escaped),
+            },
         };
-        Ok(Self { path, content: text, bytewise })
+        Ok(Self { path, content, format, link_mode: None })
+    }
+
+    /// Makes a write replace the link at `path`, through which the file was opened, instead of the
+    /// link's target.
+    pub(crate) fn replacing_link(self, host_state: &HostState, path: String) -> Self {
+        let link_mode = host_state.peek_path(&self.path).map(|facts| facts.mode);
+        Self { path, link_mode, ..self }
+    }
+
+    /// Plans the new content `after`, or only the attributes if it is `None`. The result gets the
+    /// `diff` field, whose texts are empty outside diff mode.
+    pub(crate) fn plan_edit(
+        self,
+        input: &ModuleInput,
+        host_state: &HostState,
+        args: &EditArgs,
+        after: Option<String>,
+    ) -> Result<ModulePlan, PlanError> {
+        parse_validate_command(args.validate.as_deref())?;
+        let side = |text: Option<&String>| match text.filter(|_| input.diff) {
+            None => DiffSide::Absent,
+            Some(_) if has_secret(input) => DiffSide::Secret,
+            Some(text) => DiffSide::Text(text.clone()),
+        };
+        let diff = diff_field(&Diff {
+            path: format!("{} (content)", self.path),
+            before: side(self.content.as_ref()),
+            after: side(after.as_ref().or(self.content.as_ref())),
+        });
+        let mut plan = match after {
+            Some(after) => self.plan_write(input, host_state, args, after)?,
+            None => self.plan_unchanged(input, host_state)?,
+        };
+        plan.set_result("diff", diff);
+        Ok(plan)
     }
 
     /// Plans the changes that replace the content with `after`. A new file that contains a secret
@@ -106,32 +175,22 @@ impl EditableFile {
         args: &EditArgs,
         after: String,
     ) -> Result<ModulePlan, PlanError> {
-        let bytes = if self.bytewise {
-            let bytes: Result<Vec<u8>, _> = after.chars().map(u8::try_from).collect();
-            bytes.map_err(|_| {
-                PlanError::failed(format!(
-                    "{} is not UTF-8, so only Latin-1 characters can be written to it",
-                    self.path
-                ))
-            })?
-        } else {
-            after.into_bytes()
+        let bytes = match &self.format {
+            TextFormat::Utf8 => after.into_bytes(),
+            TextFormat::Escaped => restore_invalid_bytes(&after),
+            TextFormat::Encoded(encoding) => encoding
+                .encode(&after)
+                .map_err(|error| PlanError::failed(format!("{}: {error}", self.path)))?,
         };
-        let bytes = Bytes::from(bytes);
-        let secret = ["line", "block", "content", "value", "values", "replace", "key"]
-            .iter()
-            .any(|key| input.is_secret(key));
+        let secret = has_secret(input);
+        let mode_new = if secret && !input.ones_own { 0o600 } else { 0o644 };
         let is_new = self.content.is_none();
         let path = self.path.clone();
         let desired = DesiredFile {
             path: self.path,
-            content: if secret {
-                DesiredContent::Secret(bytes)
-            } else {
-                DesiredContent::Bytes(bytes)
-            },
+            content: DesiredContent::from_bytes(Bytes::from(bytes), secret),
             attributes: Attributes::from_input(input)?,
-            mode_new: if secret && !input.ones_own { 0o600 } else { 0o644 },
+            mode_new: self.link_mode.unwrap_or(mode_new),
             backup: args.backup,
             force: true,
             validate: parse_validate_command(args.validate.as_deref())?,
@@ -159,6 +218,50 @@ impl EditableFile {
         }
         Ok(plan)
     }
+}
+
+fn has_secret(input: &ModuleInput) -> bool {
+    CONTENT_ARGUMENTS.iter().any(|key| input.is_secret(key))
+}
+
+fn escape_invalid_bytes(bytes: &[u8]) -> String {
+    let escape = |byte: &u8| char::from_u32(ESCAPED_BYTES + u32::from(*byte));
+    (bytes.utf8_chunks())
+        .flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().iter().filter_map(escape)))
+        .collect()
+}
+
+fn restore_invalid_bytes(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(text.len());
+    for ch in text.chars() {
+        match u8::try_from(u32::from(ch).wrapping_sub(ESCAPED_BYTES)) {
+            Ok(byte) => bytes.push(byte),
+            Err(_) => bytes.extend_from_slice(ch.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+    }
+    bytes
+}
+
+/// Completes the result of `lineinfile` or `blockinfile` for the file at `path`: `msg`, and `diff`
+/// as a list of the content's and the attributes' differences.
+pub(crate) fn set_line_result(
+    plan: &mut ModulePlan,
+    host_state: &HostState,
+    path: &str,
+    message: &str,
+) {
+    let [before, after] = attribute_changes(plan, path, host_state.peek_path(path));
+    let header = format!("{path} (file attributes)");
+    let mut attributes = json!({ "before_header": header, "after_header": header });
+    let mut message = message;
+    if let (Json::Object(attributes), false) = (&mut attributes, after.is_empty()) {
+        attributes
+            .extend([("before".to_owned(), before.into()), ("after".to_owned(), after.into())]);
+        message = "ownership, perms or SE linux context changed";
+    }
+    let content = plan.result.remove("diff");
+    plan.set_result("diff", json!([content, attributes]));
+    plan.set_result("msg", message);
 }
 
 /// Splits `text` into lines, keeping the line endings.

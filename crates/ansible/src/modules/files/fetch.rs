@@ -6,7 +6,7 @@ use k3sup_rs_cluster::protocol::{PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::paths::{file_name, stays_below};
+use super::paths::{file_name, observe_path, stays_below};
 use crate::modules::args::text;
 use crate::modules::types::{
     FetchItem, FetchItemKind, HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError,
@@ -28,55 +28,68 @@ struct Args {
     #[serde(default)]
     flat: bool,
     fail_on_missing: Option<bool>,
+    validate_checksum: Option<bool>,
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    let src = text(args, &["src"]).filter(|path| path.starts_with('/'));
-    src.map(|path| path_read(path, true)).into_iter().collect()
+    observe_path(text(args, &["src"]), |path| vec![path_read(path, true)])
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let src = host_state.expand_login_path(input, &args.src)?;
-    let (from, existing) = host_state.resolve_links(&src, true)?;
     let mut plan = ModulePlan::default();
+    if input.check && input.ones_own {
+        plan.skipped = Some("fetch does not run in check mode".to_owned());
+        return Ok(plan);
+    }
+    // A relative `src` is stored under that name, without the working directory.
+    let src = if args.src.starts_with(['/', '~', '$']) {
+        host_state.expand_login_path(input, &args.src)?
+    } else {
+        args.src.clone()
+    };
+    let to = destination(&args, &input.host, &src)?;
+    let (from, existing) = host_state.resolve_links(&host_state.expand_path(input, &src)?, true)?;
     plan.set_result("file", src.as_str());
-    let reason = match existing {
-        None => format!("{src} does not exist"),
-        Some(existing) if existing.kind != PathKind::File => format!("{src} is not a file"),
-        Some(existing) => {
-            // Each host gets its own directory, unless `flat` is set.
-            let (dest, relative) = match (args.flat, args.dest.ends_with('/')) {
-                (true, false) => (args.dest.as_str(), String::new()),
-                (true, true) => (args.dest.as_str(), file_name(&src).to_owned()),
-                (false, _) => {
-                    let relative = format!("/{}/{}", input.host, src.trim_start_matches('/'));
-                    (args.dest.trim_end_matches('/'), relative)
-                }
+    let reason = match existing.map(|existing| (existing.kind, existing.sha256.clone())) {
+        Some((_, Some(sha256))) => {
+            let what = match args.validate_checksum {
+                Some(false) => FetchItemKind::UnverifiedFile(sha256),
+                _ => FetchItemKind::File(sha256),
             };
-            // The host controls the expansion of `~` and `$NAME`, and often `src` itself.
-            if !stays_below(&relative) {
-                return Err(PlanError::failed(format!(
-                    "cannot fetch {src}: its path leads out of {}; give an absolute `src`",
-                    args.dest
-                )));
-            }
-            let to = format!("{dest}{relative}");
-            let sha256 = existing.sha256.clone().unwrap_or_default();
-            plan.fetched.push(FetchItem {
-                from,
-                to,
-                mode: None,
-                what: FetchItemKind::File(sha256),
-            });
+            plan.fetched.push(FetchItem { from, to, mode: None, what });
             return Ok(plan);
         }
+        None | Some((PathKind::Link, _)) => "the remote file does not exist",
+        Some((PathKind::Directory, _)) => "remote file is a directory",
+        Some((PathKind::File, _)) => "the remote file is not readable",
+        Some((PathKind::Other, _)) => "the remote file is not a regular file",
     };
     if args.fail_on_missing.unwrap_or(true) {
-        return Err(PlanError::Failed(reason));
+        return Err(PlanError::failed(format!("{reason}: {src}")));
     }
     plan.set_result("msg", format!("{reason}, not transferring, ignored"));
     Ok(plan)
+}
+
+/// Returns the path on the control node for the file `src` of `host`.
+fn destination(args: &Args, host: &str, src: &str) -> Result<String, PlanError> {
+    // Each host gets its own directory, unless `flat` is set.
+    let (dest, relative) = match (args.flat, args.dest.ends_with('/')) {
+        (true, false) => (args.dest.as_str(), String::new()),
+        (true, true) => (args.dest.as_str(), file_name(src).to_owned()),
+        (false, _) => {
+            (args.dest.trim_end_matches('/'), format!("/{host}/{}", src.trim_start_matches('/')))
+        }
+    };
+    // The host controls the expansion of `~` and `$NAME`, and often `src` itself.
+    if !stays_below(&relative) {
+        return Err(PlanError::failed(format!(
+            "cannot fetch {src}: its path leads out of {}; give an absolute `src`",
+            args.dest
+        )));
+    }
+    Ok(format!("{dest}{relative}"))
 }
 
 #[cfg(test)]

@@ -3,38 +3,46 @@
 //! The `false` passed to `path_read`, `path`, `resolve_links` and `tree` means that no content
 //! hashes are needed. The argument of `Mode::for_new` tells whether the path is a directory.
 
+use std::collections::BTreeMap;
+
 use k3sup_rs_cluster::protocol::{Change, FileContent, PathFacts, PathKind, Read};
 use serde::Deserialize;
-use serde_json::{Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
 
-use super::paths::{file_name, normalize_path, observe_path, parent};
-use super::times::seconds;
-use crate::modules::args::{Attributes, file_keys, text};
+use super::file_times::FileTimes;
+use super::links::{plan_hard_link, plan_link_owner, plan_symlink, resolve_link_target};
+use super::paths::{file_name, join, normalize_path, observe_path, trim_trailing_slashes};
+use super::results::{attribute_changes, conclude_path, state_name};
+use super::walk::{DEPTH_MAX, Walk};
+use crate::modules::args::{Attributes, file_keys, flag, text};
 use crate::modules::diff::{Diff, DiffSide};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
 };
 
-pub(crate) static FILE: ModuleSpec = module_spec(
-    "file",
-    file_keys![
-        "path",
-        "dest",
-        "name",
-        "state",
-        "src",
-        "recurse",
-        "force",
-        "follow",
-        "modification_time",
-        "modification_time_format",
-        "access_time",
-        "access_time_format"
-    ],
-    &["path|dest|name"],
-    observe,
-    plan,
-);
+pub(crate) static FILE: ModuleSpec = ModuleSpec {
+    conclude: conclude_path,
+    ..module_spec(
+        "file",
+        file_keys![
+            "path",
+            "dest",
+            "name",
+            "state",
+            "src",
+            "recurse",
+            "force",
+            "follow",
+            "modification_time",
+            "modification_time_format",
+            "access_time",
+            "access_time_format"
+        ],
+        &["path|dest|name"],
+        observe,
+        plan,
+    )
+};
 
 #[derive(Deserialize)]
 struct Args {
@@ -47,10 +55,6 @@ struct Args {
     #[serde(default)]
     force: bool,
     follow: Option<bool>,
-    modification_time: Option<String>,
-    modification_time_format: Option<String>,
-    access_time: Option<String>,
-    access_time_format: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -64,337 +68,273 @@ enum State {
     Touch,
 }
 
-fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    let path = text(args, &["path", "dest", "name"]);
-    observe_path(path, |path| vec![path_read(trim_trailing_slashes(path), false)])
+impl State {
+    fn name(self) -> &'static str {
+        match self {
+            Self::File => "file",
+            Self::Directory => "directory",
+            Self::Absent => "absent",
+            Self::Link => "link",
+            Self::Hard => "hard",
+            Self::Touch => "touch",
+        }
+    }
 }
 
-/// Returns `path` without trailing slashes.
-fn trim_trailing_slashes(path: &str) -> &str {
-    match path.trim_end_matches('/') {
-        "" if !path.is_empty() => "/",
-        path => path,
-    }
+/// The options for listing a directory with `recurse`.
+const RECURSE: Walk = Walk { depth: DEPTH_MAX, follow: true, hash: false };
+
+fn observe(args: &Map<String, Json>) -> Vec<Read> {
+    observe_path(text(args, &["path", "dest", "name"]), |path| {
+        let path = trim_trailing_slashes(path);
+        let tree = (flag(args, "recurse") == Some(true)).then(|| RECURSE.read(path));
+        std::iter::once(path_read(path, false)).chain(tree).collect()
+    })
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let attributes = Attributes::from_input(input)?;
     // An empty variable must not resolve to the root directory.
     match (args.path.is_empty(), args.state) {
         (true, Some(State::Absent)) => return Ok(ModulePlan::default()),
         (true, _) => return Err(PlanError::failed("`path` is empty")),
         (false, _) => {}
     }
-    let mut path = trim_trailing_slashes(&host_state.expand_path(input, &args.path)?).to_owned();
-    let mut existing = host_state.path(&path, false)?;
-    let state = args.state.unwrap_or(match existing {
+    let written = host_state.expand_user(input, &args.path)?;
+    let given = trim_trailing_slashes(&host_state.absolute_path(input, &written)?).to_owned();
+    let src = args.src.as_deref().filter(|src| !src.is_empty());
+    let src = src.map(|src| host_state.expand_user(input, src)).transpose()?;
+    let existing = host_state.path(&given, false)?;
+    let kind = existing.map(|existing| existing.kind);
+    let state = args.state.unwrap_or(match kind {
         _ if args.recurse => State::Directory,
-        Some(existing) if existing.kind == PathKind::Directory => State::Directory,
-        Some(existing) if existing.kind == PathKind::Link => State::Link,
+        Some(PathKind::Directory) => State::Directory,
+        Some(PathKind::Link) => State::Link,
+        _ if state_name(existing) == "hard" => State::Hard,
         _ => State::File,
     });
     if args.recurse && state != State::Directory {
-        return Err(PlanError::failed("`recurse` requires state: directory"));
+        return Err(PlanError::failed("recurse option requires state to be 'directory'"));
     }
-    if args.src.is_some() && !matches!(state, State::Link | State::Hard) {
-        return Err(PlanError::failed("`src` requires state: link or state: hard"));
+    let is_link = matches!(state, State::Link | State::Hard);
+    if src.is_some() && !is_link {
+        return Err(PlanError::failed("src option requires state to be 'link' or 'hard'"));
     }
-    let mut plan = ModulePlan::default();
-    match state {
-        State::Absent => {
-            if let Some(existing) = existing {
-                plan_remove(&mut plan, &path, existing);
-            }
-            plan.set_result("path", path);
-            plan.set_result("state", "absent");
-            return Ok(plan);
+    let follow = args.follow.unwrap_or(true);
+    let path = match (state, &src) {
+        (State::Hard, Some(src)) if kind == Some(PathKind::Directory) => {
+            join(&given, file_name(src))
         }
-        State::Link => plan_symlink(host_state, &mut plan, &args, &path, existing)?,
-        State::Hard => plan_hard_link(host_state, input, &mut plan, &args, &path, existing)?,
-        State::File | State::Directory | State::Touch => {}
+        (State::File | State::Directory | State::Touch, _) if follow => {
+            host_state.resolve_links(&given, false)?.0
+        }
+        _ => given.clone(),
+    };
+    let desired = DesiredPath {
+        path: &path,
+        existing: host_state.path(&path, false)?,
+        attributes: Attributes::from_input(input)?,
+        times: FileTimes::from_input(input, host_state, state == State::Touch)?,
+        follow,
+    };
+    let mut plan = match state {
+        State::Absent => desired.plan_absent(),
+        State::Link => desired.plan_symlink(host_state, src.as_deref(), args.force)?,
+        State::Hard => {
+            let src = src.as_ref().map(|src| host_state.absolute_path(input, src)).transpose()?;
+            desired.plan_hard_link(host_state, src.as_deref(), args.force)?
+        }
+        State::File | State::Directory | State::Touch => desired.plan_present(state)?,
+    };
+    if args.recurse && desired.existing.is_some() {
+        desired.plan_descendants(host_state, &mut plan)?;
     }
-    // Mode and owner apply to the link target, unless `follow` is false.
-    if args.follow.unwrap_or(true) && !matches!(state, State::Link | State::Hard) {
-        (path, existing) = host_state.resolve_links(&path, false)?;
+    let shown = if path == given { written } else { path.clone() };
+    if input.diff {
+        let diff = desired.diff_field(&plan, state, &shown);
+        plan.set_result("diff", diff);
     }
-    match (state, existing) {
-        (State::Directory, None) => plan_directory(&mut plan, &attributes, &path),
-        (State::Touch, None) => plan_touch(&mut plan, &attributes, &path),
-        (State::Directory, Some(existing)) if existing.kind != PathKind::Directory => {
-            return Err(PlanError::failed(format!("{path} already exists and is not a directory")));
-        }
-        (State::File, None) => {
-            return Err(PlanError::failed(format!(
-                "{path} does not exist; use state: touch to create an empty file, or \
-                     `copy` to create one with content"
-            )));
-        }
-        (State::File, Some(existing)) if existing.kind == PathKind::Directory => {
-            return Err(PlanError::failed(format!("{path} already exists and is a directory")));
-        }
-        (State::Link, _) => {
-            set_link_attributes(host_state, &mut plan, &args, &attributes, &path, existing)?;
-        }
-        (_, Some(existing)) => attributes.plan_correction(&mut plan, &path, existing),
-        _ => {}
+    plan.set_result(if is_link || state == State::Touch { "dest" } else { "path" }, shown);
+    plan.result.extend(src.map(|src| ("src".to_owned(), src.into())));
+    desired.predict_result(&mut plan, state);
+    if state != State::Absent {
+        plan.report_path(input, host_state, &path);
     }
-    if args.recurse && existing.is_some() {
-        for (descendant, facts) in
-            host_state.tree(&path, false)?.iter().filter(|(descendant, _)| *descendant != path)
-        {
-            attributes.plan_correction(&mut plan, descendant, facts);
-        }
-    }
-    plan_times(&mut plan, &args, state, &path, existing)?;
-    plan.set_result(
-        if matches!(state, State::Touch | State::Link | State::Hard) { "dest" } else { "path" },
-        path,
-    );
-    set_state_result(&mut plan, &attributes, state, existing);
     Ok(plan)
 }
 
-/// Adds the result fields that Ansible reports for the final state.
-fn set_state_result(
-    plan: &mut ModulePlan,
-    attributes: &Attributes,
-    state: State,
-    existing: Option<&PathFacts>,
-) {
-    let is_directory = state == State::Directory;
-    let mode = match (&attributes.mode, existing) {
-        (Some(mode), Some(existing)) => mode.apply(existing.mode, is_directory),
-        (Some(mode), None) => mode.for_new(is_directory),
-        (None, Some(existing)) => existing.mode,
-        (None, None) if is_directory => 0o755,
-        (None, None) => 0o644,
-    };
-    plan.set_result("mode", format!("{mode:04o}"));
-    plan.set_result(
-        "state",
-        match state {
-            State::Directory => "directory",
-            State::Link => "link",
-            State::Hard => "hard",
-            _ => "file",
-        },
-    );
-    if let Some(owner) = attributes.owner().or(existing.map(|existing| existing.owner.clone())) {
-        plan.set_result("owner", owner);
-    }
-    if let Some(group) = attributes.group().or(existing.map(|existing| existing.group.clone())) {
-        plan.set_result("group", group);
-    }
+/// A path, its current metadata and its desired attributes.
+struct DesiredPath<'a> {
+    path: &'a str,
+    existing: Option<&'a PathFacts>,
+    attributes: Attributes,
+    times: FileTimes,
+    /// Whether the attributes apply to the targets of links.
+    follow: bool,
 }
 
-fn plan_remove(plan: &mut ModulePlan, path: &str, existing: &PathFacts) {
-    let kind = format!("{:?}", existing.kind).to_lowercase();
-    plan.diffs.push(Diff {
-        path: path.to_owned(),
-        before: DiffSide::Note(kind),
-        after: DiffSide::Absent,
-    });
-    plan.change(Change::Remove { path: path.to_owned() }, format!("{path} exists"));
-}
-
-fn plan_directory(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
-    let change = Change::MakeDirectory {
-        path: path.to_owned(),
-        mode: attributes.mode.as_ref().map_or(0o755, |mode| mode.for_new(true)),
-        owner: attributes.owner(),
-        group: attributes.group(),
-    };
-    plan.diffs.push(creation_diff(path, "directory"));
-    plan.change(change, format!("{path} does not exist"));
-}
-
-fn plan_touch(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
-    let change = Change::PutFile {
-        path: path.to_owned(),
-        content: FileContent::Bytes(bytes::Bytes::new()),
-        mode: attributes.mode.as_ref().map_or(0o644, |mode| mode.for_new(false)),
-        owner: attributes.owner(),
-        group: attributes.group(),
-        backup: false,
-        validate: Vec::new(),
-    };
-    plan.diffs.push(creation_diff(path, "empty file"));
-    plan.change(change, format!("{path} does not exist"));
-}
-
-fn plan_symlink(
-    host_state: &HostState,
-    plan: &mut ModulePlan,
-    args: &Args,
-    path: &str,
-    existing: Option<&PathFacts>,
-) -> Result<(), PlanError> {
-    let Some(target) = &args.src else {
-        if existing.is_some_and(|existing| existing.kind == PathKind::Link) {
-            return Ok(());
+impl DesiredPath<'_> {
+    /// Plans the attributes and timestamps of the existing `path`.
+    fn correct(&self, plan: &mut ModulePlan, path: &str, facts: &PathFacts) {
+        self.attributes.plan_correction(plan, path, facts);
+        // The timestamps of a link itself cannot be set.
+        if facts.kind != PathKind::Link {
+            self.times.plan(plan, path, Some(facts));
         }
-        return Err(PlanError::failed("a link requires `src`, its target"));
-    };
-    plan.set_result("src", target.as_str());
-    let reason = match existing {
-        Some(existing) if existing.target.as_ref() == Some(target) => return Ok(()),
-        None => format!("{path} does not exist"),
-        Some(existing) if existing.kind != PathKind::Link => {
-            if !args.force {
-                let why =
-                    format!("{path} exists and is not a link; set `force: true` to replace it");
-                return Err(PlanError::failed(why));
+    }
+
+    fn plan_absent(&self) -> ModulePlan {
+        let (path, mut plan) = (self.path, ModulePlan::default());
+        if let Some(existing) = self.existing {
+            let before = DiffSide::Note(format!("{:?}", existing.kind).to_lowercase());
+            plan.diffs.push(Diff { path: path.to_owned(), before, after: DiffSide::Absent });
+            plan.change(Change::Remove { path: path.to_owned() }, format!("{path} exists"));
+        }
+        plan
+    }
+
+    fn plan_present(&self, state: State) -> Result<ModulePlan, PlanError> {
+        let (path, attributes, mut plan) = (self.path, &self.attributes, ModulePlan::default());
+        let (creation, what) = match (state, self.existing) {
+            (State::Directory, None) => (attributes.make_directory(path), "directory"),
+            (State::Touch, None) => {
+                let change = Change::PutFile {
+                    path: path.to_owned(),
+                    content: FileContent::Bytes(bytes::Bytes::new()),
+                    mode: attributes.mode.as_ref().map_or(0o644, |mode| mode.for_new(false)),
+                    owner: attributes.owner(),
+                    group: attributes.group(),
+                    backup: false,
+                    validate: Vec::new(),
+                };
+                (change, "empty file")
             }
-            if existing.kind == PathKind::Directory && host_state.tree(path, false)?.len() > 1 {
+            (_, None) => {
                 return Err(PlanError::failed(format!(
-                    "cannot replace {path} with a link: it is a non-empty directory"
+                    "file ({path}) is absent, cannot continue; use `state: touch` to create an \
+                     empty file, or `copy` to create one with content"
                 )));
             }
-            plan.changes.push(Change::Remove { path: path.to_owned() });
-            format!("{path} is not a link")
-        }
-        Some(existing) => format!(
-            "{path} points to {}, should point to {target}",
-            existing.target.as_deref().unwrap_or("nothing")
-        ),
-    };
-    if !args.force {
-        let target_path = resolve_link_target(path, target);
-        if !target.contains("..") && host_state.path(&target_path, false)?.is_none() {
-            let why = format!(
-                "{target_path} does not exist; set `force: true` to create the link anyway"
-            );
-            return Err(PlanError::failed(why));
-        }
+            (State::Directory, Some(existing)) if existing.kind != PathKind::Directory => {
+                let current = state_name(self.existing);
+                return Err(PlanError::failed(format!("{path} already exists as a {current}")));
+            }
+            (State::File, Some(existing)) if existing.kind == PathKind::Directory => {
+                let reason = format!("file ({path}) is directory, cannot continue");
+                return Err(PlanError::failed(reason));
+            }
+            (_, Some(existing)) => {
+                self.correct(&mut plan, path, existing);
+                return Ok(plan);
+            }
+        };
+        let after = DiffSide::Note(what.to_owned());
+        plan.diffs.push(Diff { path: path.to_owned(), before: DiffSide::Absent, after });
+        plan.change(creation, format!("{path} does not exist"));
+        self.times.plan(&mut plan, path, None);
+        Ok(plan)
     }
-    plan.change(Change::Link { path: path.to_owned(), target: target.clone() }, reason);
-    Ok(())
-}
 
-/// Sets the mode and owner of the future target of the link at `path`, or of the link itself if
-/// `follow` is false.
-fn set_link_attributes(
-    host_state: &HostState,
-    plan: &mut ModulePlan,
-    args: &Args,
-    attributes: &Attributes,
-    path: &str,
-    existing: Option<&PathFacts>,
-) -> Result<(), PlanError> {
-    let (owner, group) = (attributes.owner(), attributes.group());
-    if attributes.mode.is_none() && owner.is_none() && group.is_none() {
-        return Ok(());
-    }
-    if args.follow.unwrap_or(true) {
-        let target_path = args
-            .src
-            .as_ref()
-            .map_or_else(|| path.to_owned(), |target| resolve_link_target(path, target));
-        if let (target_path, Some(facts)) =
-            host_state.resolve_links(&normalize_path(target_path), false)?
-        {
-            attributes.plan_correction(plan, &target_path, facts);
+    fn plan_descendants(
+        &self,
+        host_state: &HostState,
+        plan: &mut ModulePlan,
+    ) -> Result<(), PlanError> {
+        let entries = Walk { follow: self.follow, ..RECURSE }.entries(host_state, self.path)?;
+        // Links may lead to one path several times.
+        let paths: BTreeMap<&str, &PathFacts> = entries
+            .iter()
+            .flat_map(|entry| [(entry.path, entry.facts), entry.resolved()])
+            .collect();
+        for (path, facts) in paths.into_iter().filter(|(path, _)| *path != self.path) {
+            self.correct(plan, path, facts);
         }
-    } else if let Some(existing) = existing.filter(|_| plan.changes.is_empty()) {
-        attributes.plan_correction(plan, path, existing);
-    } else {
-        plan.changes.push(Change::SetAttributes {
-            path: path.to_owned(),
-            mode: None,
-            owner,
-            group,
-        });
+        Ok(())
     }
-    Ok(())
-}
 
-/// Resolves `target` relative to a link at `path`.
-fn resolve_link_target(path: &str, target: &str) -> String {
-    if target.starts_with('/') {
-        target.to_owned()
-    } else {
-        format!("{}/{target}", parent(path).trim_end_matches('/'))
+    fn plan_symlink(
+        &self,
+        host_state: &HostState,
+        src: Option<&str>,
+        force: bool,
+    ) -> Result<ModulePlan, PlanError> {
+        let Some(target) = src.or(self.existing.and_then(|link| link.target.as_deref())) else {
+            return Err(PlanError::failed("src is required for creating new symlinks"));
+        };
+        let mut plan = ModulePlan::default();
+        plan_symlink(host_state, &mut plan, self.path, target, force)?;
+        let Attributes { mode, owner, group } = &self.attributes;
+        if !self.follow {
+            plan_link_owner(&mut plan, &self.attributes, self.path, target, self.existing);
+        } else if mode.is_some() || owner.is_some() || group.is_some() || self.times.is_set() {
+            let target = normalize_path(resolve_link_target(self.path, target));
+            match host_state.resolve_links(&target, false)? {
+                (target, Some(facts)) => self.correct(&mut plan, &target, facts),
+                (target, None) => plan.warn(format!(
+                    "cannot set the attributes of {target}, which does not exist; set \
+                     `follow: false` to set those of the link"
+                )),
+            }
+        }
+        Ok(plan)
     }
-}
 
-fn plan_hard_link(
-    host_state: &HostState,
-    input: &ModuleInput,
-    plan: &mut ModulePlan,
-    args: &Args,
-    path: &str,
-    existing: Option<&PathFacts>,
-) -> Result<(), PlanError> {
-    let Some(target) = &args.src else {
-        return Err(PlanError::failed("a hard link requires `src`, the file to link to"));
-    };
-    let target = host_state.expand_path(input, target)?;
-    let Some(file) = host_state.path(&target, false)? else {
-        return Err(PlanError::failed(format!("{target} does not exist")));
-    };
-    plan.set_result("src", target.as_str());
-    let reason = match existing {
-        None => format!("{path} does not exist"),
-        Some(existing)
-            if (existing.inode.number, existing.inode.device)
-                == (file.inode.number, file.inode.device) =>
-        {
-            return Ok(());
-        }
-        Some(existing) if existing.kind != PathKind::Link && !args.force => {
-            let why = format!(
-                "{path} already exists and is a different file from `src`; set `force: true` \
-                 to replace it"
-            );
-            return Err(PlanError::failed(why));
-        }
-        Some(_) => format!("{path} is not the same file as {}", file_name(&target)),
-    };
-    plan.change(Change::HardLink { path: path.to_owned(), target }, reason);
-    Ok(())
-}
-
-/// Plans the requested access and modification times. For `touch`, they default to the current
-/// time, which is encoded as 0.
-fn plan_times(
-    plan: &mut ModulePlan,
-    args: &Args,
-    state: State,
-    path: &str,
-    existing: Option<&PathFacts>,
-) -> Result<(), PlanError> {
-    let wanted = |text: &Option<String>, format: &Option<String>| match text.as_deref() {
-        None if state == State::Touch && existing.is_some() => Ok(Some(0)),
-        None | Some("preserve") => Ok(None),
-        Some("now") => Ok(Some(0)),
-        Some(text) => {
-            let format = format.as_deref().unwrap_or("%Y%m%d%H%M.%S");
-            seconds(text, format).map(Some).map_err(PlanError::Failed)
-        }
-    };
-    let modified = wanted(&args.modification_time, &args.modification_time_format)?;
-    let accessed = wanted(&args.access_time, &args.access_time_format)?;
-    let time_matches = |wanted: Option<u64>, current_ns: i64| {
-        wanted.is_none_or(|wanted| {
-            wanted != 0 && i64::try_from(wanted) == Ok(current_ns / 1_000_000_000)
-        })
-    };
-    let is_unchanged = existing.map_or(modified.is_none() && accessed.is_none(), |existing| {
-        time_matches(modified, existing.inode.modified_ns)
-            && time_matches(accessed, existing.inode.accessed_ns)
-    });
-    if !is_unchanged {
-        let change = Change::SetTimes { path: path.to_owned(), accessed, modified };
-        plan.change(change, format!("the timestamps of {path} differ"));
+    fn plan_hard_link(
+        &self,
+        host_state: &HostState,
+        src: Option<&str>,
+        force: bool,
+    ) -> Result<ModulePlan, PlanError> {
+        let is_linked = state_name(self.existing) == "hard";
+        let Some(src) = src.or(is_linked.then_some(self.path)) else {
+            return Err(PlanError::failed("src is required for creating new hardlinks"));
+        };
+        let (target, file) = if self.follow {
+            host_state.resolve_links(src, false)?
+        } else {
+            (src.to_owned(), host_state.path(src, false)?)
+        };
+        let file = file.ok_or_else(|| PlanError::failed(format!("src does not exist: {src}")))?;
+        let mut plan = ModulePlan::default();
+        plan_hard_link(host_state, &mut plan, self.path, (&target, file), force)?;
+        self.correct(&mut plan, self.path, file);
+        Ok(plan)
     }
-    Ok(())
-}
 
-fn creation_diff(path: &str, after: &str) -> Diff {
-    Diff {
-        path: path.to_owned(),
-        before: DiffSide::Absent,
-        after: DiffSide::Note(after.to_owned()),
+    /// Returns the result's `diff` field, in which the path is named `shown`.
+    fn diff_field(&self, plan: &ModulePlan, state: State, shown: &str) -> Json {
+        let mut sides = attribute_changes(plan, self.path, self.existing);
+        let states = [state_name(self.existing), state.name()];
+        for (side, name) in sides.iter_mut().zip(states) {
+            side.insert("path".to_owned(), shown.into());
+            if state_name(self.existing) != state.name() {
+                side.insert("state".to_owned(), name.into());
+            }
+        }
+        let [before, after] = sides;
+        json!({ "before": before, "after": after })
+    }
+
+    /// Adds the result fields that are known before the changes, which is all that check mode has.
+    fn predict_result(&self, plan: &mut ModulePlan, state: State) {
+        plan.set_result("state", if state == State::Touch { "file" } else { state.name() });
+        if state == State::Absent {
+            return;
+        }
+        let is_directory = state == State::Directory;
+        let mode = match (&self.attributes.mode, self.existing) {
+            (Some(mode), Some(existing)) => mode.apply(existing.mode, is_directory),
+            (Some(mode), None) => mode.for_new(is_directory),
+            (None, Some(existing)) => existing.mode,
+            (None, None) if is_directory => 0o755,
+            (None, None) => 0o644,
+        };
+        plan.set_result("mode", format!("{mode:04o}"));
+        if let Some(owner) = self.attributes.owner().or(self.existing.map(|it| it.owner.clone())) {
+            plan.set_result("owner", owner);
+        }
+        if let Some(group) = self.attributes.group().or(self.existing.map(|it| it.group.clone())) {
+            plan.set_result("group", group);
+        }
     }
 }

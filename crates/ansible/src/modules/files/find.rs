@@ -3,21 +3,29 @@
 //! `age_stamp` selects the timestamp that `age` is measured from: `atime`, `ctime` or, by default,
 //! `mtime`. A positive `age` or `size` is a minimum, and a negative one is a maximum.
 
-use k3sup_rs_cluster::protocol::{PathFacts, PathKind, Read, ReadResult};
+use std::path::Path;
+
+use k3sup_rs_cluster::protocol::{HostErrorKind, PathFacts, PathKind, Read, ReadResult};
 use serde::Deserialize;
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Map, Value as Json};
 
 use super::edit::file_read;
 use super::mode::Mode;
-use super::paths::file_name;
+use super::paths::{EXECUTE, READ, file_name, join, observe_path, trim_trailing_slashes};
 use super::stat::stat_fields;
-use super::tree::DEPTH_MAX;
-use crate::modules::args::text;
+use super::walk::{DEPTH_MAX, Walk, WalkEntry, depth_of};
 use crate::modules::coerce::CoercingDeserializer;
+use crate::modules::host_commands::query_command;
 use crate::modules::types::{
-    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, digest_read, module_spec,
 };
 use crate::pattern::{Pattern, RegexFlags};
+use crate::template::Encoding;
+
+const ALL_EXAMINED: &str = "All paths examined";
+
+/// The command that prints the host's time. The facts have it only for the start of the run.
+const CLOCK: [&str; 2] = ["date", "+%s"];
 
 pub(crate) static FIND: ModuleSpec = module_spec(
     "find",
@@ -47,6 +55,7 @@ pub(crate) static FIND: ModuleSpec = module_spec(
         "mode",
         "exact_mode",
         "limit",
+        "encoding",
     ],
     &["paths|path|name"],
     observe,
@@ -66,7 +75,7 @@ struct Args {
     read_whole_file: bool,
     file_type: Option<FileTypeFilter>,
     age: Option<String>,
-    age_stamp: Option<String>,
+    age_stamp: Option<AgeStamp>,
     size: Option<String>,
     #[serde(default)]
     recurse: bool,
@@ -84,6 +93,7 @@ struct Args {
     mode: Option<Mode>,
     exact_mode: Option<bool>,
     limit: Option<usize>,
+    encoding: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -95,27 +105,48 @@ enum FileTypeFilter {
     Link,
 }
 
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum AgeStamp {
+    Atime,
+    Ctime,
+    Mtime,
+}
+
 impl Args {
-    fn tree_read(&self, path: &str) -> Read {
-        let depth = if self.recurse { self.depth.unwrap_or(DEPTH_MAX) } else { 1 };
-        Read::Tree { path: path.to_owned(), depth, follow: self.follow, hash: false }
+    /// Returns the maximum depth of a match.
+    fn depth(&self) -> u32 {
+        if self.recurse { self.depth.filter(|depth| *depth > 0).unwrap_or(DEPTH_MAX) } else { 1 }
     }
 
-    fn digest_read(&self, path: &str) -> Read {
-        let algorithm = self.checksum_algorithm.clone().unwrap_or_else(|| "sha1".to_owned());
-        Read::Digest { path: path.to_owned(), algorithm }
+    /// Returns the options for listing a path. Ansible counts one level below `depth` as examined.
+    fn walk(&self) -> Walk {
+        let depth = self.depth().saturating_add(u32::from(self.recurse));
+        Walk { depth, follow: self.follow && self.recurse, hash: false }
+    }
+
+    fn algorithm(&self) -> &str {
+        self.checksum_algorithm.as_deref().unwrap_or("sha1")
     }
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    if text(args, &["age"]).is_some() {
-        return Vec::new();
-    }
     let Ok(args) = Args::deserialize(CoercingDeserializer(args.clone().into())) else {
         return Vec::new();
     };
-    let absolute = args.paths.iter().filter(|path| path.starts_with('/'));
-    absolute.map(|path| args.tree_read(path)).collect()
+    let tree = |path: &str| vec![args.walk().read(trim_trailing_slashes(path))];
+    let trees = args.paths.iter().flat_map(|path| observe_path(Some(path), tree));
+    trees.chain(args.age.is_some().then(|| query_command(&CLOCK))).collect()
+}
+
+/// The findings so far.
+#[derive(Default)]
+struct Search<'a> {
+    /// The matches, each with its path as the result names it.
+    matches: Vec<(String, WalkEntry<'a>)>,
+    examined: usize,
+    /// The paths that could not be searched, each with the reason.
+    skipped: Map<String, Json>,
 }
 
 /// The criteria that a file must match.
@@ -125,113 +156,167 @@ struct FindCriteria {
     contains: Option<Pattern>,
     age: Option<i64>,
     size: Option<i64>,
-    now_ns: i64,
+    /// The host's time in seconds since the Unix epoch.
+    now: i64,
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let compile_patterns = |texts: &[String]| -> Result<Vec<Pattern>, PlanError> {
-        let compile = |text: &String| {
-            let text = if args.use_regex { format!("^(?:{text})") } else { glob_to_regex(text) };
-            Pattern::new(&text, RegexFlags::default())
-        };
-        texts.iter().map(compile).collect::<Result<_, _>>().map_err(PlanError::Failed)
-    };
-    let now_ms = if args.age.is_some() { host_state.facts()?.clock_unix_ms } else { 0 };
-    let contains = args.contains.as_ref().map(|text| {
-        let text = if args.read_whole_file { text.clone() } else { format!("(?m)^(?:{text})") };
-        Pattern::new(&text, RegexFlags::default())
-    });
-    let criteria = FindCriteria {
-        patterns: compile_patterns(&args.patterns)?,
-        excludes: compile_patterns(&args.excludes)?,
-        contains: contains.transpose().map_err(PlanError::Failed)?,
-        age: args
-            .age
-            .as_deref()
-            .map(|age| parse_with_unit(age, "smhdw", &[1, 60, 3600, 86_400, 604_800]))
-            .transpose()?,
-        size: args
-            .size
-            .as_deref()
-            .map(|size| parse_with_unit(size, "bkmgt", &[1, 1 << 10, 1 << 20, 1 << 30, 1 << 40]))
-            .transpose()?,
-        now_ns: i64::try_from(now_ms).unwrap_or(i64::MAX).saturating_mul(1_000_000),
-    };
-    let mut matches: Vec<(&str, &PathFacts)> = Vec::new();
-    let mut examined = 0_usize;
-    let mut skipped = Map::new();
+    if args.limit == Some(0) {
+        return Err(PlanError::failed("limit cannot be 0; omit it for an unlimited search"));
+    }
+    let criteria = FindCriteria::new(host_state, &args)?;
+    let (mut plan, mut search) = (ModulePlan::default(), Search::default());
+    if args.contains.is_some() && criteria.contains.is_none() {
+        plan.warn("`contains` has no effect unless `file_type` is `file`");
+    }
+    let mut message = ALL_EXAMINED;
     for path in &args.paths {
-        let root = host_state.expand_path(input, path)?;
-        let root = root.trim_end_matches('/');
-        let tree =
-            match host_state.get(&args.tree_read(if root.is_empty() { "/" } else { root }))? {
-                ReadResult::Tree(tree) => tree.as_deref().unwrap_or_default(),
-                other => return Err(unexpected_response(other)),
-            };
-        if tree.first().is_none_or(|(_, facts)| facts.kind != PathKind::Directory) {
-            skipped.insert(path.clone(), format!("'{path}' is not a directory").into());
-            continue;
-        }
-        let descendants = tree.iter().filter(|(path, _)| path != root && path != "/");
-        for (path, facts) in descendants {
-            examined += 1;
-            if criteria.matches(&args, path, facts)? {
-                matches.push((path, facts));
-            }
-        }
-    }
-    if let Some(pattern) = &criteria.contains {
-        matches = filter_by_content(host_state, &matches, pattern)?;
-    }
-    matches.truncate(args.limit.unwrap_or(usize::MAX));
-    if args.get_checksum {
-        host_state.require_reads(matches.iter().map(|(path, _)| args.digest_read(path)))?;
-    }
-    let mut files = Vec::new();
-    for (path, facts) in matches {
-        let mut entry = stat_fields(path, facts);
-        entry.remove("exists");
-        if args.get_checksum
-            && facts.kind == PathKind::File
-            && let ReadResult::Text(sum) = host_state.get(&args.digest_read(path))?
+        let written = host_state.expand_user(input, path)?;
+        let root = host_state.absolute_path(input, &written)?;
+        match search.add_tree(host_state, &args, &criteria, &written, trim_trailing_slashes(&root))
         {
-            entry.insert("checksum".to_owned(), sum.as_str().into());
+            Err(PlanError::Failed(reason)) => {
+                plan.warn(format!("Skipped '{written}' path due to this access issue: {reason}"));
+                search.skipped.insert(written, reason.into());
+                message = "Not all paths examined, check warnings for details";
+            }
+            result => result?,
         }
-        files.push(Json::Object(entry));
     }
-    let mut plan = ModulePlan::default();
+    if let Some(limit) = args.limit.filter(|limit| search.matches.len() >= *limit) {
+        search.matches.truncate(limit);
+        message = if message == ALL_EXAMINED { "Limit of matches reached" } else { message };
+    }
+    let is_hashed = |entry: &WalkEntry<'_>| args.get_checksum && entry.facts.kind == PathKind::File;
+    let hashed = search.matches.iter().filter(|(_, entry)| is_hashed(entry));
+    host_state.require_reads(hashed.map(|(_, entry)| digest_read(entry.path, args.algorithm())))?;
+    let mut files = Vec::new();
+    for (path, entry) in &search.matches {
+        let mut fields = stat_fields(entry.path, entry.facts);
+        fields.remove("exists");
+        fields.insert("path".to_owned(), path.as_str().into());
+        if is_hashed(entry) {
+            let checksum = host_state.digest(entry.path, args.algorithm())?;
+            fields.insert("checksum".to_owned(), checksum.into());
+        }
+        files.push(Json::Object(fields));
+    }
     plan.set_result("matched", files.len());
     plan.set_result("files", files);
-    plan.set_result("examined", examined);
-    let all_examined = skipped.is_empty();
-    let message = "Not all paths examined, check warnings for details";
-    plan.set_result("msg", if all_examined { "All paths examined" } else { message });
-    plan.set_result("skipped_paths", json!(skipped));
+    plan.set_result("examined", search.examined);
+    plan.set_result("msg", message);
+    plan.set_result("skipped_paths", search.skipped);
     Ok(plan)
 }
 
-/// Returns the files in `candidates` whose content matches `pattern`.
-fn filter_by_content<'a>(
-    host_state: &HostState,
-    candidates: &[(&'a str, &'a PathFacts)],
-    pattern: &Pattern,
-) -> Result<Vec<(&'a str, &'a PathFacts)>, PlanError> {
-    let files = || candidates.iter().filter(|(_, facts)| facts.kind == PathKind::File);
-    host_state.require_reads(files().map(|(path, _)| file_read(path)))?;
-    let mut matching = Vec::new();
-    for (path, facts) in files() {
-        // Unreadable files do not match.
-        if let Some(ReadResult::File(Some(bytes))) = host_state.peek(&file_read(path))
-            && pattern.matches(&String::from_utf8_lossy(bytes)).map_err(PlanError::Failed)?
-        {
-            matching.push((*path, *facts));
+impl<'a> Search<'a> {
+    /// Searches the directory `root`, which the task has `written` in this way.
+    fn add_tree(
+        &mut self,
+        host_state: &'a HostState,
+        args: &Args,
+        criteria: &FindCriteria,
+        written: &str,
+        root: &str,
+    ) -> Result<(), PlanError> {
+        let mut entries = args.walk().entries(host_state, root)?;
+        if entries.first().is_none_or(|root| root.facts.kind != PathKind::Directory) {
+            return Err(PlanError::failed(format!("'{written}' is not a directory")));
+        }
+        // A directory's files come first, then its subdirectories, then what is in those.
+        entries.sort_by_cached_key(|entry| {
+            let directory = Path::new(&entry.name).parent().map(Path::to_owned);
+            (directory, entry.resolved().1.kind == PathKind::Directory)
+        });
+        let mut candidates = Vec::new();
+        for entry in entries {
+            let path = join(written, &entry.name);
+            let (depth, (_, resolved)) = (depth_of(&entry.name), entry.resolved());
+            let is_listable = resolved.inode.allowed & (READ | EXECUTE) == READ | EXECUTE;
+            if resolved.kind == PathKind::Directory && !is_listable && depth < args.walk().depth {
+                self.skipped.insert(path.clone(), format!("Permission denied: '{path}'").into());
+            }
+            self.examined += usize::from(depth > 0);
+            if (1..=args.depth()).contains(&depth) && criteria.matches(args, &path, entry.facts)? {
+                candidates.push((path.trim_start_matches("./").to_owned(), entry));
+            }
+        }
+        let Some(pattern) = &criteria.contains else {
+            self.matches.extend(candidates);
+            return Ok(());
+        };
+        host_state.require_reads(candidates.iter().map(|(_, entry)| file_read(entry.path)))?;
+        for (path, entry) in candidates {
+            match host_state.answer(&file_read(entry.path)) {
+                Some(Ok(ReadResult::File(Some(bytes))))
+                    if contains(args, pattern, &path, bytes)? =>
+                {
+                    self.matches.push((path, entry));
+                }
+                Some(Err(error)) if error.kind == HostErrorKind::TooLarge => {
+                    return Err(PlanError::failed(format!("cannot search the content: {error}")));
+                }
+                // As in Ansible, an unreadable file does not match.
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether `bytes`, the content of `path`, match `pattern` as a whole or in one line.
+fn contains(args: &Args, pattern: &Pattern, path: &str, bytes: &[u8]) -> Result<bool, PlanError> {
+    let text = match &args.encoding {
+        None => String::from_utf8_lossy(bytes).into_owned(),
+        Some(name) => {
+            let unknown = |_| PlanError::failed(format!("unknown encoding: {name}"));
+            Encoding::from_name(name).map_err(unknown)?.decode(bytes).map_err(|_| {
+                PlanError::failed(format!(
+                    "Failed to read the file {path} due to an encoding error. current encoding: {name}"
+                ))
+            })?
+        }
+    };
+    let text = text.replace("\r\n", "\n");
+    if args.read_whole_file {
+        return pattern.matches(&text).map_err(PlanError::Failed);
+    }
+    for line in text.split_inclusive('\n') {
+        let found = pattern.search(line).map_err(PlanError::Failed)?;
+        if found.and_then(|captures| captures.get(0)).is_some_and(|found| found.start() == 0) {
+            return Ok(true);
         }
     }
-    Ok(matching)
+    Ok(false)
 }
 
 impl FindCriteria {
+    fn new(host_state: &HostState, args: &Args) -> Result<Self, PlanError> {
+        let compile =
+            |text: &str| Pattern::new(text, RegexFlags::default()).map_err(PlanError::Failed);
+        let name_pattern = |text: &String| {
+            compile(&if args.use_regex { format!("^(?:{text})") } else { glob_to_regex(text) })
+        };
+        let age = |age| parse_with_unit(age, "smhdw", &[1, 60, 3600, 86_400, 604_800]);
+        let size = |size| parse_with_unit(size, "bkmgt", &[1, 1 << 10, 1 << 20, 1 << 30, 1 << 40]);
+        let now = match &args.age {
+            Some(_) => host_state.command_stdout(&CLOCK)?.and_then(|now| now.parse().ok()),
+            None => Some(0),
+        };
+        // `contains` is documented for regular files only.
+        let is_files = matches!(args.file_type, None | Some(FileTypeFilter::File));
+        Ok(Self {
+            patterns: args.patterns.iter().map(name_pattern).collect::<Result<_, _>>()?,
+            excludes: args.excludes.iter().map(name_pattern).collect::<Result<_, _>>()?,
+            contains: args.contains.as_deref().filter(|_| is_files).map(compile).transpose()?,
+            age: args.age.as_deref().map(age).transpose()?,
+            size: args.size.as_deref().map(size).transpose()?,
+            now: now
+                .ok_or_else(|| PlanError::failed("cannot read the host's clock with `date`"))?,
+        })
+    }
+
     fn matches(&self, args: &Args, path: &str, facts: &PathFacts) -> Result<bool, PlanError> {
         let name = file_name(path);
         let is_kind = match args.file_type.unwrap_or(FileTypeFilter::File) {
@@ -255,12 +340,12 @@ impl FindCriteria {
         if !name_matches || matches_any(&self.excludes)? {
             return Ok(false);
         }
-        let stamp = match args.age_stamp.as_deref() {
-            Some("atime") => facts.inode.accessed_ns,
-            Some("ctime") => facts.inode.changed_ns,
-            _ => facts.inode.modified_ns,
+        let stamp = match args.age_stamp {
+            Some(AgeStamp::Atime) => facts.inode.accessed_ns,
+            Some(AgeStamp::Ctime) => facts.inode.changed_ns,
+            None | Some(AgeStamp::Mtime) => facts.inode.modified_ns,
         };
-        let age = (self.now_ns - stamp) / 1_000_000_000;
+        let age = self.now.saturating_sub(stamp / 1_000_000_000);
         let satisfies_limit = |limit: Option<i64>, actual: i64| {
             limit.is_none_or(|limit| if limit < 0 { actual <= -limit } else { actual >= limit })
         };
@@ -295,12 +380,17 @@ fn parse_with_unit(text: &str, units: &str, multipliers: &[i64]) -> Result<i64, 
 
 /// Converts a shell glob to a regular expression that matches a whole name.
 pub(crate) fn glob_to_regex(glob: &str) -> String {
-    let mut out = String::from("(?s)^");
+    format!("(?s)^{}\\Z", glob_body(glob, "."))
+}
+
+/// Converts a shell glob to a regular expression without anchors, in which wildcards match `any`.
+pub(crate) fn glob_body(glob: &str, any: &str) -> String {
+    let mut out = String::new();
     let mut rest = glob.chars();
     while let Some(ch) = rest.next() {
         match ch {
-            '*' => out.push_str(".*"),
-            '?' => out.push('.'),
+            '*' => out.extend([any, "*"]),
+            '?' => out.push_str(any),
             '[' => {
                 let after = rest.as_str();
                 let first = after.strip_prefix('!').unwrap_or(after);
@@ -321,7 +411,6 @@ pub(crate) fn glob_to_regex(glob: &str) -> String {
             ch => out.extend(['\\', ch]),
         }
     }
-    out.push_str("\\Z");
     out
 }
 

@@ -3,35 +3,39 @@
 use serde::Deserialize;
 
 use super::edit::{self, EditArgs, EditableFile, ensure_final_newline, lines};
+use super::results::conclude_path;
 use crate::modules::args::{State, file_keys};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
 
-pub(crate) static INI_FILE: ModuleSpec = module_spec(
-    "ini_file",
-    file_keys![
-        "path",
-        "dest",
-        "section",
-        "section_has_values",
-        "option",
-        "value",
-        "values",
-        "state",
-        "exclusive",
-        "no_extra_spaces",
-        "ignore_spaces",
-        "allow_no_value",
-        "create",
-        "backup",
-        "modify_inactive_option",
-        "follow"
-    ],
-    &["path|dest"],
-    edit::observe,
-    plan,
-);
+pub(crate) static INI_FILE: ModuleSpec = ModuleSpec {
+    conclude: conclude_path,
+    ..module_spec(
+        "ini_file",
+        file_keys![
+            "path",
+            "dest",
+            "section",
+            "section_has_values",
+            "option",
+            "value",
+            "values",
+            "state",
+            "exclusive",
+            "no_extra_spaces",
+            "ignore_spaces",
+            "allow_no_value",
+            "create",
+            "backup",
+            "modify_inactive_option",
+            "follow"
+        ],
+        &["path|dest"],
+        edit::observe,
+        plan,
+    )
+};
 
 #[derive(Deserialize)]
 struct Args {
@@ -55,6 +59,8 @@ struct Args {
     create: bool,
     #[serde(default = "default_true")]
     modify_inactive_option: bool,
+    #[serde(default)]
+    follow: bool,
 }
 
 /// An option and values that a section must contain to be selected.
@@ -73,6 +79,9 @@ fn default_true() -> bool {
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let file: EditArgs = input.decode()?;
+    if args.value.is_some() && args.values.is_some() {
+        return Err(PlanError::failed("`value` and `values` are mutually exclusive"));
+    }
     let mut values = args.values.clone().unwrap_or_default();
     values.extend(args.value.clone());
     let mut seen = Vec::new();
@@ -85,20 +94,23 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if args.state == State::Present && !args.allow_no_value && values.is_empty() {
         return Err(PlanError::failed("`value` is required unless `allow_no_value: true` is set"));
     }
-    let editable = EditableFile::open(host_state, &host_state.expand_path(input, &file.path)?)?;
+    let path = host_state.expand_path(input, &file.path)?;
+    let mut editable = EditableFile::open(host_state, &path)?;
     if editable.content.is_none() && !args.create {
-        return Err(PlanError::failed(format!("{} does not exist", editable.path)));
+        return Err(PlanError::failed(format!("Destination {} does not exist!", editable.path)));
     }
-    let before = editable.content.clone().unwrap_or_default();
-    let (after, message) = apply_edit(&before, &args, values);
-    let path = editable.path.clone();
-    let mut plan = if after == before {
-        editable.plan_unchanged(input, host_state)?
-    } else {
-        editable.plan_write(input, host_state, &file, after)?
-    };
+    let before = editable.content.as_deref().unwrap_or_default();
+    // A byte order mark would hide the first section's header.
+    let before = before.strip_prefix('\u{feff}').unwrap_or(before);
+    let (after, message) = apply_edit(before, &args, values);
+    let after = (after != before).then_some(after);
+    if after.is_some() && !args.follow && editable.path != path {
+        editable = editable.replacing_link(host_state, path.clone());
+    }
+    let mut plan = editable.plan_edit(input, host_state, &file, after)?;
     plan.set_result("msg", message);
-    plan.set_result("path", path);
+    plan.set_result("path", path.as_str());
+    plan.report_path(input, host_state, &path);
     Ok(plan)
 }
 

@@ -73,16 +73,33 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         State::Absent => ensure_absent(&mut lines, &args, &matcher),
     };
     let message = message.map_err(PlanError::Failed)?;
-    let mut plan = match &message {
-        Some(_) => editable.plan_write(input, host_state, &file, lines.concat())?,
-        None => editable.plan_unchanged(input, host_state)?,
-    };
-    plan.set_result("msg", message.unwrap_or_default());
+    let (path, after) = (editable.path.clone(), message.is_some().then(|| lines.concat()));
+    let mut plan = editable.plan_edit(input, host_state, &file, after)?;
+    edit::set_line_result(&mut plan, host_state, &path, &message.unwrap_or_default());
+    warn_of_empty_pattern(&mut plan, &args);
     plan.set_result("backup", "");
     if args.state == State::Absent {
         plan.set_result("found", before - lines.len());
     }
     Ok(plan)
+}
+
+/// Warns of an empty pattern, which is usually an empty variable. Playbooks match on Ansible's
+/// wording.
+fn warn_of_empty_pattern(plan: &mut ModulePlan, args: &Args) {
+    let (name, advice) = match (args.regexp.as_deref(), args.search_string.as_deref()) {
+        (Some(""), _) => (
+            "regular expression",
+            " If this is desired, use '^' to match every line in the file and avoid this warning.",
+        ),
+        (_, Some("")) => ("search string", ""),
+        _ => return,
+    };
+    plan.warn(format!(
+        "The {name} is an empty string, which will match every line in the file. This may have \
+         unintended consequences, such as replacing the last line in the file rather than \
+         appending.{advice}"
+    ));
 }
 
 fn validate_args(args: &Args) -> Result<(), PlanError> {
@@ -162,9 +179,11 @@ fn ensure_present(
     };
     if let Some(position) = position.and_then(|position| lines.get_mut(position)) {
         let mut new = match matcher {
-            LineMatcher::Pattern(pattern) if args.backrefs && matched.is_some() => pattern
-                .search(position)?
-                .map_or_else(String::new, |captures| expand(&captures, line)),
+            LineMatcher::Pattern(pattern) if args.backrefs && matched.is_some() => {
+                pattern.check_replacement(line)?;
+                let captures = pattern.search(position)?;
+                captures.map_or_else(String::new, |captures| expand(&captures, line))
+            }
             _ => line.to_owned(),
         };
         if !new.ends_with('\n') {

@@ -9,7 +9,7 @@ use crate::modules::types::{HostState, ModuleInput, ModulePlan, PlanError};
 pub(crate) const READ: u8 = 4;
 
 /// The bit of `Inode::allowed` for running a file or entering a directory.
-const EXECUTE: u8 = 1;
+pub(crate) const EXECUTE: u8 = 1;
 
 /// The link to the executor's working directory, which is where the login started.
 const WORKING_DIRECTORY_LINK: &str = "/proc/self/cwd";
@@ -191,6 +191,22 @@ fn resolve_dots(path: &str) -> String {
 /// Returns whether `path`, appended to a directory, lexically stays inside it.
 pub(crate) fn stays_below(path: &str) -> bool {
     !path.split('/').any(|part| part == "..")
+}
+
+/// Returns `path` without trailing slashes.
+pub(crate) fn trim_trailing_slashes(path: &str) -> &str {
+    match path.trim_end_matches('/') {
+        "" if !path.is_empty() => "/",
+        path => path,
+    }
+}
+
+/// Returns the path of `name` in `directory`, or `directory` itself if `name` is empty.
+pub(crate) fn join(directory: &str, name: &str) -> String {
+    match name {
+        "" => trim_trailing_slashes(directory).to_owned(),
+        name => format!("{}/{name}", directory.trim_end_matches('/')),
+    }
 }
 
 /// Returns the parent directory of `path`.

@@ -8,6 +8,7 @@ use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
 use crate::pattern::{Pattern, RegexFlags};
+use crate::template::Encoding;
 
 pub(crate) static REPLACE: ModuleSpec = module_spec(
     "replace",
@@ -33,36 +34,38 @@ struct Args {
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let file: EditArgs = input.decode()?;
-    let encoding = args.encoding.as_deref().unwrap_or("utf-8").to_lowercase();
-    if !["utf-8", "utf8", "ascii", "latin-1", "iso-8859-1"].contains(&encoding.as_str()) {
-        let reason = format!("the encoding {encoding} is not supported; use utf-8 or latin-1");
-        return Err(PlanError::failed(reason));
-    }
-    let editable = EditableFile::open(host_state, &host_state.expand_path(input, &file.path)?)?;
-    let Some(before) = editable.content.clone() else {
-        return Err(PlanError::failed(format!("{} does not exist", editable.path)));
-    };
-    let Some((start, end)) = section_range(&before, &args).map_err(PlanError::Failed)? else {
-        let mut plan = ModulePlan::default();
-        plan.set_result(
-            "msg",
-            "the `after` or `before` pattern was not found in the file, so nothing was replaced",
-        );
-        return Ok(plan);
-    };
-    let (head, rest) = before.split_at(start);
-    let (middle, tail) = rest.split_at(end - start);
     let flags = RegexFlags { multi_line: true, ..RegexFlags::default() };
-    let replaced = Pattern::new(&args.regexp, flags)
-        .and_then(|pattern| pattern.replace_all(middle, &args.replace));
-    let (new, count) = replaced.map_err(PlanError::Failed)?;
-    if new == middle {
-        let mut plan = editable.plan_unchanged(input, host_state)?;
-        plan.set_result("msg", "");
-        return Ok(plan);
+    let pattern = Pattern::new(&args.regexp, flags).map_err(PlanError::Failed)?;
+    pattern.check_replacement(&args.replace).map_err(|error| {
+        PlanError::failed(format!("Unable to process replace due to error: {error}"))
+    })?;
+    // The default encoding also leaves bytes that are not UTF-8 as they are.
+    let encoding = args.encoding.as_deref().filter(|name| !name.eq_ignore_ascii_case("utf-8"));
+    let encoding = encoding.map(Encoding::from_name).transpose().map_err(PlanError::Failed)?;
+    let path = host_state.expand_path(input, &file.path)?;
+    let editable = EditableFile::open_encoded(host_state, &path, encoding)?;
+    let Some(before) = editable.content.clone() else {
+        return Err(PlanError::failed(format!("Path {path} does not exist !")));
+    };
+    let (after, message) = match section_range(&before, &args).map_err(PlanError::Failed)? {
+        None => (None, "Pattern for before/after params did not match the given file".to_owned()),
+        Some((start, end)) => {
+            let (head, rest) = before.split_at(start);
+            let (middle, tail) = rest.split_at(end - start);
+            match pattern.replace_all(middle, &args.replace).map_err(PlanError::Failed)? {
+                (new, _) if new == middle => (None, String::new()),
+                (new, count) => {
+                    (Some(format!("{head}{new}{tail}")), format!("{count} replacements made"))
+                }
+            }
+        }
+    };
+    let has_diff = input.diff && after.is_some();
+    let mut plan = editable.plan_edit(input, host_state, &file, after)?;
+    if !has_diff {
+        plan.result.remove("diff");
     }
-    let mut plan = editable.plan_write(input, host_state, &file, format!("{head}{new}{tail}"))?;
-    plan.set_result("msg", format!("{count} replacements made"));
+    plan.set_result("msg", message);
     plan.set_result("rc", 0);
     Ok(plan)
 }
@@ -70,7 +73,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
 /// Returns the range of `text` that follows the `after` pattern and precedes the `before` pattern.
 /// An unset pattern does not limit the range. Returns `None` if the given patterns do not match.
 fn section_range(text: &str, args: &Args) -> Result<Option<(usize, usize)>, String> {
-    let pattern = match (&args.after, &args.before) {
+    let non_empty = |pattern: &Option<String>| pattern.clone().filter(|text| !text.is_empty());
+    let pattern = match (non_empty(&args.after), non_empty(&args.before)) {
         (None, None) => return Ok(Some((0, text.len()))),
         (Some(after), Some(before)) => format!("{after}(?P<subsection>.*?){before}"),
         (Some(after), None) => format!("{after}(?P<subsection>.*)"),

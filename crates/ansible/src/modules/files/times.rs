@@ -1,5 +1,6 @@
 //! Formats and parses dates and durations as Python does.
 
+use chrono::format::{Parsed, StrftimeItems, parse};
 use chrono::{DateTime, NaiveDateTime};
 
 /// Formats `unix_us` as in Ansible's results: `2026-01-31 12:00:00.123456`.
@@ -15,11 +16,17 @@ pub(crate) fn format_duration(us: u64) -> String {
     format!("{hours}:{minutes:02}:{:02}.{:06}", seconds % 60, us % 1_000_000)
 }
 
-/// Parses `text`, a UTC time in `format` (strptime(3)), into seconds since the Unix epoch.
-pub(crate) fn seconds(text: &str, format: &str) -> Result<u64, String> {
-    let time = NaiveDateTime::parse_from_str(text, format);
-    let seconds = time.ok().and_then(|time| u64::try_from(time.and_utc().timestamp()).ok());
-    seconds.ok_or_else(|| format!("`{text}` does not match the time format `{format}`"))
+/// Parses `text` in `format` (strptime(3)). The parts of the day that `format` lacks are zero.
+pub(crate) fn parse_time(text: &str, format: &str) -> Result<NaiveDateTime, String> {
+    let mut parsed = Parsed::new();
+    let time = parse(&mut parsed, text, StrftimeItems::new(format)).and_then(|()| {
+        if parsed.timestamp().is_none() {
+            // Each fails if the text has given another value, which is then kept.
+            let _ = (parsed.set_hour(0), parsed.set_minute(0));
+        }
+        parsed.to_naive_datetime_with_offset(0)
+    });
+    time.map_err(|_| format!("`{text}` does not match the time format `{format}`"))
 }
 
 #[cfg(test)]
@@ -30,6 +37,9 @@ mod tests {
     fn time_formats_match_python() {
         assert_eq!(format_timestamp(1_700_000_000_000_012), "2023-11-14 22:13:20.000012");
         assert_eq!(format_duration(3_661_250_000), "1:01:01.250000");
+        let seconds =
+            |text, format| parse_time(text, format).map(|time| time.and_utc().timestamp());
+        assert_eq!(seconds("1970-01-02", "%Y-%m-%d"), Ok(86_400));
         assert_eq!(seconds("202311142213.20", "%Y%m%d%H%M.%S"), Ok(1_700_000_000));
         assert!(seconds("now", "%Y").is_err());
     }

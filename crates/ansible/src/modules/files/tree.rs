@@ -1,240 +1,246 @@
 //! Plans the changes that make a directory tree match a source tree.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, FileContent, PathFacts, PathKind, Read, ReadResult};
-use sha2::{Digest as _, Sha256};
+use k3sup_rs_cluster::protocol::{Change, PathFacts, PathKind};
 
+use super::content::{self, DesiredContent, DesiredFile};
+use super::links::{plan_link_owner, plan_replacing_link};
 use super::mode::Mode;
+use super::paths::{READ, join};
+use super::walk::{DEPTH_MAX, Walk, depth_of};
 use crate::modules::args::Attributes;
 use crate::modules::types::{
-    HostState, LocalContent, LocalTree, ModuleInput, ModulePlan, PlanError, unexpected_response,
+    HostState, LocalContent, LocalTree, ModuleInput, ModulePlan, PlanError,
 };
 
-/// The maximum directory depth that is read.
-pub(crate) const DEPTH_MAX: u32 = 64;
+/// Decides by its relative path, and by whether it is a directory, if a path is selected.
+pub(crate) type PathFilter<'a> = &'a dyn Fn(&str, bool) -> bool;
 
 /// Options for copying a tree.
 #[derive(Default)]
-pub(crate) struct TreeCopyOptions {
-    /// The mode of created directories. Defaults to the source's mode, then 0755.
+pub(crate) struct TreeCopyOptions<'a> {
+    /// The owner and group of all paths, and the mode of files.
+    pub(crate) attributes: Attributes,
+    /// The mode of directories.
     pub(crate) directory_mode: Option<Mode>,
-    /// Whether to delete paths that are not in the source.
-    pub(crate) delete: bool,
+    /// Whether existing files are left as they are.
+    pub(crate) keeps_existing: bool,
+    pub(crate) backup: bool,
+    /// The command that validates each new file, or empty for no validation.
+    pub(crate) validate: Vec<String>,
+    /// Whether a file or link in the place of a directory is replaced, as rsync does. Otherwise a
+    /// link is followed and a file is an error.
+    pub(crate) replaces_with_directories: bool,
+    /// Selects the paths to delete among those that are not in the source.
+    pub(crate) delete: Option<PathFilter<'a>>,
 }
 
-/// The tree to copy.
+/// The tree to copy: relative paths, parents first. The root has an empty path and is optional.
 pub(crate) struct TreeSource {
-    /// The relative directory paths, parents first, with the modes to preserve.
-    directories: Vec<(String, Option<u32>)>,
-    files: Vec<TreeSourceFile>,
-    links: Vec<(String, String)>,
+    entries: Vec<(String, SourceEntry)>,
+    /// Whether the source's permission bits apply when the options give no mode.
+    keeps_modes: bool,
 }
 
-struct TreeSourceFile {
-    path: String,
-    mode: u32,
-    /// Whether to preserve the source's mode when no mode is specified.
-    keeps_mode: bool,
-    sha256: String,
-    content: FileContent,
+/// A path of a [`TreeSource`], with its permission bits.
+enum SourceEntry {
+    Directory(u32),
+    File(u32, DesiredContent),
+    Link(String),
 }
+
+/// The paths in the destination, by relative path.
+type ExistingPaths<'a> = BTreeMap<String, &'a PathFacts>;
 
 impl TreeSource {
-    /// Creates a source from a tree on the control node. With `keeps_mode`, its permission bits are
-    /// preserved.
-    pub(crate) fn from_local(tree: &LocalTree, keeps_mode: bool) -> Self {
-        let file = |file: &crate::modules::types::TreeFile| {
-            let (sha256, content) = match &file.content {
-                LocalContent::Short(bytes) => {
-                    (hex::encode(Sha256::digest(bytes)), FileContent::Bytes(Bytes::clone(bytes)))
-                }
-                LocalContent::Long(local_file) => {
-                    let (path, sha256, size) =
-                        (local_file.path.clone(), local_file.sha256.clone(), local_file.size);
-                    (sha256.clone(), FileContent::Local { path, sha256, size })
-                }
+    /// Creates a source from a tree on the control node.
+    pub(crate) fn from_local(tree: &LocalTree, keeps_modes: bool, secret: bool) -> Self {
+        let directories = tree.directories.iter();
+        let directories = directories.map(|(name, mode)| (name, SourceEntry::Directory(*mode)));
+        let files = tree.files.iter().map(|file| {
+            let content = match &file.content {
+                LocalContent::Short(bytes) => DesiredContent::from_bytes(bytes.clone(), secret),
+                LocalContent::Long(file) => DesiredContent::Local(file.clone()),
             };
-            TreeSourceFile { path: file.path.clone(), mode: file.mode, keeps_mode, sha256, content }
-        };
-        let directory = |(path, mode): &(String, u32)| (path.clone(), keeps_mode.then_some(*mode));
-        Self {
-            directories: tree.directories.iter().map(directory).collect(),
-            files: tree.files.iter().map(file).collect(),
-            links: tree.links.clone(),
-        }
+            (&file.path, SourceEntry::File(file.mode, content))
+        });
+        let links = tree.links.iter().map(|(name, to)| (name, SourceEntry::Link(to.clone())));
+        let entries = directories.chain(files).chain(links);
+        Self { entries: entries.map(|(name, entry)| (name.clone(), entry)).collect(), keeps_modes }
     }
 
-    /// Retains only the paths for which `predicate` returns true.
-    pub(crate) fn retain(&mut self, predicate: impl Fn(&str) -> bool) {
-        self.directories.retain(|(path, _)| predicate(path));
-        self.files.retain(|file| predicate(&file.path));
-        self.links.retain(|(path, _)| predicate(path));
+    /// Creates a source from the tree at `root` on the host. With `follow`, links are replaced by
+    /// their targets.
+    pub(crate) fn on_host(
+        host_state: &HostState,
+        root: &str,
+        follow: bool,
+    ) -> Result<Self, PlanError> {
+        let mut entries = Vec::new();
+        for entry in (Walk { depth: DEPTH_MAX, follow, hash: true }).entries(host_state, root)? {
+            let (path, facts) = entry.resolved();
+            let source_entry = match (facts.kind, facts.sha256.clone(), &facts.target) {
+                (PathKind::Directory, ..) if facts.inode.allowed & READ != 0 => {
+                    SourceEntry::Directory(facts.mode)
+                }
+                (PathKind::File, Some(sha256), _) => {
+                    let content = DesiredContent::CopyOf { path: path.to_owned(), sha256 };
+                    SourceEntry::File(facts.mode, content)
+                }
+                (PathKind::Link, _, Some(target)) => SourceEntry::Link(target.clone()),
+                (PathKind::Other, ..) => continue,
+                _ => return Err(PlanError::failed(format!("Source {path} not readable"))),
+            };
+            entries.push((entry.name, source_entry));
+        }
+        Ok(Self { entries, keeps_modes: true })
     }
 
-    /// Creates a source from the tree at `root` on the host.
-    pub(crate) fn on_host(host_state: &HostState, root: &str) -> Result<Self, PlanError> {
-        let mut source = Self { directories: Vec::new(), files: Vec::new(), links: Vec::new() };
-        for (path, facts) in host_state.tree(root, true)? {
-            let Some(name) = path.strip_prefix(root).map(|name| name.trim_start_matches('/'))
-            else {
-                continue;
-            };
-            let (name, path) = (name.to_owned(), path.clone());
-            match (facts.kind, &facts.sha256, &facts.target) {
-                (PathKind::Directory, ..) => source.directories.push((name, Some(facts.mode))),
-                (PathKind::File, Some(sha256), _) => source.files.push(TreeSourceFile {
-                    path: name,
-                    mode: facts.mode,
-                    keeps_mode: true,
-                    sha256: sha256.clone(),
-                    content: FileContent::CopyOf { path, sha256: sha256.clone() },
-                }),
-                (PathKind::Link, _, Some(target)) => source.links.push((name, target.clone())),
-                _ => {}
-            }
-        }
-        Ok(source)
+    /// Retains only the paths that `filter` selects.
+    pub(crate) fn retain(&mut self, filter: PathFilter<'_>) {
+        self.entries
+            .retain(|(name, entry)| filter(name, matches!(entry, SourceEntry::Directory(_))));
+    }
+
+    /// Removes the symbolic links.
+    pub(crate) fn drop_links(&mut self) {
+        self.entries.retain(|(_, entry)| !matches!(entry, SourceEntry::Link(_)));
     }
 }
 
-impl HostState {
-    /// Returns `root` and everything below it, or nothing if it does not exist. With `hash`, the
-    /// metadata of regular files includes their SHA-256 hash.
-    pub(crate) fn tree(&self, root: &str, hash: bool) -> Result<&[(String, PathFacts)], PlanError> {
-        let read = Read::Tree { path: root.to_owned(), depth: DEPTH_MAX, follow: false, hash };
-        match self.get(&read)? {
-            ReadResult::Tree(entries) => Ok(entries.as_deref().unwrap_or_default()),
-            other => Err(unexpected_response(other)),
-        }
-    }
-}
-
-/// Plans the changes that make `dest` match `source`. Paths that `is_protected` selects are never
-/// removed.
+/// Plans the changes that make `dest` match `source`.
 pub(crate) fn plan(
     input: &ModuleInput,
     host_state: &HostState,
-    options: &TreeCopyOptions,
+    options: &TreeCopyOptions<'_>,
     source: &TreeSource,
     dest: &str,
-    is_protected: &dyn Fn(&str) -> bool,
 ) -> Result<ModulePlan, PlanError> {
-    let attributes = Attributes::from_input(input)?;
-    let existing_paths: BTreeMap<&str, &PathFacts> =
-        host_state.tree(dest, true)?.iter().map(|(path, facts)| (path.as_str(), facts)).collect();
-    let dest_path = |name: &str| match name {
-        "" => dest.to_owned(),
-        name => format!("{}/{name}", dest.trim_end_matches('/')),
-    };
+    let existing_paths = existing_paths(host_state, options, source, dest)?;
     let mut plan = ModulePlan::default();
-    let root = (String::new(), None);
-    let has_root = source.directories.iter().any(|(name, _)| name.is_empty());
-    for (name, mode) in (!has_root).then_some(&root).into_iter().chain(&source.directories) {
-        let path = dest_path(name);
-        let directory_attributes =
-            Attributes { mode: options.directory_mode.clone(), ..attributes.clone() };
-        match existing_paths.get(path.as_str()) {
-            Some(facts) if facts.kind == PathKind::Directory => {
-                directory_attributes.plan_correction(&mut plan, &path, facts);
+    let has_root = source.entries.first().is_some_and(|(name, _)| name.is_empty());
+    // An existing root that is not part of the source, such as `/etc`, keeps its attributes.
+    if !has_root && !existing_paths.contains_key("") {
+        plan_directory(&mut plan, options, dest, None, None)?;
+    }
+    let mut missing = Vec::new();
+    for (name, entry) in &source.entries {
+        let (path, existing) = (join(dest, name), existing_paths.get(name).copied());
+        match entry {
+            SourceEntry::Directory(mode) => {
+                let mode = source.keeps_modes.then_some(*mode);
+                plan_directory(&mut plan, options, &path, mode, existing)?;
             }
-            Some(_) => {
-                return Err(PlanError::failed(format!("{path} exists and is not a directory")));
-            }
-            None => {
-                let mode = options.directory_mode.as_ref().map(|mode| mode.for_new(true)).or(*mode);
-                let create_directory = Change::MakeDirectory {
-                    path: path.clone(),
-                    mode: mode.unwrap_or(0o755),
-                    owner: directory_attributes.owner(),
-                    group: directory_attributes.group(),
+            SourceEntry::File(mode, content) => {
+                let mut attributes = options.attributes.clone();
+                if attributes.mode.as_ref().map_or(source.keeps_modes, |it| *it == Mode::Preserve) {
+                    attributes.mode = Some(Mode::Bits(*mode));
+                }
+                let desired = DesiredFile {
+                    path,
+                    content: content.clone(),
+                    attributes,
+                    mode_new: 0o644,
+                    backup: options.backup,
+                    force: !options.keeps_existing,
+                    validate: options.validate.clone(),
                 };
-                plan.change(create_directory, format!("{path} does not exist"));
+                match content::plan_over(input, host_state, desired, existing) {
+                    Err(PlanError::Missing(reads)) => missing.extend(reads),
+                    file_plan => plan.merge(file_plan?),
+                }
+            }
+            SourceEntry::Link(_) if options.keeps_existing && existing.is_some() => {}
+            SourceEntry::Link(target) => {
+                plan_replacing_link(host_state, &mut plan, &path, target, existing)?;
+                plan_link_owner(&mut plan, &options.attributes, &path, target, existing);
             }
         }
     }
-    for file in &source.files {
-        let path = dest_path(&file.path);
-        let existing = existing_paths.get(path.as_str()).copied();
-        let mut file_attributes = attributes.clone();
-        if file_attributes.mode == Some(Mode::Preserve)
-            || (file_attributes.mode.is_none() && file.keeps_mode)
-        {
-            file_attributes.mode = Some(Mode::Bits(file.mode));
-        }
-        if let Some(existing) = existing
-            && existing.sha256.as_ref() == Some(&file.sha256)
-        {
-            file_attributes.plan_correction(&mut plan, &path, existing);
-            continue;
-        }
-        let mode = match (&file_attributes.mode, existing) {
-            (Some(mode), Some(existing)) => mode.apply(existing.mode, false),
-            (Some(mode), None) => mode.for_new(false),
-            (None, Some(existing)) if existing.kind == PathKind::File => existing.mode,
-            (None, _) => 0o644,
-        };
-        let reason = match existing {
-            Some(_) => format!("the content of {path} differs"),
-            None => format!("{path} does not exist"),
-        };
-        let put_file = Change::PutFile {
-            path,
-            content: file.content.clone(),
-            mode,
-            owner: file_attributes.owner(),
-            group: file_attributes.group(),
-            backup: false,
-            validate: Vec::new(),
-        };
-        plan.change(put_file, reason);
+    if !missing.is_empty() {
+        return Err(PlanError::Missing(missing));
     }
-    for (name, target) in &source.links {
-        let path = dest_path(name);
-        if existing_paths
-            .get(path.as_str())
-            .is_none_or(|existing| existing.target.as_ref() != Some(target))
-        {
-            let reason = format!("{path} does not point to {target}");
-            plan.change(Change::Link { path, target: target.clone() }, reason);
-        }
-    }
-    if options.delete {
-        plan_deletions(&mut plan, source, dest, existing_paths.keys().copied(), is_protected);
+    if let Some(is_deletable) = options.delete {
+        plan_deletions(&mut plan, source, dest, &existing_paths, is_deletable);
     }
     plan.set_result("dest", format!("{}/", dest.trim_end_matches('/')));
     Ok(plan)
 }
 
-/// Removes the paths in `dest` that are not in `source`. Directories are removed recursively.
-fn plan_deletions<'a>(
+/// Lists `dest` as deep as it matters, including linked directories that the source writes into.
+fn existing_paths<'a>(
+    host_state: &'a HostState,
+    options: &TreeCopyOptions<'_>,
+    source: &TreeSource,
+    dest: &str,
+) -> Result<ExistingPaths<'a>, PlanError> {
+    let source_depth = source.entries.iter().map(|(name, _)| depth_of(name)).max().unwrap_or(0);
+    let depth = if options.delete.is_some() { DEPTH_MAX } else { source_depth };
+    let list = |name: &str| -> Result<ExistingPaths<'a>, PlanError> {
+        let walk = Walk { depth: depth.saturating_sub(depth_of(name)), follow: false, hash: true };
+        let entries = walk.entries(host_state, &join(dest, name))?;
+        let relative = |below: &str| join(name, below).trim_start_matches('/').to_owned();
+        Ok(entries.iter().map(|entry| (relative(&entry.name), entry.facts)).collect())
+    };
+    let mut paths = list("")?;
+    for (name, entry) in &source.entries {
+        let is_link = paths.get(name).is_some_and(|facts| facts.kind == PathKind::Link);
+        if is_link
+            && matches!(entry, SourceEntry::Directory(_))
+            && !options.replaces_with_directories
+        {
+            paths.extend(list(name)?);
+        }
+    }
+    Ok(paths)
+}
+
+fn plan_directory(
+    plan: &mut ModulePlan,
+    options: &TreeCopyOptions<'_>,
+    path: &str,
+    source_mode: Option<u32>,
+    existing: Option<&PathFacts>,
+) -> Result<(), PlanError> {
+    let mode = options.directory_mode.clone().or(source_mode.map(Mode::Bits));
+    let attributes = Attributes { mode, ..options.attributes.clone() };
+    match existing {
+        Some(facts) if facts.kind == PathKind::Directory => {
+            attributes.plan_correction(plan, path, facts);
+            return Ok(());
+        }
+        Some(_) if options.replaces_with_directories => {
+            plan.changes.push(Change::Remove { path: path.to_owned() });
+        }
+        Some(_) => return Err(PlanError::failed(format!("{path} exists and is not a directory"))),
+        None => {}
+    }
+    plan.change(attributes.make_directory(path), format!("{path} does not exist"));
+    Ok(())
+}
+
+/// Removes the paths in `dest` that are not in `source`. A directory is removed as a whole, unless
+/// something in it must be kept.
+fn plan_deletions(
     plan: &mut ModulePlan,
     source: &TreeSource,
     dest: &str,
-    existing_paths: impl Iterator<Item = &'a str>,
-    is_protected: &dyn Fn(&str) -> bool,
+    existing_paths: &ExistingPaths<'_>,
+    is_deletable: PathFilter<'_>,
 ) {
-    let source_paths: BTreeSet<&str> = source
-        .directories
-        .iter()
-        .map(|(path, _)| path.as_str())
-        .chain(source.files.iter().map(|file| file.path.as_str()))
-        .chain(source.links.iter().map(|(path, _)| path.as_str()))
-        .collect();
-    let mut removed: Vec<&str> = Vec::new();
-    for path in existing_paths {
-        let Some(name) = path.strip_prefix(dest).and_then(|name| name.strip_prefix('/')) else {
-            continue;
-        };
-        let is_below =
-            |removed: &&str| path.strip_prefix(*removed).is_some_and(|rest| rest.starts_with('/'));
-        if !source_paths.contains(name) && !is_protected(name) && !removed.iter().any(is_below) {
-            removed.push(path);
-            plan.change(
-                Change::Remove { path: path.to_owned() },
-                format!("{path} is not in the source"),
-            );
+    let protected = (existing_paths.iter())
+        .filter(|(name, facts)| !is_deletable(name, facts.kind == PathKind::Directory))
+        .map(|(name, _)| name);
+    let kept = source.entries.iter().map(|(name, _)| name).chain(protected);
+    let kept: BTreeSet<&Path> = kept.flat_map(|name| Path::new(name).ancestors()).collect();
+    for name in existing_paths.keys().map(Path::new) {
+        let is_topmost = |parent: &Path| parent.as_os_str().is_empty() || kept.contains(parent);
+        if !kept.contains(name) && name.parent().is_some_and(is_topmost) {
+            let path = join(dest, &name.to_string_lossy());
+            let reason = format!("{path} is not in the source");
+            plan.change(Change::Remove { path }, reason);
         }
     }
 }
