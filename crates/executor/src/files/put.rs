@@ -224,14 +224,22 @@ fn move_into_place(
     overwrite_with: Option<(u32, Owner)>,
 ) -> HostResult<Option<PathBuf>> {
     let is_file = lstat(path)?.is_some_and(|old_metadata| old_metadata.is_file());
-    let backup_path = (backup && is_file).then(|| make_backup(path, overwrite_with.is_none()));
-    let backup_path = backup_path.transpose()?;
+    let mut backup_path = match (backup && is_file).then(|| make_backup(path, true)) {
+        // A mount point cannot be linked.
+        Some(Err(_)) if overwrite_with.is_some() => Some(make_backup(path, false)?),
+        backup_path => backup_path.transpose()?,
+    };
     match (fs::rename(&temporary.path, path), overwrite_with) {
         (Ok(()), _) => {
             temporary.is_persisted = true;
             sync_directory(parent(path)?)?;
         }
         (Err(_), Some((mode, owner))) if is_file => {
+            // A backup that is a hard link would be overwritten too.
+            if let Some(link) = &backup_path {
+                fs::remove_file(link).map_err(io_error("back up", path))?;
+                backup_path = Some(make_backup(path, false)?);
+            }
             apply_mode_and_owner(path, Some(mode), owner)?;
             let overwrite = |mut new: File| copy_and_sync(&mut new, &mut File::create(path)?);
             File::open(&temporary.path).and_then(overwrite).map_err(io_error("write", path))?;
@@ -327,25 +335,28 @@ fn verify_checksum(hasher: Sha256, sha256: &str, from: &Path) -> HostResult<()> 
     .hint("run the command again to restart the upload"))
 }
 
-/// Sets the requested owner, falling back to the owner of the file being replaced.
+/// Sets the requested owner, falling back to the owner of the file being replaced. As in Ansible, a
+/// user who may replace that file but not give files away becomes the owner.
 fn set_owner(
     file: &File,
     old_metadata: Option<&fs::Metadata>,
     requested: Owner,
     path: &Path,
 ) -> HostResult<()> {
-    let new_owner = Owner {
-        user: requested.user.or(old_metadata.map(fs::Metadata::uid)),
-        group: requested.group.or(old_metadata.map(fs::Metadata::gid)),
-    };
     let current = file.metadata().map_err(io_error("stat", path))?;
-    let new_owner = new_owner.differing_from(&current);
-    if new_owner.is_empty() {
-        return Ok(());
+    let chown = |owner: Owner| match owner.differing_from(&current).ids() {
+        (None, None) => Ok(()),
+        (user, group) => rustix::fs::fchown(file, user, group),
+    };
+    let user = requested.user.or(old_metadata.map(fs::Metadata::uid));
+    let group = requested.group.or(old_metadata.map(fs::Metadata::gid));
+    let mut result = chown(Owner { user, group });
+    for fallback in [Owner { group, ..requested }, requested] {
+        if result == Err(rustix::io::Errno::PERM) {
+            result = chown(fallback);
+        }
     }
-    let (user, group) = new_owner.ids();
-    rustix::fs::fchown(file, user, group)
-        .map_err(|error| HostError::io("set the owner of", path.display(), &error.into()))
+    result.map_err(|error| HostError::io("set the owner of", path.display(), &error.into()))
 }
 
 /// Backs up the old file under a timestamped name in the same directory. The original path never

@@ -155,8 +155,8 @@ pub(crate) fn plan_over(
     let change = Change::PutFile {
         content: desired.content.into_file_content(),
         mode,
-        owner: desired.attributes.owner().or(existing.map(|facts| facts.owner.clone())),
-        group: desired.attributes.group().or(existing.map(|facts| facts.group.clone())),
+        owner: desired.attributes.owner(),
+        group: desired.attributes.group(),
         backup: desired.backup && existing.is_some(),
         validate: desired.validate,
         path: desired.path,
@@ -174,7 +174,7 @@ fn set_file_result(
 ) {
     plan.set_result("dest", desired.path.as_str());
     plan.set_result("state", "file");
-    plan.set_result("mode", format!("{mode:04o}"));
+    plan.set_result("mode", format!("0{mode:03o}"));
     if let DesiredContent::Bytes(bytes) | DesiredContent::Secret(bytes) = &desired.content {
         plan.set_result("checksum", hex::encode(sha1::Sha1::digest(bytes)));
         plan.set_result("size", bytes.len());

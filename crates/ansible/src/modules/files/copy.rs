@@ -117,7 +117,11 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if args.dest.is_empty() {
         return Err(PlanError::failed("dest is required, but it is empty"));
     }
-    let dest = host_state.expand_login_path(input, &args.dest)?;
+    let dest = if args.remote_src {
+        host_state.expand_path(input, &args.dest)?
+    } else {
+        host_state.expand_login_path(input, &args.dest)?
+    };
     let secret = input.is_secret("content") || input.is_secret("src");
     let content = match (&args.content, src, &input.tree, &input.content, &input.local) {
         (Some(content), ..) => DesiredContent::from_bytes(Bytes::from(plain_text(content)), secret),
@@ -262,7 +266,7 @@ fn plan_remote_copy(
     src: &str,
     dest: &str,
 ) -> Result<ModulePlan, PlanError> {
-    let src = host_state.expand_login_path(input, src)?;
+    let src = host_state.expand_path(input, src)?;
     let (path, facts) = host_state.resolve_links(trim_trailing_slashes(&src), true)?;
     let Some(facts) = facts else {
         return Err(PlanError::failed(format!("Source {src} not found on the host")));

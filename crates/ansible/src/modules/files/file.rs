@@ -329,7 +329,7 @@ impl DesiredPath<'_> {
             (None, None) if is_directory => 0o755,
             (None, None) => 0o644,
         };
-        plan.set_result("mode", format!("{mode:04o}"));
+        plan.set_result("mode", format!("0{mode:03o}"));
         if let Some(owner) = self.attributes.owner().or(self.existing.map(|it| it.owner.clone())) {
             plan.set_result("owner", owner);
         }

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::edit::file_read;
+use super::glob::glob_to_regex;
 use super::mode::Mode;
 use super::paths::{EXECUTE, READ, file_name, join, observe_path, trim_trailing_slashes};
 use super::stat::stat_fields;
@@ -378,65 +379,12 @@ fn parse_with_unit(text: &str, units: &str, multipliers: &[i64]) -> Result<i64, 
     })
 }
 
-/// Converts a shell glob to a regular expression that matches a whole name.
-pub(crate) fn glob_to_regex(glob: &str) -> String {
-    format!("(?s)^{}\\Z", glob_body(glob, "."))
-}
-
-/// Converts a shell glob to a regular expression without anchors, in which wildcards match `any`.
-pub(crate) fn glob_body(glob: &str, any: &str) -> String {
-    let mut out = String::new();
-    let mut rest = glob.chars();
-    while let Some(ch) = rest.next() {
-        match ch {
-            '*' => out.extend([any, "*"]),
-            '?' => out.push_str(any),
-            '[' => {
-                let after = rest.as_str();
-                let first = after.strip_prefix('!').unwrap_or(after);
-                // The first character of a set may be a literal closing bracket.
-                let end = first.char_indices().skip(1).find(|(_, c)| *c == ']');
-                let Some((end, _)) = end else {
-                    out.push_str("\\[");
-                    continue;
-                };
-                let negated = first.len() != after.len();
-                let set = first.get(..end).unwrap_or_default().replace('\\', "\\\\");
-                out.push_str(if negated { "[^" } else { "[" });
-                out.push_str(&set);
-                out.push(']');
-                rest = first.get(end + 1..).unwrap_or_default().chars();
-            }
-            ch if ch.is_alphanumeric() || ch == '_' => out.push(ch),
-            ch => out.extend(['\\', ch]),
-        }
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn names_are_matched_as_a_shell_does() {
-        let is = |glob: &str, name: &str| {
-            Pattern::new(&glob_to_regex(glob), RegexFlags::default())
-                .unwrap()
-                .matches(name)
-                .unwrap()
-        };
-        for (glob, name, matched) in [
-            ("*.log", "a.log", true),
-            ("*.log", "a.log.1", false),
-            ("a?c", "abc", true),
-            ("[ab]*", "bx", true),
-            ("[!ab]*", "bx", false),
-            ("a[", "a[", true),
-            ("ä+", "ä+", true),
-        ] {
-            assert_eq!(is(glob, name), matched, "{glob} {name}");
-        }
+    fn ages_and_sizes_have_units() {
         assert_eq!(parse_with_unit("-2d", "smhdw", &[1, 60, 3600, 86_400, 604_800]), Ok(-172_800));
         assert_eq!(parse_with_unit("10k", "bkmgt", &[1, 1024]), Ok(10_240));
         assert!(parse_with_unit("x", "b", &[1]).is_err());

@@ -38,7 +38,7 @@ pub(crate) fn path_fields(facts: &PathFacts) -> Map<String, Json> {
         ("gid", json!(facts.inode.gid)),
         ("owner", json!(facts.owner)),
         ("group", json!(facts.group)),
-        ("mode", json!(format!("{:04o}", facts.mode))),
+        ("mode", json!(format!("0{:03o}", facts.mode))),
         ("size", json!(facts.size)),
         ("state", json!(state_name(Some(facts)))),
     ];

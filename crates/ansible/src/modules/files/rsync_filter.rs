@@ -1,6 +1,6 @@
 //! The `--exclude` and `--include` rules of rsync(1).
 
-use super::find::glob_body;
+use super::glob::glob_body;
 use crate::modules::types::PlanError;
 use crate::pattern::{Pattern, RegexFlags};
 

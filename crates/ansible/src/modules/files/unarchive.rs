@@ -21,6 +21,7 @@ const SCRIPT_START: &str = r#"
 archive=$1 dest=$2 gone=$3 owner=$4 mode=$5 list=$6 trial= said=
 shift 6
 trap '[ -n "$trial" ] && rm -rf "$trial"; [ "$gone" = 1 ] && rm -f "$archive"' EXIT
+[ -e "$archive" ] || [ "$gone" = 0 ] || { echo "the archive could not be downloaded" >&2; exit 1; }
 [ -e "$archive" ] || { echo "Source '$archive' does not exist" >&2; exit 1; }
 "#;
 

@@ -11,7 +11,7 @@ use sha1::{Digest as _, Sha1};
 use crate::modules::args::{State, text};
 use crate::modules::diff::{Diff, DiffSide};
 use crate::modules::files::edit::{EditArgs, EditableFile, ensure_final_newline, file_read, lines};
-use crate::modules::files::find::glob_to_regex;
+use crate::modules::files::glob::glob_to_regex;
 use crate::modules::files::paths::observe_path;
 use crate::modules::files::results::{conclude_path, diff_field};
 use crate::modules::types::{
