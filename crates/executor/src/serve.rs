@@ -119,6 +119,9 @@ impl Host {
             Read::Digest { path, algorithm } => {
                 blocking(move || files::digest(&path, &algorithm)).await.map(ReadResult::Text)
             }
+            Read::Details { path, follow } => {
+                blocking(move || files::details(&path, follow)).await.map(ReadResult::Details)
+            }
             Read::Http(request) => http::send(&request).await.map(ReadResult::Http),
             Read::TcpText { host, port, timeout_ms } => {
                 let limit = Duration::from_millis(timeout_ms);
@@ -153,7 +156,10 @@ impl Host {
         partial: &mut Option<files::PartialFile>,
     ) -> HostResult<ChangeResult> {
         match change {
-            Change::PutFile { .. } => return files::put(change, partial, &self.hashes).await,
+            Change::PutFile { .. } | Change::PutFileOrOverwrite(_) => {
+                return files::put(change, partial, &self.hashes).await;
+            }
+            Change::Inspect { path } => return blocking(move || Ok(files::report(&path))).await,
             Change::MakeDirectory { path, mode, owner, group } => {
                 let owner = files::Owner::resolve(owner.as_deref(), group.as_deref()).await?;
                 blocking(move || files::make_directory(&path, mode, owner)).await?;

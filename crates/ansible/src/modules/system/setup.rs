@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use crate::modules::facts::{facts, local_facts, subsets};
-use crate::modules::files::find::glob_to_regex;
+use crate::modules::files::glob::glob_to_regex;
 use crate::modules::host_commands::query_command;
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,

@@ -70,7 +70,7 @@ fn modprobe_and_sysctl_arguments() {
         ],
     );
     let removed = host.plan("sysctl", &json!({"name": name, "state": "absent", "reload": false}));
-    assert_eq!(outline(&removed), "write /etc/sysctl.conf 644 root: ");
+    assert_eq!(outline(&removed), "write /etc/sysctl.conf 644: ");
 }
 
 #[test]
