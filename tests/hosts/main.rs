@@ -24,6 +24,7 @@ mod lifecycle;
 mod machines;
 mod operations;
 mod pods;
+mod second_network;
 mod secrets;
 mod serving;
 #[path = "../support/mod.rs"]
