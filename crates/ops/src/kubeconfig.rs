@@ -126,9 +126,10 @@ fn api_url(inventory: &Inventory, host: &Host) -> String {
     let (name, port) = match (eval("api_endpoint"), balancer_address) {
         (Some(endpoint), _) => (endpoint, api_port().unwrap_or_else(server_port)),
         (None, Some(balancer_address)) => (balancer_address, SUPERVISOR_PORT),
-        (None, None) => {
-            (eval("node_ip").unwrap_or_else(|| connection_address(host)), server_port())
-        }
+        (None, None) => (
+            eval("node_ip | first_address").unwrap_or_else(|| connection_address(host)),
+            server_port(),
+        ),
     };
     settings::server_url(&name, port)
 }
