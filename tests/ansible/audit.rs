@@ -7,8 +7,8 @@
 mod documentation;
 mod lists;
 
-use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::playbook::{self, PlaybookSource, SourceFile};
+use k3sup_rs_ansible::{modules, template};
 use k3sup_rs_ops::ansible_cfg;
 
 use self::lists::{Audit, FREE_FORM_NAMES};
@@ -33,7 +33,13 @@ fn module_arguments_and_return_values() {
 #[test]
 #[ignore = "needs ansible-core: run `cargo xtask test`"]
 fn lookup_options() {
-    lists::assert_complete(&[Audit::new("lookups", &documentation::lookups())]);
+    let documented = documentation::lookups();
+    let mut audit = Audit::new("lookups", &documented);
+    for lookup in documented.keys() {
+        let options = template::lookup_options(lookup).unwrap_or_default();
+        audit.compare(lookup, options.iter().copied(), |name| options.contains(&name));
+    }
+    lists::assert_complete(&[audit]);
 }
 
 #[test]
