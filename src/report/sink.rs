@@ -10,7 +10,7 @@ use super::heartbeat::{self, Heartbeat};
 use super::live::LiveProgress;
 use super::short::CompactOutput;
 use super::terminal::printable;
-use super::text::{Detail, lines};
+use super::text::{Detail, ResultFields, lines};
 #[doc(hidden)]
 pub use crate::compat::report_sink::*;
 
@@ -50,6 +50,8 @@ pub struct TextSink<W: Write + Send> {
     live: Option<LiveProgress>,
     heartbeat: Option<Heartbeat>,
     started_at: Instant,
+    /// The fields of the next result.
+    fields: Option<ResultFields>,
 }
 
 impl<W: Write + Send> TextSink<W> {
@@ -68,7 +70,15 @@ impl<W: Write + Send> TextSink<W> {
             Verbosity::Warnings => LineFormatter::Warnings,
         };
         let live = live.then(LiveProgress::default);
-        Self { out, detail, formatter, live, heartbeat: None, started_at: Instant::now() }
+        Self {
+            out,
+            detail,
+            formatter,
+            live,
+            heartbeat: None,
+            started_at: Instant::now(),
+            fields: None,
+        }
     }
 
     /// Reports long steps on standard error, unless a live line shows them or the run is quiet.
@@ -128,8 +138,11 @@ fn full_lines(pending: &mut Vec<String>, event: &Event, detail: Detail) -> Vec<S
 
 impl<W: Write + Send> EventSink for TextSink<W> {
     fn event(&mut self, event: &Event) {
+        let with_fields = self.fields.take().and_then(|fields| fields.added_to(event));
         let output = match &mut self.formatter {
-            LineFormatter::Whole { pending } => full_lines(pending, event, self.detail),
+            LineFormatter::Whole { pending } => {
+                full_lines(pending, with_fields.as_ref().unwrap_or(event), self.detail)
+            }
             LineFormatter::Short(compact) => compact.event(event, self.started_at.elapsed()),
             LineFormatter::Quiet(compact, buffered) => {
                 buffered.extend(compact.event(event, self.started_at.elapsed()));
@@ -154,6 +167,10 @@ impl<W: Write + Send> EventSink for TextSink<W> {
             heartbeat.event(event);
         }
         self.print(&output);
+    }
+
+    fn result_fields(&mut self, fields: &serde_json::Value, is_message: bool) {
+        self.fields = Some(ResultFields::new(fields, is_message));
     }
 
     fn aborted(&mut self) {

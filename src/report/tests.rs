@@ -199,3 +199,26 @@ fn json_is_one_event_per_line() {
     let events: Vec<Event> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(events, run());
 }
+
+#[test]
+fn result_fields_are_shown_in_ansibles_layout() {
+    let fields = serde_json::json!({ "msg": ["a"], "changed": false });
+    let mut output = Vec::new();
+    let mut sink = TextSink::new(&mut output, &Verbosity::Whole, Detail::default(), false);
+    sink.result_fields(&fields, true);
+    sink.event(&result(Status::Ok, Some("a")));
+    sink.result_fields(&fields, false);
+    sink.event(&result(Status::Changed, None));
+    sink.event(&result(Status::Ok, None));
+    drop(sink);
+    let expected = r#"ok: [server1] => {
+    "changed": false,
+    "msg": [
+        "a"
+    ]
+}
+changed: [server1] => {"changed": false, "msg": ["a"]}
+ok: [server1]
+"#;
+    assert_eq!(String::from_utf8(output).unwrap(), expected);
+}

@@ -1,6 +1,7 @@
 //! Renders events as plain lines in Ansible's style. Performs no I/O.
 
 use k3sup_rs_runner::event::{Event, HostRecap, Status, TaskResult};
+use serde_json::Value as Json;
 
 use super::style::{Paint, Style};
 use super::terminal::is_control;
@@ -74,6 +75,49 @@ pub fn lines(event: &Event, detail: Detail) -> Vec<String> {
         Event::Recap { hosts, elapsed_ms } => recap(hosts, *elapsed_ms, detail),
         Event::Run { .. } | Event::Connect { .. } | Event::Upload { .. } => Vec::new(),
     }
+}
+
+/// The fields of a result as JSON in Ansible's layout, which users and their scripts know.
+pub(super) struct ResultFields {
+    text: String,
+    /// Whether the fields replace the result's message, instead of following it.
+    is_message: bool,
+}
+
+impl ResultFields {
+    pub(super) fn new(fields: &Json, is_message: bool) -> Self {
+        Self { text: json_text(fields, is_message.then_some(0)), is_message }
+    }
+
+    /// Returns `event` with the fields in its message, if it is a result.
+    pub(super) fn added_to(self, event: &Event) -> Option<Event> {
+        let Event::Result(result) = event else { return None };
+        let message = match &result.message {
+            Some(message) if !self.is_message => format!("{message}\n    {}", self.text),
+            _ => self.text,
+        };
+        Some(Event::Result(Box::new(TaskResult { message: Some(message), ..(**result).clone() })))
+    }
+}
+
+/// Formats `value` with sorted keys: on one line, or indented for the nesting level `depth`.
+fn json_text(value: &Json, depth: Option<usize>) -> String {
+    let inner = |value| json_text(value, depth.map(|depth| depth + 1));
+    let (open, entries, close): (char, Vec<String>, char) = match value {
+        Json::Array(items) if !items.is_empty() => ('[', items.iter().map(inner).collect(), ']'),
+        Json::Object(map) if !map.is_empty() => {
+            let mut entries: Vec<_> = map.iter().collect();
+            entries.sort_by_key(|(key, _)| *key);
+            let entry =
+                |(key, item): (&String, _)| format!("{}: {}", Json::from(&**key), inner(item));
+            ('{', entries.into_iter().map(entry).collect(), '}')
+        }
+        other => return other.to_string(),
+    };
+    let Some(depth) = depth else { return format!("{open}{}{close}", entries.join(", ")) };
+    let margin = "    ".repeat(depth);
+    let entries = entries.join(&format!(",\n{margin}    "));
+    format!("{open}\n{margin}    {entries}\n{margin}{close}")
 }
 
 fn banner(title: &str) -> String {

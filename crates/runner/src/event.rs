@@ -166,6 +166,11 @@ pub trait EventSink: Send {
     /// task independently of its display name, and are not part of the serialized events.
     fn task_tags(&mut self, _tags: &[String]) {}
 
+    /// Reports the fields of the [`Event::Result`] that follows, with secrets masked, for a
+    /// user-defined playbook. With `is_message` they are what the task shows, as for `debug`;
+    /// otherwise verbose output was requested. They are not part of the serialized events.
+    fn result_fields(&mut self, _fields: &serde_json::Value, _is_message: bool) {}
+
     /// Announces that the run was refused or interrupted, so the recap that follows is incomplete.
     fn aborted(&mut self) {}
 

@@ -1,5 +1,5 @@
-//! Starts the executor as the target user: directly, or through sudo or doas, with or without a
-//! password.
+//! Starts the executor as the target user: directly, or through sudo, doas or su, with or
+//! without a password.
 //!
 //! A password is sent over standard input or the channel's terminal, and only in response to a
 //! prompt. sudo is given a prompt that cannot be guessed. The password is sent once: a second
@@ -11,8 +11,8 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::RemoteError;
 use super::pipe::{Pipe, sanitize};
-use super::prompt::{StartupEvent, read_marker_line};
-use super::target::{Become, Method};
+use super::prompt::{PasswordPrompt, StartupEvent, read_marker_line};
+use super::target::{Become, BecomeCommand, Method};
 
 /// The privilege escalation with which the executor is started.
 #[derive(Clone, Debug)]
@@ -28,6 +28,7 @@ pub(super) enum LaunchMode {
 pub(super) struct TargetUser {
     pub(super) user: String,
     method: Method,
+    command: BecomeCommand,
     /// The password. Without one, the program must not prompt.
     password: Option<Secret>,
     /// Whether the program requires a terminal.
@@ -79,10 +80,19 @@ impl LaunchMode {
         Ok(Self::BecomeUser(TargetUser {
             user: user.clone(),
             method: *method,
+            command: BecomeCommand::default(),
             password: password.clone(),
             // doas reads a password only from a terminal.
             terminal: *method == Method::Doas && password.is_some(),
         }))
+    }
+
+    /// Returns the same escalation with a custom command line.
+    pub(super) fn using(mut self, command: &BecomeCommand) -> Self {
+        if let Self::BecomeUser(settings) = &mut self {
+            settings.command = command.clone();
+        }
+        self
     }
 
     /// Adjusts the escalation for the control node: none is needed if this process already runs as
@@ -108,14 +118,14 @@ impl LaunchMode {
 
     /// Returns whether a password prompt may appear before the executor's first output.
     pub(super) fn may_prompt(&self) -> bool {
-        self.settings().is_some_and(|settings| settings.password.is_some())
+        self.settings().is_some_and(TargetUser::may_prompt)
     }
 
     /// Returns the same escalation with a terminal, if `output` shows an unmet demand for one
-    /// (`requiretty` in sudoers(5)). The word "tty" appears in every translation of sudo's message.
+    /// (`requiretty` in sudoers(5)).
     pub(super) fn with_terminal(&self, output: &str) -> Option<Self> {
         let settings = self.settings()?;
-        let demanded = output.contains("tty") && output.contains(settings.program());
+        let demanded = demands_terminal(output) && output.contains(settings.program());
         let settings = TargetUser { terminal: true, ..settings.clone() };
         (demanded && !self.on_terminal()).then_some(Self::BecomeUser(settings))
     }
@@ -140,32 +150,69 @@ impl LaunchMode {
     }
 }
 
+/// Returns `flag` without the option that forbids a password prompt, or `None` if nothing remains.
+fn allowing_prompts(flag: &str) -> Option<String> {
+    let is_short = flag.strip_prefix('-').is_some_and(|it| it.chars().all(char::is_alphabetic));
+    match flag {
+        "-n" | "--non-interactive" => None,
+        _ if is_short => Some(flag.replace('n', "")),
+        _ => Some(flag.to_owned()),
+    }
+}
+
+/// Returns whether `output` says that the program needs a terminal. The word "tty" appears in every
+/// translation of sudo's message.
+fn demands_terminal(output: &str) -> bool {
+    output.contains("tty") || output.contains("terminal")
+}
+
 impl TargetUser {
     fn program(&self) -> &'static str {
-        match self.method {
-            Method::Sudo => "sudo",
-            Method::Doas => "doas",
-        }
+        self.method.program()
+    }
+
+    /// Returns whether the program may ask for a password. su has no option that prevents it.
+    fn may_prompt(&self) -> bool {
+        self.password.is_some() || self.method == Method::Su
     }
 
     /// Returns the arguments up to and including `--`. The executor's own arguments follow them.
     fn argv(&self, launch_token: &LaunchToken) -> Vec<String> {
-        let prompt = launch_token.prompt();
-        let command: &[&str] = match (self.method, &self.password) {
-            (Method::Sudo, None) => &["sudo", "-n", "-H"],
-            (Method::Sudo, Some(_)) => &["sudo", "-S", "-p", &prompt, "-H"],
-            (Method::Doas, None) => &["doas", "-n"],
-            (Method::Doas, Some(_)) => &["doas"],
+        let BecomeCommand { program, flags } = &self.command;
+        let mut argv = program.clone();
+        if argv.is_empty() {
+            argv.push(self.program().to_owned());
+        }
+        match (self.method, &self.password) {
+            (Method::Sudo | Method::Doas, Some(_)) => {
+                argv.extend(flags.iter().filter_map(|flag| allowing_prompts(flag)));
+            }
+            _ => argv.extend_from_slice(flags),
+        }
+        let (prompt, user) = (launch_token.prompt(), self.user.as_str());
+        let required: &[&str] = match (self.method, &self.password) {
+            (Method::Sudo | Method::Doas, None) => &["-n"],
+            (Method::Sudo, Some(_)) => &["-S", "-p", &prompt],
+            (Method::Doas, Some(_)) => &[],
+            // su passes the words after the user's name on to that user's shell.
+            (Method::Su, _) => &["-c", r#"exec "$0" "$@""#],
         };
-        let user_args = ["-u", &self.user, "--"];
-        command.iter().chain(&user_args).map(|word| (*word).to_owned()).collect()
+        let user_args: &[&str] = match self.method {
+            Method::Sudo if flags.is_empty() => &["-H", "-u", user, "--"],
+            Method::Sudo | Method::Doas => &["-u", user, "--"],
+            Method::Su => &[user, "--"],
+        };
+        argv.extend(required.iter().chain(user_args).map(|word| (*word).to_owned()));
+        argv
     }
 
-    /// Returns the program's password prompt. doas does not allow a custom one.
-    fn prompt(&self, launch_token: &LaunchToken) -> String {
+    /// Returns the program's password prompt when it appears for the `count`th time. Only sudo
+    /// allows a custom one, and su does not ask twice.
+    fn prompt(&self, launch_token: &LaunchToken, count: usize) -> Option<PasswordPrompt> {
         match self.method {
-            Method::Sudo => launch_token.prompt(),
-            Method::Doas => ") password: ".to_owned(),
+            Method::Sudo => Some(PasswordPrompt::Text(launch_token.prompt(), count)),
+            Method::Doas => Some(PasswordPrompt::Text(") password: ".to_owned(), count)),
+            Method::Su => (count == 1).then_some(PasswordPrompt::AnyQuestion),
         }
     }
 
@@ -188,8 +235,10 @@ impl TargetUser {
                 "install {program} on the host, set ansible_become_method, or log in as \
                      the target user"
             )
-        } else if text.contains("tty") {
+        } else if demands_terminal(text) {
             format!("{program} requires a terminal, which is available only over SSH")
+        } else if text.contains("account is currently not available") {
+            "the user has no login shell; set `become_flags: -s /bin/sh`".to_owned()
         } else if self.password.is_none() {
             format!(
                 "provide a password (-K, ansible_become_password), or configure {program} not \
@@ -217,31 +266,23 @@ pub(super) async fn first_line(
         message: format!("lost the connection: {error}"),
         hint: None,
     };
-    let Some(TargetUser { password: Some(password), .. }) = mode.settings() else {
-        return read_marker_line(pipe, &launch_token.nonce, None)
-            .await
-            .map_err(connection_error)
-            .map(StartupEvent::line);
+    let settings = mode.settings().filter(|settings| settings.may_prompt());
+    let prompt = |count| settings.and_then(|settings| settings.prompt(launch_token, count));
+    let nonce = &launch_token.nonce;
+    let event = read_marker_line(pipe, nonce, prompt(1)).await.map_err(connection_error)?;
+    let (StartupEvent::Prompt, Some(settings)) = (&event, settings) else {
+        return Ok(event.line());
     };
-    let Some(settings) = mode.settings() else { return Ok(None) };
-    let prompt = settings.prompt(launch_token);
-    match read_marker_line(pipe, &launch_token.nonce, Some((&prompt, 1)))
-        .await
-        .map_err(connection_error)?
-    {
-        StartupEvent::Prompt => {}
-        event => return Ok(event.line()),
-    }
+    let Some(password) = &settings.password else {
+        return Err(settings.refusal(&format!("{} requires a password", settings.program())));
+    };
     let send_password = async {
         pipe.input.write_all(password.expose().as_bytes()).await?;
         pipe.input.write_all(b"\n").await?;
         pipe.input.flush().await
     };
     send_password.await.map_err(connection_error)?;
-    match read_marker_line(pipe, &launch_token.nonce, Some((&prompt, 2)))
-        .await
-        .map_err(connection_error)?
-    {
+    match read_marker_line(pipe, nonce, prompt(2)).await.map_err(connection_error)? {
         StartupEvent::Prompt => Err(settings.wrong_password()),
         event => Ok(event.line()),
     }
@@ -254,7 +295,8 @@ pub(super) fn diagnostic_output(
     launch_token: &LaunchToken,
 ) -> String {
     let mut text = pipe.stderr.borrow().text();
-    if mode.on_terminal() {
+    // A shell that denies logins says so on standard output.
+    if mode.on_terminal() || mode.settings().is_some_and(|it| it.method == Method::Su) {
         text = format!("{}\n{text}", pipe.preamble);
     }
     sanitize(&text.replace(&launch_token.prompt(), "\n"))
@@ -296,10 +338,18 @@ pub(super) async fn launch_error(
     let _ = tokio::time::timeout(std::time::Duration::from_secs(2), exited).await;
     let status = pipe.stderr.borrow().status;
     let text = diagnostic_output(pipe, mode, launch_token);
-    if let Some(settings) = mode.settings().filter(|settings| text.contains(settings.program())) {
+    let was_refused = |settings: &&TargetUser| {
+        let is_custom = settings.method == Method::Su || !settings.command.program.is_empty();
+        let program = settings.command.program.first().map_or(settings.program(), String::as_str);
+        match status {
+            Some(126 | 127) if is_custom => text.contains(&format!("{program}: ")),
+            _ => is_custom || text.contains(program),
+        }
+    };
+    if let Some(settings) = mode.settings().filter(was_refused) {
         // If only one attempt is allowed, there is no second prompt.
         let wrong_password_messages =
-            ["incorrect password", "Authentication failed", "Authorization failed"];
+            ["incorrect password", "Authentication fail", "Authorization failed"];
         if settings.password.is_some()
             && wrong_password_messages.iter().any(|phrase| text.contains(phrase))
         {

@@ -24,7 +24,13 @@ pub(super) fn spawn(
     {
         path = resolved_path;
     }
-    run(&mode.argv(&path.to_string_lossy(), token))
+    run(&mode.argv(&path.to_string_lossy(), token)).map_err(|error| match error {
+        RemoteError::Executor { message, .. } if !mode.is_direct() => RemoteError::Become {
+            message,
+            hint: Some("install the program, or set become_method".to_owned()),
+        },
+        error => error,
+    })
 }
 
 /// Starts a program with piped streams. The process is killed when the pipe is dropped.

@@ -40,9 +40,9 @@ impl CapturedStderr {
         self.bytes.drain(..excess);
     }
 
-    /// Counts the occurrences of `text` in the captured output.
-    pub(crate) fn count(&self, text: &str) -> usize {
-        String::from_utf8_lossy(&self.bytes).matches(text).count()
+    /// Returns the captured output unchanged.
+    pub(crate) fn raw_text(&self) -> std::borrow::Cow<'_, str> {
+        String::from_utf8_lossy(&self.bytes)
     }
 
     /// Returns the output for display: trimmed, on one line and without control characters, so that

@@ -6,7 +6,7 @@ use std::pin::pin;
 
 use tokio::io::AsyncBufReadExt as _;
 
-use super::pipe::Pipe;
+use super::pipe::{CapturedStderr, Pipe};
 
 /// The maximum number of bytes that login scripts may print before the executor's first line.
 const NOISE_BYTES_MAX: usize = 64 * 1024;
@@ -30,20 +30,38 @@ impl StartupEvent {
     }
 }
 
-/// Reads until a line with the nonce or a password prompt appears. `prompt` holds the prompt's text
-/// and the number of occurrences to wait for. The prompt arrives on standard output if there is a
-/// terminal, and otherwise on standard error. All other lines count as diagnostic output.
+/// The way to recognize a password prompt.
+pub(super) enum PasswordPrompt {
+    /// This text has appeared this many times.
+    Text(String, usize),
+    /// The output stops at a colon, as PAM's prompt does in every language.
+    AnyQuestion,
+}
+
+impl PasswordPrompt {
+    fn has_appeared(&self, stderr: &CapturedStderr, stdout: &str) -> bool {
+        match self {
+            Self::Text(text, times) => {
+                stderr.raw_text().matches(text).count() + stdout.matches(text).count() >= *times
+            }
+            Self::AnyQuestion => [&*stderr.raw_text(), stdout]
+                .iter()
+                .any(|output| output.trim_end_matches(' ').ends_with([':', '：'])),
+        }
+    }
+}
+
+/// Reads until a line with the nonce or `prompt` appears. The prompt arrives on standard output if
+/// there is a terminal, and otherwise on standard error. All other lines count as diagnostic output.
 pub(super) async fn read_marker_line(
     pipe: &mut Pipe,
     nonce: &str,
-    prompt: Option<(&str, usize)>,
+    prompt: Option<PasswordPrompt>,
 ) -> io::Result<StartupEvent> {
     let marker = format!("k3sup-rs {nonce} ");
     let stderr = pipe.stderr.clone();
     let was_prompted = |preamble: &str| {
-        prompt.is_some_and(|(prompt, times)| {
-            stderr.borrow().count(prompt) + preamble.matches(prompt).count() >= times
-        })
+        prompt.as_ref().is_some_and(|prompt| prompt.has_appeared(&stderr.borrow(), preamble))
     };
     let mut stderr_changes = pipe.stderr.clone();
     let mut remaining_bytes = NOISE_BYTES_MAX;
@@ -76,7 +94,10 @@ pub(super) async fn read_marker_line(
         }
         // The marker may follow unterminated output on the same line, including the prompt.
         let line = pipe.preamble.lines().last().unwrap_or_default();
-        let line = prompt.map_or(line.to_owned(), |(prompt, _)| line.replace(prompt, ""));
+        let line = match &prompt {
+            Some(PasswordPrompt::Text(text, _)) => line.replace(text, ""),
+            _ => line.to_owned(),
+        };
         if let Some(offset) = line.find(&marker) {
             return Ok(StartupEvent::Line(
                 line.get(offset..).unwrap_or_default().trim_end().to_owned(),

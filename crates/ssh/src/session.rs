@@ -29,6 +29,12 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The timeout for commands that do not specify one.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The timeout for a download. The executor ends a stalled one itself.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// The time that an executor gets to exit.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The bytes reserved in a frame for the envelope around the changes.
 const FRAME_MARGIN_BYTES: usize = 64;
 
@@ -312,6 +318,17 @@ impl Session for FrameSession {
         self.change_all(changes).boxed()
     }
 
+    fn close(&mut self) -> BoxFuture<'_, ()> {
+        let exited = async {
+            // The executor exits at the end of its input, or has already exited. A local process
+            // sees that end only when its pipe is dropped.
+            let _ = self.pipe.input.shutdown().await;
+            self.pipe.input = Box::new(tokio::io::sink());
+            let _ = self.pipe.stderr.wait_for(|stderr| stderr.status.is_some()).await;
+        };
+        timeout(CLOSE_TIMEOUT, exited).map(drop).boxed()
+    }
+
     fn round_trips(&self) -> u64 {
         self.round_trips
     }
@@ -374,7 +391,9 @@ fn command_timeout(spec: &CommandSpec) -> Duration {
 fn read_timeout(read: &Read) -> Duration {
     match read {
         Read::Command(spec) => command_timeout(spec),
+        Read::Http(request) => Duration::from_millis(request.timeout_ms),
         Read::TcpProbe { timeout_ms, .. }
+        | Read::TcpText { timeout_ms, .. }
         | Read::Ready { timeout_ms, .. }
         | Read::K3sReady { timeout_ms, .. }
         | Read::Idle { timeout_ms } => Duration::from_millis(*timeout_ms),
@@ -386,6 +405,8 @@ fn read_timeout(read: &Read) -> Duration {
 fn change_timeout(change: &Change) -> Duration {
     match change {
         Change::Run(spec) => command_timeout(spec),
+        Change::Http(request) if request.save.is_some() => DOWNLOAD_TIMEOUT,
+        Change::Http(request) => Duration::from_millis(request.timeout_ms),
         Change::Service { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
         Change::UnpackSnapshot { .. }
         | Change::BumpSnapshot { .. }

@@ -145,6 +145,28 @@ pub enum Method {
     Sudo,
     /// doas(1), as found on OpenBSD and Alpine.
     Doas,
+    /// su(1), which asks for the password of the target user.
+    Su,
+}
+
+impl Method {
+    /// Returns the name of the program.
+    pub fn program(self) -> &'static str {
+        match self {
+            Self::Sudo => "sudo",
+            Self::Doas => "doas",
+            Self::Su => "su",
+        }
+    }
+}
+
+/// Changes to the command line of a [`Method`].
+#[derive(Clone, Debug, Default)]
+pub struct BecomeCommand {
+    /// The words that replace the program's name (`become_exe`).
+    pub program: Vec<String>,
+    /// The options that replace the optional ones (`become_flags`).
+    pub flags: Vec<String>,
 }
 
 /// The settings shared by all connections of a run.

@@ -109,3 +109,56 @@ fn names_of_users_are_never_options() {
         assert!(LaunchMode::from_become(Some(&other)).is_err(), "{user:?}");
     }
 }
+
+#[test]
+fn become_exe_and_become_flags_change_the_command_line() {
+    let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+    let token = LaunchToken { nonce: "abc".to_owned(), sha256: None };
+    for (method, password, program, flags, expected) in [
+        (Method::Sudo, None, "", "", "sudo -n -H -u app --"),
+        (Method::Sudo, None, "/opt/sudo", "-i", "/opt/sudo -i -n -u app --"),
+        (Method::Sudo, Some("x"), "", "-En -n", "sudo -E -S -p k3sup-rs abc password: -u app --"),
+        (Method::Doas, None, "", "-a style", "doas -a style -n -u app --"),
+        (
+            Method::Su,
+            None,
+            "sudo su -",
+            "-s /bin/sh",
+            r#"sudo su - -s /bin/sh -c exec "$0" "$@" app --"#,
+        ),
+    ] {
+        let settings = Become { method, password: password.map(Into::into), ..Become::new("app") };
+        let command = BecomeCommand { program: words(program), flags: words(flags) };
+        let mode = LaunchMode::from_become(Some(&settings)).unwrap().using(&command);
+        let line = mode.argv("EXECUTOR", &token).join(" ");
+        assert_eq!(line.split_once(" EXECUTOR").unwrap().0, expected);
+    }
+}
+
+#[tokio::test]
+async fn su_gets_the_password_at_a_prompt_in_any_language() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = "printf 'Mot de passe : ' >&2; read -r word\n\
+                [ \"$word\" = right ] || { echo 'su: Authentication failure' >&2; exit 1; }\n\
+                line=$2; shift 4; exec sh -c \"$line\" \"$@\"";
+    let su = script(&dir.path().join("su"), text);
+    let executor = script(&dir.path().join("executor"), "printf '%s\\n' \"$3\"; cat >&2");
+    let command = BecomeCommand { program: vec![su.display().to_string()], flags: Vec::new() };
+    let token = LaunchToken { nonce: "abc".to_owned(), sha256: None };
+    for (password, expected) in [
+        (Some("right"), "k3sup-rs abc ready"),
+        (Some("wrong"), "su does not accept the password to become app"),
+        (None, "cannot become app: su requires a password"),
+    ] {
+        let password = password.map(Into::into);
+        let settings = Become { method: Method::Su, password, ..Become::new("app") };
+        let mode = LaunchMode::from_become(Some(&settings)).unwrap().using(&command);
+        let mut pipe = local::run(&mode.argv(executor.to_str().unwrap(), &token)).unwrap();
+        let outcome = match escalation::first_line(&mut pipe, &mode, &token).await {
+            Ok(Some(line)) => line,
+            Ok(None) => escalation::launch_error(&mut pipe, &mode, &token).await.to_string(),
+            Err(error) => error.to_string(),
+        };
+        assert_eq!(outcome, expected);
+    }
+}

@@ -36,10 +36,13 @@ pub fn check_argument_names(spec: &ModuleSpec, args: &Map<String, Json>) -> Resu
         let names = unknown.join(", ");
         return Err(format!("Unsupported parameters for ({module}) module: {names}. {hint}"));
     }
-    if missing.is_empty() {
-        Ok(())
-    } else {
-        Err(format!("missing required arguments: {}", missing.join(", ")))
+    match missing_arguments(spec, args).next() {
+        None => Ok(()),
+        // The other choices are aliases.
+        Some(choices) if choices.contains(RAW_PARAMS) => {
+            Err(format!("one of the following is required: {}", choices.replace('|', ", ")))
+        }
+        Some(_) => Err(format!("missing required arguments: {}", missing.join(", "))),
     }
 }
 

@@ -1,5 +1,7 @@
 //! Evaluates templated task keywords at the time that they are needed.
 
+use std::time::Duration;
+
 use serde_json::{Map, Value as Json};
 
 use crate::playbook::{Setting, SpannedText};
@@ -36,11 +38,16 @@ impl KeywordValue for u32 {
     const WHAT: &'static str = "a non-negative integer";
 
     fn of(value: &Json) -> Option<Self> {
-        match value {
-            Json::Number(number) => number.as_u64().and_then(|number| number.try_into().ok()),
-            Json::String(text) => text.trim().parse().ok(),
-            _ => None,
-        }
+        // Division yields a fraction in templates. Like a literal one, it is truncated.
+        Duration::of(value).and_then(|seconds| seconds.as_secs().try_into().ok())
+    }
+}
+
+impl KeywordValue for Duration {
+    const WHAT: &'static str = "a non-negative number of seconds";
+
+    fn of(value: &Json) -> Option<Self> {
+        Self::try_from_secs_f64(f64::of(value)?).ok()
     }
 }
 
@@ -80,6 +87,37 @@ pub fn eval_keyword<T: KeywordValue>(
     })
 }
 
+/// Like [`eval_keyword`], for a number of seconds. The parser passes a fraction on as a template.
+pub fn eval_seconds(
+    engine: &Engine,
+    setting: Option<&Setting<u32>>,
+    default: Duration,
+    vars: &Vars,
+) -> Result<Duration, TemplateError> {
+    let setting = setting.map(|setting| match setting {
+        Setting::Is(seconds) => Setting::Is(Duration::from_secs((*seconds).into())),
+        Setting::Asked(text) => Setting::Asked(text.clone()),
+    });
+    eval_keyword(engine, setting.as_ref(), default, vars)
+}
+
+/// Returns whether `name` is a word of the template or expression `text`.
+pub fn mentions_variable(text: &str, name: &str) -> bool {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == name)
+}
+
+/// Returns whether a template in `value` mentions the variable `name`.
+pub fn uses_variable(value: &Json, name: &str) -> bool {
+    match value {
+        Json::String(text) => {
+            (text.contains("{{") || text.contains("{%")) && mentions_variable(text, name)
+        }
+        Json::Array(items) => items.iter().any(|item| uses_variable(item, name)),
+        Json::Object(map) => map.values().any(|item| uses_variable(item, name)),
+        _ => false,
+    }
+}
+
 /// Renders a string keyword. Returns `None` if it is unset, empty or omitted.
 pub fn text(
     engine: &Engine,
@@ -91,18 +129,6 @@ pub fn text(
         .render(&text.text, vars)
         .map_err(|error| TemplateError { message: format!("{}: {error}", text.mark), ..error })?;
     Ok(Some(rendered.text.trim().to_owned()).filter(|text| !text.is_empty() && text != OMIT))
-}
-
-/// Checks that `method` is a supported value of `become_method`.
-///
-/// # Errors
-/// Returns a message that lists the supported methods.
-pub fn check_become_method(method: &str) -> Result<(), String> {
-    if matches!(method.rsplit('.').next(), Some("sudo" | "doas")) {
-        Ok(())
-    } else {
-        Err(format!("become_method must be `sudo` or `doas`, found `{method}`"))
-    }
 }
 
 /// Merges a task's arguments with those that a template supplies as a mapping. The caller evaluates

@@ -7,6 +7,7 @@
 mod affects;
 mod argument_names;
 mod describe;
+mod escalation;
 pub mod keywords;
 mod restricted;
 mod safety;
@@ -16,10 +17,11 @@ pub use affects::{affects, is_cheap, is_volatile, reads_files};
 pub use argument_names::check_argument_names;
 pub(crate) use argument_names::{RAW_PARAMS, missing_arguments};
 pub use describe::describe;
-pub use keywords::check_become_method;
+pub use escalation::{BECOME_VARIABLES, become_words, check_become_method};
 pub use restricted::is_restricted_variable;
 pub use safety::{QuorumHazard, check};
-pub use task::{PlannedTask, conditions, prepare, prepare_task};
+pub(crate) use task::MODULE_DEFAULTS;
+pub use task::{PlannedTask, conditions, prepare, prepare_task, variable_name};
 
 #[cfg(test)]
 mod tests;

@@ -30,7 +30,7 @@ const ENGINE_VARIABLES: [&str; 17] = [
 /// (`clean_facts` in ansible-core 2.19).
 pub fn is_restricted_variable(name: &str) -> bool {
     let is_setting = |setting: &str| {
-        setting.starts_with("become_")
+        ["become_", "sudo_", "su_", "doas_"].iter().any(|prefix| setting.starts_with(prefix))
             || setting.ends_with("_interpreter")
             || (setting.starts_with("ssh_") && !setting.starts_with("ssh_host_key_"))
     };

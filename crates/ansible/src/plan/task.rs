@@ -6,12 +6,16 @@ use serde_json::{Map, Value as Json, json};
 
 use super::describe::describe;
 use super::keywords;
-use super::restricted::check_untrusted_name;
+use super::restricted::{check_untrusted_name, is_restricted_variable};
 use crate::modules::{Diff, ModuleInput, ModulePlan, ModuleSpec, Wait};
-use crate::playbook::{SpannedText, Task};
+use crate::playbook::{SpannedText, Task, is_variable_name};
 use crate::template::{
     Engine, ErrorKind, EvaluatedValue, TemplateError, Trust, Vars, plain_text, unsafe_content,
 };
+
+/// The argument in which the parser passes module defaults that can be merged only once
+/// templates are evaluated: a list of mappings and templates, the strongest first.
+pub(crate) const MODULE_DEFAULTS: &str = "_module_defaults";
 
 /// One task (or one loop item) on one host, ready to be executed or displayed.
 #[derive(Clone, Debug, Serialize)]
@@ -80,13 +84,49 @@ pub fn prepare_task(
     environment: &[Json],
     vars: &Vars,
 ) -> Result<ModuleInput, TemplateError> {
-    let args = keywords::merge_arguments(engine, &task.args, task.more_args.as_ref(), vars)?;
+    let mut args = keywords::merge_arguments(engine, &task.args, task.more_args.as_ref(), vars)?;
+    args.shift_remove(MODULE_DEFAULTS);
+    for layer in task.args.get(MODULE_DEFAULTS).and_then(Json::as_array).into_iter().flatten() {
+        let to_template =
+            |text: &str| SpannedText { text: text.to_owned(), mark: task.mark.clone() };
+        let (mapping, template) = (layer.as_object().cloned(), layer.as_str().map(to_template));
+        let mapping = mapping.unwrap_or_default();
+        for (name, value) in keywords::merge_arguments(engine, &mapping, template.as_ref(), vars)? {
+            args.entry(name).or_insert(value);
+        }
+    }
     for (name, value) in &args {
         if !task.args.contains_key(name) && unsafe_content(value).is_some() {
             check_untrusted_name(task.module, name)?;
         }
     }
     prepare(engine, task.module, &args, environment, vars, false)
+}
+
+/// Renders `name`, which a keyword gives to a variable. Returns `None` if it is omitted.
+pub fn variable_name(
+    engine: &Engine,
+    name: &str,
+    vars: &Vars,
+) -> Result<Option<String>, TemplateError> {
+    if is_variable_name(name) {
+        return Ok(Some(name.to_owned()));
+    }
+    let (rendered, trust) = engine.evaluate_with_trust(&name.into(), vars)?;
+    let rendered = plain_text(&rendered.value);
+    if rendered == crate::template::OMIT {
+        return Ok(None);
+    }
+    if !is_variable_name(&rendered)
+        || (trust == Trust::Untrusted && is_restricted_variable(&rendered))
+    {
+        return Err(invalid(format!("`{name}` does not evaluate to a valid variable name")));
+    }
+    Ok(Some(rendered))
+}
+
+fn invalid(message: impl Into<String>) -> TemplateError {
+    TemplateError { kind: ErrorKind::Other, line: None, message: message.into() }
 }
 
 /// Renders a module's arguments. With `partial`, arguments that cannot be rendered yet are omitted,
@@ -131,22 +171,37 @@ pub fn prepare(
         }
     }
     for layer in environment {
-        match engine.evaluate(layer, vars) {
-            Ok(EvaluatedValue { value: Json::Object(map), secret }) => {
-                if secret {
-                    input.secrets.insert("environment".to_owned());
-                }
-                // Inner scopes override outer ones.
-                input.environment.retain(|(name, _)| !map.contains_key(name));
-                let texts = map.into_iter().map(|(name, value)| (name, plain_text(&value)));
-                input.environment.extend(texts);
+        let added = engine.evaluate(layer, vars).and_then(|EvaluatedValue { value, secret }| {
+            if secret {
+                input.secrets.insert("environment".to_owned());
             }
-            Ok(_) => {}
-            Err(_) if partial => {}
-            Err(error) => return Err(error),
+            add_environment(&mut input.environment, value)
+        });
+        if !partial {
+            added?;
         }
     }
     Ok(input)
+}
+
+/// Adds the variables of an evaluated `environment` keyword. They override earlier ones.
+fn add_environment(
+    environment: &mut Vec<(String, String)>,
+    value: Json,
+) -> Result<(), TemplateError> {
+    match value {
+        Json::Object(map) => {
+            environment.retain(|(name, _)| !map.contains_key(name));
+            environment.extend(map.into_iter().map(|(name, value)| (name, plain_text(&value))));
+            Ok(())
+        }
+        Json::Array(items) => {
+            items.into_iter().try_for_each(|item| add_environment(environment, item))
+        }
+        Json::Null => Ok(()),
+        Json::String(text) if text.is_empty() || text == crate::template::OMIT => Ok(()),
+        _ => Err(invalid("`environment` must evaluate to a mapping")),
+    }
 }
 
 /// Returns the name of the argument `key`. It may be a template:
@@ -166,11 +221,7 @@ fn argument_name(
         if spec.name != "set_fact" {
             let message = "the name comes from untrusted data, such as a host's output; write it \
                            in the task";
-            return Err(TemplateError {
-                kind: ErrorKind::Other,
-                line: None,
-                message: message.into(),
-            });
+            return Err(invalid(message));
         }
         check_untrusted_name(spec, &name)?;
     }
@@ -185,10 +236,17 @@ fn evaluate_expressions(
     value: &Json,
     vars: &Vars,
 ) -> Result<EvaluatedValue, TemplateError> {
+    // One template may supply all conditions.
+    let is_template = spec.name != "debug" && value.as_str().is_some_and(|it| it.starts_with("{{"));
+    let supplied = is_template.then(|| engine.evaluate_with_trust(value, vars).ok()).flatten();
+    let value = match &supplied {
+        Some((list, Trust::Trusted)) if list.value.is_array() => &list.value,
+        _ => value,
+    };
     let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
     let text_of = |item: &Json| item.as_str().map_or_else(|| item.to_string(), str::to_owned);
     let mut secret = false;
-    let mut results = Vec::new();
+    let mut results: Vec<Json> = Vec::new();
     for item in items {
         let text = text_of(item);
         results.push(match (unsafe_content(item), spec.name) {
@@ -201,6 +259,10 @@ fn evaluate_expressions(
             (Some(data), _) => json!({ "expression": text_of(data), "truth": all_true(data)? }),
             (None, _) => json!({ "expression": text, "truth": engine.condition(&text, vars)? }),
         });
+        // Later conditions may be valid only if this one holds.
+        if results.last().and_then(|it| it.get("truth")) == Some(&Json::Bool(false)) {
+            break;
+        }
     }
     Ok(EvaluatedValue { value: Json::Array(results), secret })
 }

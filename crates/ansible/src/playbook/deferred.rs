@@ -3,11 +3,11 @@
 //! playbook only if it is certain to fail a play.
 
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition};
-use serde_json::Value as Json;
 
 use super::inherited::Inherited;
 use super::types::{Play, Playbook, Setting, SpannedText, Task, TaskItem};
-use super::value::{DiagnosticCollector, has_template};
+use super::value::DiagnosticCollector;
+use crate::plan::keywords::uses_variable;
 
 /// An error that a task raises if it runs.
 #[derive(Clone, Debug)]
@@ -74,7 +74,8 @@ impl UnguardedTask<'_> {
             ErrorOrigin::Arguments(mark) => self.cannot_recover() && self.task.mark == *mark,
             ErrorOrigin::OptionalArgument => false,
             ErrorOrigin::Variable(name) => {
-                self.cannot_recover() && self.task.args.values().any(|value| uses(value, name))
+                self.cannot_recover()
+                    && self.task.args.values().any(|value| uses_variable(value, name))
             }
             ErrorOrigin::Keyword => {
                 self.evaluated_keywords().iter().any(|text| text.mark == error.diagnostic.mark())
@@ -102,19 +103,6 @@ impl UnguardedTask<'_> {
             .chain(&inherited.delegate_to)
             .chain(inherited.become_method.iter().filter(|_| becomes))
             .collect()
-    }
-}
-
-/// Returns whether a template in `value` mentions the variable `name`.
-pub(super) fn uses(value: &Json, name: &str) -> bool {
-    match value {
-        Json::String(text) => {
-            has_template(text)
-                && text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == name)
-        }
-        Json::Array(items) => items.iter().any(|item| uses(item, name)),
-        Json::Object(map) => map.values().any(|item| uses(item, name)),
-        _ => false,
     }
 }
 

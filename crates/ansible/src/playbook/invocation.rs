@@ -1,15 +1,20 @@
 //! Parses the module and arguments of a task, in all of Ansible's syntaxes.
 
-use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value};
-use serde_json::{Map, Value as Json};
+mod loops;
+mod module_defaults;
 
-use super::deferred::{ErrorOrigin, uses};
+use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
+pub(super) use module_defaults::ModuleDefaults;
+use serde_json::Value as Json;
+
+use super::deferred::ErrorOrigin;
 use super::task::TaskParser;
-use super::types::{Loop, SpannedText, Task};
+use super::types::{SpannedText, Task};
 use super::value::{DiagnosticCollector, has_template, is_variable_name};
 use super::{inline_args, keys};
 use crate::modules::{self, ModuleSpec};
-use crate::plan::{RAW_PARAMS, check_become_method, missing_arguments};
+use crate::plan::keywords::{mentions_variable, uses_variable};
+use crate::plan::{MODULE_DEFAULTS, RAW_PARAMS, check_become_method, missing_arguments};
 
 /// Modules whose free-form argument is a command.
 const COMMANDS: &[&str] = &["command", "shell", "script", "raw"];
@@ -32,30 +37,6 @@ pub(super) struct ModuleInvocation {
     pub(super) args: Node,
     /// Whether the task runs on the control node.
     pub(super) local: bool,
-}
-
-/// Default arguments by module.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ModuleDefaults(Vec<(&'static str, Map<String, Json>)>);
-
-impl ModuleDefaults {
-    pub(super) fn read(diagnostics: &mut DiagnosticCollector, entry: &Entry) -> Self {
-        let mut defaults = Vec::new();
-        for module_entry in diagnostics.map(&entry.value, "`module_defaults`") {
-            diagnostics.check_templates(&module_entry.value);
-            // Skip action groups, which cover cloud modules, and modules that are not built in.
-            if let (Some(module), Json::Object(args)) =
-                (modules::find(&module_entry.key), module_entry.value.to_json())
-            {
-                defaults.push((module.name, args));
-            }
-        }
-        Self(defaults)
-    }
-
-    fn for_module(&self, module: &ModuleSpec) -> Option<&Map<String, Json>> {
-        self.0.iter().find(|(name, _)| *name == module.name).map(|(_, args)| args)
-    }
 }
 
 impl DiagnosticCollector {
@@ -98,16 +79,29 @@ impl TaskParser<'_> {
         if let Some(module) = modules::find(name) {
             return Some(module);
         }
-        match self.source.module(name, &self.location) {
-            Ok(_) => Some(modules::external_module(name)),
+        match self.find_external_module(name) {
+            Ok(module) => Some(module),
             Err(reason) => {
                 let diagnostic = invocation.mark.finding(format!("unknown module `{name}`"));
-                let suggestion = k3sup_rs_core::yaml::did_you_mean(name, modules::names());
+                let suggestion = did_you_mean(name, modules::names());
                 self.diagnostics.add(match suggestion {
                     Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
                     None => diagnostic.hint(reason),
                 });
                 None
+            }
+        }
+    }
+
+    /// Finds a module that is not built in. A short name is first looked up in the collections that
+    /// the `collections` keyword lists.
+    fn find_external_module(&self, name: &str) -> Result<&'static ModuleSpec, String> {
+        let collections = self.collections.iter().filter(|_| !name.contains('.'));
+        let mut full_names = collections.map(|collection| format!("{collection}.{name}"));
+        match full_names.find(|name| self.source.module(name, &self.location).is_ok()) {
+            Some(full_name) => Ok(modules::external_module(&full_name)),
+            None => {
+                self.source.module(name, &self.location).map(|_| modules::external_module(name))
             }
         }
     }
@@ -124,9 +118,8 @@ impl TaskParser<'_> {
             return None;
         }
         let known_names = modules::names().chain(keys::TASK.iter().chain(keys::INHERITED).copied());
-        let suggestion =
-            k3sup_rs_core::yaml::did_you_mean(&entry.key, known_names.collect::<Vec<_>>());
-        let Err(reason) = self.source.module(&entry.key, &self.location) else {
+        let suggestion = did_you_mean(&entry.key, known_names.collect::<Vec<_>>());
+        let Err(reason) = self.find_external_module(&entry.key) else {
             return Some(invocation_of(entry));
         };
         let diagnostic =
@@ -148,12 +141,6 @@ impl TaskParser<'_> {
         args_entry: Option<&Entry>,
     ) {
         let deferred_count = self.diagnostics.deferred.len();
-        // The innermost defaults for the module replace all outer ones.
-        if let Some(defaults) =
-            self.module_defaults.iter().rev().find_map(|scope| scope.for_module(task.module))
-        {
-            task.args.extend(defaults.clone());
-        }
         let mut entries = Vec::new();
         match args_entry.map(|args_entry| &args_entry.value) {
             Some(node) if node.as_str().is_some_and(has_template) => {
@@ -173,9 +160,10 @@ impl TaskParser<'_> {
             }
             _ => self.diagnostics.add(not_a_mapping(invocation)),
         }
-        self.prefer_python_module(task, &entries);
+        add_defaults(task, ModuleDefaults::for_module(&self.module_defaults, task.module));
+        let no_fallback = self.prefer_python_module(task, &entries).err();
         let error_count = self.diagnostics.diagnostics.len();
-        self.add_args(task, invocation, &entries);
+        self.add_args(task, invocation, &entries, no_fallback.as_deref());
         let origin = ErrorOrigin::Arguments(task.mark.clone());
         if !STRUCTURAL.contains(&task.module.name) {
             self.diagnostics.defer_since(error_count, &origin);
@@ -184,21 +172,21 @@ impl TaskParser<'_> {
     }
 
     /// Switches to Ansible's Python module if it supports an argument that the built-in module
-    /// lacks.
-    fn prefer_python_module(&self, task: &mut Task, entries: &[Entry]) {
+    /// lacks. Fails if the Python module is needed but cannot be found.
+    fn prefer_python_module(&self, task: &mut Task, entries: &[Entry]) -> Result<(), String> {
         let spec = task.module;
         let names = task.args.keys().map(String::as_str).chain(entries.iter().map(|it| &*it.key));
-        let is_unknown = |key: &&str| !spec.any_key && !spec.keys.contains(key);
+        let is_unknown =
+            |key: &&str| !spec.any_key && !spec.keys.contains(key) && *key != MODULE_DEFAULTS;
         let unknown: Vec<&str> = names.filter(is_unknown).collect();
         if unknown.is_empty() || ACTION_PLUGINS.contains(&spec.name) {
-            return;
+            return Ok(());
         }
-        let Ok(source) = self.source.module(spec.name, &self.location) else { return };
-        // The module's documentation has a line for each argument.
-        let documented = |key: &str| source.lines().any(|line| line.trim() == format!("{key}:"));
-        if unknown.into_iter().all(documented) {
+        let source = self.source.module(spec.name, &self.location)?;
+        if unknown.into_iter().all(|key| is_documented(&source, key)) {
             task.module = modules::external_module(spec.name);
         }
+        Ok(())
     }
 
     /// Parses arguments given as a single line. Besides `key=value` pairs, it may have a free-form
@@ -244,8 +232,15 @@ impl TaskParser<'_> {
     }
 
     /// Adds `entries` to the arguments of `task`, and reports unknown and missing ones. Unknown
-    /// ones are kept, so that the task fails when it runs.
-    fn add_args(&mut self, task: &mut Task, invocation: &ModuleInvocation, entries: &[Entry]) {
+    /// ones are kept, so that the task fails when it runs. `no_fallback` is the reason why
+    /// Ansible's module cannot run instead.
+    fn add_args(
+        &mut self,
+        task: &mut Task,
+        invocation: &ModuleInvocation,
+        entries: &[Entry],
+        no_fallback: Option<&str>,
+    ) {
         let spec = task.module;
         for entry in entries {
             let key = &*entry.key;
@@ -256,8 +251,16 @@ impl TaskParser<'_> {
             } else if !spec.any_key {
                 let description = format!("argument of {}", spec.name);
                 let error_count = self.diagnostics.diagnostics.len();
-                self.diagnostics.unknown_key(entry, &description, spec.keys.iter().copied());
-                if uses(&entry.value.to_json(), "omit") {
+                let keys = spec.keys.iter().copied();
+                match no_fallback.filter(|_| did_you_mean(key, keys.clone()).is_none()) {
+                    Some(reason) => self.diagnostics.add(
+                        entry.key_mark.finding(format!("unknown {description} `{key}`")).hint(format!(
+                            "it is not built in; Ansible's module would run instead, but: {reason}"
+                        )),
+                    ),
+                    None => self.diagnostics.unknown_key(entry, &description, keys),
+                }
+                if uses_variable(&entry.value.to_json(), "omit") {
                     self.diagnostics.defer_since(error_count, &ErrorOrigin::OptionalArgument);
                 }
             } else if spec.name == "set_fact" && !is_variable_name(key) {
@@ -273,7 +276,9 @@ impl TaskParser<'_> {
             }
             task.args.insert(key.to_owned(), entry.value.to_json());
         }
-        if task.more_args.is_some() || task.args.keys().any(|key| has_template(key)) {
+        if task.more_args.is_some()
+            || task.args.keys().any(|key| has_template(key) || key == MODULE_DEFAULTS)
+        {
             return;
         }
         for choices in missing_arguments(spec, &task.args) {
@@ -282,47 +287,26 @@ impl TaskParser<'_> {
             self.diagnostics.add(invocation.mark.finding(message));
         }
     }
+}
 
-    pub(super) fn loop_(&mut self, entry: &Entry, control: Option<&Node>) -> Loop {
-        let with = entry.key.strip_prefix("with_").map(str::to_owned);
-        if with.is_none() && !matches!(entry.value.value, Value::Seq(_) | Value::String(_)) {
-            self.diagnostics
-                .add(entry.value.finding(format!("`{}` must be a list or a template", entry.key)));
-        }
-        self.diagnostics.check_templates(&entry.value);
-        let mut result = Loop {
-            items: entry.value.to_json(),
-            with,
-            variable: "item".to_owned(),
-            index_variable: None,
-            label: None,
-            extended: false,
-            pause: None,
-            break_when: Vec::new(),
-        };
-        let Some(control) = control else { return result };
-        for entry in self.diagnostics.map(control, "`loop_control`") {
-            match &*entry.key {
-                "loop_var" => result.variable = self.diagnostics.name(entry),
-                "index_var" => result.index_variable = Some(self.diagnostics.name(entry)),
-                "label" => {
-                    self.diagnostics.check_templates(&entry.value);
-                    let text = match entry.value.to_json() {
-                        Json::String(text) => text,
-                        other => other.to_string(),
-                    };
-                    let mark = entry.value.mark.clone();
-                    result.label = Some(super::SpannedText { text, mark });
-                }
-                "extended" => result.extended = self.diagnostics.flag(entry).known() != Some(false),
-                "extended_allitems" => {}
-                "pause" => result.pause = Some(self.diagnostics.count(entry)),
-                "break_when" => result.break_when = self.diagnostics.expressions(entry),
-                key => self.reject_key(entry, "keyword of loop_control", key, keys::LOOP_CONTROL),
-            }
-        }
-        result
+/// Adds the module's default arguments, which `layers` has with the strongest first.
+fn add_defaults(task: &mut Task, layers: Vec<Json>) {
+    let depends_on_templates = task.more_args.is_some() || layers.iter().any(Json::is_string);
+    if depends_on_templates && !layers.is_empty() && !STRUCTURAL.contains(&task.module.name) {
+        task.args.insert(MODULE_DEFAULTS.to_owned(), layers.into());
+        return;
     }
+    for args in layers.iter().rev().filter_map(Json::as_object) {
+        task.args.extend(args.clone());
+    }
+}
+
+/// Returns whether the documentation in a Python module's `source` has the argument or alias `key`.
+fn is_documented(source: &str, key: &str) -> bool {
+    source.lines().map(str::trim).any(|line| {
+        line.strip_suffix(':') == Some(key)
+            || (line.contains("aliases") && mentions_variable(line, key))
+    })
 }
 
 fn not_a_mapping(invocation: &ModuleInvocation) -> SourceDiagnostic {

@@ -1,6 +1,8 @@
 //! Runs one task on the hosts of a wave: observes and plans on all of them, checks the combined
 //! plan, and then applies it. A wave is one `serial` batch, passed around as host indices.
 
+mod item_by_item;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
@@ -14,7 +16,7 @@ use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_core::error::Failure;
 
 use super::job::{Job, TaskContext};
-use super::perform::{execute_job, plan_job, predict_outcome};
+use super::perform::{execute_job, plan_job};
 use super::play::PlayState;
 use crate::Run;
 use crate::event::Event;
@@ -51,32 +53,11 @@ impl Run<'_> {
         }
         self.log_in_for_task(step, vars, &host_indices);
         self.add_delegate_hosts(step, vars, &host_indices);
-        let is_check_mode = self.is_check_mode(step, vars, &host_indices);
-        let mut jobs = self.plan_jobs(step, vars, &host_indices).await;
-        if is_check_mode {
-            self.predict_outcomes(&mut jobs, step);
+        let jobs = if self.runs_item_by_item(step, vars, &host_indices) {
+            self.run_item_by_item(step, vars, &host_indices).await?
         } else {
-            let mut findings = self.check_safety(&jobs).await?;
-            if findings.is_some() && self.bootstrap_plan_changed(step) {
-                jobs = self.plan_jobs(step, vars, &host_indices).await;
-                findings = self.check_safety(&jobs).await?;
-            }
-            let findings = findings.unwrap_or_default();
-            if !findings.is_empty() && self.can_run_serially(&jobs) {
-                self.execute_serially(&mut jobs, step).await?;
-            } else {
-                self.refuse(&findings)?;
-                let throttle = self.shared_keyword(
-                    step.inherited.throttle.as_ref(),
-                    0,
-                    step,
-                    vars,
-                    &host_indices,
-                );
-                self.execute_jobs(&mut jobs, step, throttle).await;
-            }
-            self.invalidate_other_hosts(step);
-        }
+            self.run_all_items(step, vars, &host_indices).await?
+        };
         // Record each host's results together, with its items in order.
         let mut by_owner: BTreeMap<usize, Vec<Job>> = BTreeMap::new();
         for job in jobs {
@@ -86,6 +67,44 @@ impl Run<'_> {
             let result_hosts = if run_once { all_hosts.clone() } else { vec![owner] };
             self.record_task_result(program, step, &name, owner, jobs, &result_hosts);
         }
+        Ok(())
+    }
+
+    /// Plans all items of `step` at once, applies them, and returns the finished jobs.
+    async fn run_all_items(
+        &mut self,
+        step: &TaskStep,
+        vars: &PlayVars,
+        host_indices: &[usize],
+    ) -> Result<Vec<Job>, Failure> {
+        let mut jobs = self.plan_jobs(step, vars, host_indices).await;
+        let mut findings = self.check_safety(&jobs).await?;
+        if findings.is_some() && self.bootstrap_plan_changed(step) {
+            jobs = self.plan_jobs(step, vars, host_indices).await;
+            findings = self.check_safety(&jobs).await?;
+        }
+        self.apply_jobs(&mut jobs, &findings.unwrap_or_default(), step, vars, host_indices).await?;
+        Ok(jobs)
+    }
+
+    /// Executes the planned `jobs`, unless their safety `findings` forbid it.
+    async fn apply_jobs(
+        &mut self,
+        jobs: &mut Vec<Job>,
+        findings: &[SafetyFinding],
+        step: &TaskStep,
+        vars: &PlayVars,
+        host_indices: &[usize],
+    ) -> Result<(), Failure> {
+        if !findings.is_empty() && self.can_run_serially(jobs) {
+            self.execute_serially(jobs, step).await?;
+        } else {
+            self.refuse(findings)?;
+            let throttle = step.inherited.throttle.as_ref();
+            let throttle = self.shared_keyword(throttle, 0, step, vars, host_indices);
+            self.execute_jobs(jobs, step, throttle).await;
+        }
+        self.invalidate_other_hosts(step);
         Ok(())
     }
 
@@ -111,13 +130,8 @@ impl Run<'_> {
         run_once || RUN_ONCE_MODULES.contains(&step.task.module.name)
     }
 
-    /// Returns whether `step` runs in check mode.
-    fn is_check_mode(&self, step: &TaskStep, vars: &PlayVars, host_indices: &[usize]) -> bool {
-        let check = self.context.options.check;
-        self.shared_keyword(step.inherited.check_mode.as_ref(), check, step, vars, host_indices)
-    }
-
-    /// Evaluates a keyword that applies to all hosts, using the first host's variables.
+    /// Evaluates a keyword that applies to all hosts, using the first host's variables. An invalid
+    /// one counts as `default` here, and fails the task unless the task is skipped.
     pub(crate) fn shared_keyword<T: keywords::KeywordValue>(
         &self,
         setting: Option<&Setting<T>>,
@@ -132,12 +146,7 @@ impl Run<'_> {
         let host = host_indices.first().and_then(|host_index| self.hosts.get(*host_index));
         let Some(host) = host else { return default };
         let vars = self.scope(vars).step(host, step, &VarLayer::new(), VarLayer::new());
-        keywords::eval_keyword(&self.context.engine, setting, default, &vars).unwrap_or_else(
-            |error| {
-                self.context.warn(error.to_string());
-                default
-            },
-        )
+        keywords::eval_keyword(&self.context.engine, setting, default, &vars).unwrap_or(default)
     }
 
     /// Returns the display name of `step`.
@@ -208,9 +217,6 @@ impl Run<'_> {
             let mut jobs = by_target.remove(&host_index)?;
             Some(async move {
                 for job in &mut jobs {
-                    if job.connection_error.is_some() {
-                        continue;
-                    }
                     match phase {
                         JobPhase::Plan => plan_job(context, host, job, step).await,
                         JobPhase::Execute { .. } => execute_job(context, host, job, step).await,
@@ -224,15 +230,6 @@ impl Run<'_> {
             futures::stream::iter(tasks).buffer_unordered(concurrency.min(4096)).collect().await;
         jobs.extend(finished_jobs.into_iter().flatten());
         jobs.sort_by_key(|job| (job.owner, job.items.first().map(|item| item.index)));
-    }
-
-    fn predict_outcomes(&mut self, jobs: &mut [Job], step: &TaskStep) {
-        for job in jobs {
-            let Some(host) = self.hosts.get_mut(job.target) else { continue };
-            for item in &mut job.items {
-                predict_outcome(&self.context, host, item, step);
-            }
-        }
     }
 
     /// Returns the jobs of `step`, planned as far as possible.

@@ -6,15 +6,19 @@
 
 use k3sup_rs_ansible::plan::{is_restricted_variable, keywords};
 use k3sup_rs_ansible::playbook::program::{FailureOutcome, PlayProgram, TaskStep};
-use k3sup_rs_ansible::template::Var;
+use k3sup_rs_ansible::template::{ErrorKind, TemplateError, Var};
 use serde_json::{Map, Value as Json, json};
 
+use super::items::render_label;
 use super::job::{ItemOutcome, ItemStage, Job, JobItem};
 use super::play::PlayState;
+use super::result_conditions::vars_with_result;
 use crate::Run;
+use crate::context::RunContext;
 use crate::event::{HIDDEN, Status, TaskResult};
 use crate::hosts::host::HostRun;
 use crate::hosts::initial_reads::mark_host_lost;
+use crate::variables::mask::Masker;
 
 /// The modules whose facts become plain variables only.
 const VARIABLE_MODULES: [&str; 2] = ["set_fact", "include_vars"];
@@ -62,14 +66,17 @@ impl Run<'_> {
         }
         let mut items: Vec<JobItem> = jobs.into_iter().flat_map(|job| job.items).collect();
         items.sort_by_key(|item| item.index);
-        let mut finished: Vec<FinishedItem> = items.into_iter().map(finish_item).collect();
+        let mut finished: Vec<FinishedItem> =
+            items.into_iter().map(|item| finish_item(&self.context, step, item)).collect();
         for FinishedItem { item, outcome } in &mut finished {
             self.apply_inventory_changes(step, owner, &item.vars, outcome);
         }
         let is_loop = step.task.loop_.is_some();
         let total = overall_status(&finished);
-        let ignored = total == Status::Failed
-            && finished.iter().any(|finished| finished.item.task_keywords.ignore_errors);
+        let mut failures = finished.iter().filter(|it| it.outcome.status == Status::Failed);
+        let ignored =
+            total == Status::Failed && failures.all(|it| it.item.task_keywords.ignore_errors);
+        self.report_warnings(owner, &finished);
         self.report_results(step, name, owner, &finished, total, ignored);
         let changed = finished.iter().any(|finished| finished.outcome.changed());
         self.update_recap(owner, total, ignored, changed);
@@ -158,7 +165,7 @@ impl Run<'_> {
                     host.set_var(name, Var::Unknown);
                 }
             }
-            if sets_variables {
+            if sets_variables || outcome.is_displayed {
                 continue;
             }
             if let Some(Json::Object(facts)) = outcome.result.get("ansible_facts") {
@@ -301,6 +308,7 @@ impl Run<'_> {
         for FinishedItem { item, outcome } in finished {
             let no_log = item.task_keywords.no_log;
             let hidden = || Some(HIDDEN.to_owned());
+            self.report_fields(step, item, outcome);
             self.context.emit_result(TaskResult {
                 host: host.clone(),
                 task: name.to_owned(),
@@ -314,14 +322,79 @@ impl Run<'_> {
             });
         }
     }
+
+    /// Shows the warnings that the module returned, each once per host.
+    fn report_warnings(&mut self, owner: usize, finished: &[FinishedItem]) {
+        let Some(host) = self.hosts.get_mut(owner) else { return };
+        for FinishedItem { item, outcome } in finished {
+            let warnings = outcome.result.get("warnings").and_then(Json::as_array);
+            let warnings = warnings.filter(|_| !item.task_keywords.no_log && !outcome.is_displayed);
+            for warning in warnings.into_iter().flatten().filter_map(Json::as_str) {
+                host.warn_once(&self.context, warning);
+            }
+        }
+    }
+
+    /// Passes the fields of a result to the report, if Ansible would show them.
+    fn report_fields(&self, step: &TaskStep, item: &JobItem, outcome: &ItemOutcome) {
+        let context = &self.context;
+        let is_message =
+            outcome.is_displayed && matches!(outcome.status, Status::Ok | Status::Changed);
+        let is_verbose = context.options.verbosity > 0 && !item.has_secret;
+        if !context.library.is_user_playbook()
+            || item.task_keywords.no_log
+            || !(is_message || is_verbose)
+        {
+            return;
+        }
+        let is_debug = is_message && step.task.module.name == "debug";
+        let mut fields = outcome.result.clone();
+        fields.retain(|name, _| match name.as_str() {
+            "failed" | "skipped" | "invocation" | "diff" => false,
+            "changed" | "failed_when_result" => !is_debug,
+            _ => true,
+        });
+        if !(item.iteration.is_secret || is_debug && fields.contains_key("msg")) {
+            fields.extend(item.iteration.result_fields.clone());
+        }
+        let fields = masked(&context.masker, Json::Object(fields));
+        context.sinks.lock().report.result_fields(&fields, is_message);
+    }
 }
 
-fn finish_item(mut item: JobItem) -> FinishedItem {
+/// Returns `value` with the secrets in its strings masked.
+fn masked(masker: &Masker, value: Json) -> Json {
+    match value {
+        Json::String(text) => masker.mask(&text).into(),
+        Json::Array(items) => items.into_iter().map(|item| masked(masker, item)).collect(),
+        Json::Object(map) => {
+            map.into_iter().map(|(key, item)| (masker.mask(&key), masked(masker, item))).collect()
+        }
+        other => other,
+    }
+}
+
+/// Takes the outcome of `item`, and evaluates what depends on it: the label and `notify`.
+fn finish_item(context: &RunContext<'_>, step: &TaskStep, mut item: JobItem) -> FinishedItem {
     let placeholder = ItemStage::Ended(Box::default());
-    let outcome = match std::mem::replace(&mut item.stage, placeholder) {
+    let mut outcome = match std::mem::replace(&mut item.stage, placeholder) {
         ItemStage::Ended(outcome) => *outcome,
         _ => ItemOutcome::failed("the task was not run"),
     };
+    if let Some(error) = item.task_keywords.notify_error.as_ref().filter(|_| outcome.changed()) {
+        let message = format!("{}: `notify`: {error}", step.task.mark);
+        outcome.record_template_error(&TemplateError { message, ..error.clone() });
+    }
+    if let Some(control) = step.task.loop_.as_ref().filter(|control| control.label.is_some())
+        && item.label.is_some()
+    {
+        let vars = vars_with_result(step, &item.vars, &outcome);
+        match render_label(&context.engine, control, &item.iteration, &vars) {
+            Ok(label) => item.label = Some(label),
+            Err(error) if error.kind == ErrorKind::NotYetKnown => {}
+            Err(error) => outcome.fail(format!("Failed to template loop_control.label: {error}")),
+        }
+    }
     FinishedItem { item, outcome }
 }
 
@@ -366,11 +439,17 @@ fn registered_result(
         _ => "All items completed",
     };
     let changed = finished.iter().any(|finished| finished.outcome.changed());
-    Map::from_iter([
+    let mut result = Map::from_iter([
         ("results".to_owned(), Json::Array(results)),
         ("changed".to_owned(), changed.into()),
         ("failed".to_owned(), (overall_status == Status::Failed).into()),
         ("skipped".to_owned(), (overall_status == Status::Skipped).into()),
         ("msg".to_owned(), message.into()),
-    ])
+    ]);
+    if finished.is_empty() {
+        for key in ["skip_reason", "skipped_reason"] {
+            result.insert(key.to_owned(), "No items in the list".into());
+        }
+    }
+    result
 }

@@ -33,19 +33,20 @@ pub(crate) struct WaitOutcome {
 }
 
 /// Performs a chain of waits in order. If a wait has `through_cuts` set, the host may be
-/// unreachable during it, as in a reboot.
+/// unreachable during it, as in a reboot. No wait lasts beyond `deadline`.
 pub(crate) async fn wait_for(
     context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,
     wait: &Wait,
+    deadline: Option<Instant>,
 ) -> Result<WaitOutcome, RemoteError> {
     let started_at = Instant::now();
     let mut result_fields = Map::new();
     let mut next = Some(wait);
     let mut result = Ok(());
     while let Some(wait) = next.filter(|_| result.is_ok()) {
-        result = wait_once(context, host, user, wait, &mut result_fields).await?;
+        result = wait_once(context, host, user, wait, deadline, &mut result_fields).await?;
         next = wait.then.as_deref();
     }
     // Observations from before the wait are now stale.
@@ -62,10 +63,15 @@ async fn wait_once(
     host: &mut HostRun,
     user: Option<&str>,
     wait: &Wait,
+    deadline: Option<Instant>,
     result_fields: &mut Map<String, Json>,
 ) -> Result<Result<(), String>, RemoteError> {
-    pause(context, Duration::from_millis(wait.delay_ms)).await;
-    let limit = Duration::from_millis(wait.timeout_ms);
+    let until_deadline = |millis: u64| {
+        let remaining = deadline.map(|it| it.saturating_duration_since(Instant::now()));
+        Duration::from_millis(millis).min(remaining.unwrap_or(Duration::MAX))
+    };
+    pause(context, until_deadline(wait.delay_ms)).await;
+    let limit = until_deadline(wait.timeout_ms);
     if wait.until == WaitCondition::Elapsed {
         pause(context, limit).await;
         return Ok(Ok(()));
@@ -115,7 +121,11 @@ async fn observe(
         let session = host.session(context, user).await?;
         session.read(vec![wait.read.clone()]).await
     };
-    match tokio::time::timeout(OFFLINE_TIMEOUT, request).await {
+    let limit = match &wait.read {
+        Read::Command(spec) => OFFLINE_TIMEOUT.max(Duration::from_millis(spec.timeout_ms)),
+        _ => OFFLINE_TIMEOUT,
+    };
+    match tokio::time::timeout(limit, request).await {
         Ok(Ok(responses)) => match responses.into_iter().next() {
             Some(response) => Ok(response.map_err(|error| error.message)),
             None => Ok(Err("the host returned no result".to_owned())),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::modules::HostState;
+use k3sup_rs_ansible::modules::{HostState, ModulePlan};
 use k3sup_rs_ansible::plan::{affects, is_cheap, is_volatile, reads_files};
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::playbook::program::HostFlow;
@@ -98,6 +98,10 @@ pub(crate) struct HostRun {
     pub(crate) changes: Vec<Change>,
     /// The changes that would have been made, in check mode.
     pub(crate) predicted: Vec<Change>,
+    /// The results of background jobs that finished at once, by their IDs.
+    pub(crate) finished_jobs: BTreeMap<String, ModulePlan>,
+    /// The warnings that have been shown.
+    warnings: BTreeSet<String>,
     pub(crate) recap: HostRecap,
 }
 
@@ -156,6 +160,8 @@ impl HostRun {
             gathered: GatheredFacts::default(),
             changes: Vec::new(),
             predicted: Vec::new(),
+            finished_jobs: BTreeMap::new(),
+            warnings: BTreeSet::new(),
             recap,
         }
     }
@@ -169,6 +175,13 @@ impl HostRun {
 
     pub(crate) fn name(&self) -> &str {
         &self.fleet.name
+    }
+
+    /// Shows `warning`, unless it has been shown for this host.
+    pub(crate) fn warn_once(&mut self, context: &RunContext<'_>, warning: &str) {
+        if self.warnings.insert(warning.to_owned()) {
+            context.warn(format!("{}: {warning}", self.name()));
+        }
     }
 
     /// Returns whether any session is open.
@@ -248,7 +261,11 @@ impl HostRun {
     ) -> Result<&mut Box<dyn Session>, RemoteError> {
         let key = user.map(str::to_owned);
         if !self.sessions.contains_key(&key) {
-            if let Some(error) = self.connect_error.take() {
+            // A refused escalation says nothing about other users.
+            let is_same_user = key == self.observing_user();
+            let applies =
+                |it: &RemoteError| is_same_user || !matches!(it, RemoteError::Become { .. });
+            if let Some(error) = self.connect_error.take().filter(applies) {
                 return Err(error);
             }
             let (login, user) = match &self.lock_login {
@@ -309,6 +326,31 @@ impl HostRun {
     pub(crate) fn close_session(&mut self, user: Option<&str>) {
         if let Some(session) = self.sessions.remove(&user.map(str::to_owned)) {
             self.recap.round_trips += session.round_trips();
+        }
+    }
+
+    /// Ends the sessions of the unprivileged users that `args` mention, except that of
+    /// `current_user`. An account cannot be deleted or renamed while it has a process.
+    pub(crate) async fn end_sessions_of_users_in(
+        &mut self,
+        args: &Map<String, Json>,
+        current_user: Option<&str>,
+    ) {
+        let is_mentioned = |user: &str| args.values().any(|it| it.to_string().contains(user));
+        let is_dispensable = |key: &&Option<String>| {
+            key.as_deref() != current_user
+                && !self.locks.contains_key(*key)
+                && key.as_deref().is_some_and(|user| {
+                    ![LOCK_SESSION, "root"].contains(&user) && is_mentioned(user)
+                })
+        };
+        let keys: Vec<Option<String>> =
+            self.sessions.keys().filter(is_dispensable).cloned().collect();
+        for key in keys {
+            if let Some(session) = self.sessions.get_mut(&key) {
+                session.close().await;
+            }
+            self.close_session(key.as_deref());
         }
     }
 

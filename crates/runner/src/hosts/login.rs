@@ -2,15 +2,27 @@
 //! variables from plays, tasks and `set_fact`.
 
 use k3sup_rs_ansible::inventory::CONNECTION_VARIABLES;
-use k3sup_rs_ansible::plan::{check_become_method, keywords};
+use k3sup_rs_ansible::plan::{BECOME_VARIABLES, check_become_method, keywords};
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::playbook::{Inherited, Play, VarLayer};
+use k3sup_rs_ansible::playbook::{Inherited, Play, SpannedText, VarLayer};
 use k3sup_rs_ansible::template::{Engine, ErrorKind, TemplateError, Var, Vars};
 use serde_json::Value as Json;
 
-use super::fleet::FleetHost;
+use super::host::HostRun;
 use crate::Run;
+use crate::context::RunContext;
 use crate::variables::vars::PlayVars;
+
+/// Ansible's connection variables that would change how a task runs, but are not supported.
+const IGNORED_VARIABLES: [&str; 7] = [
+    "ansible_private_key",
+    "ansible_shell_executable",
+    "ansible_shell_type",
+    "ansible_ssh_executable",
+    "ansible_ssh_pkcs11_provider",
+    "ansible_ssh_private_key",
+    "ansible_sudo_chdir",
+];
 
 impl Run<'_> {
     /// Switches the hosts at `host_indices` to the connection settings of `play`.
@@ -19,7 +31,7 @@ impl Run<'_> {
         for &host_index in host_indices {
             let Some(host) = self.hosts.get_mut(host_index) else { continue };
             let vars = scope.task(host, &serde_json::Map::new(), VarLayer::new());
-            host.log_in(login(&self.context.engine, &host.fleet, &play.inherited, &vars));
+            host.try_log_in(&self.context.engine, &play.inherited, &vars);
         }
     }
 
@@ -41,94 +53,166 @@ impl Run<'_> {
         for &host_index in host_indices {
             let Some(host) = self.hosts.get_mut(host_index) else { continue };
             let vars = scope.step(host, step, &VarLayer::new(), VarLayer::new());
-            host.log_in(login(&self.context.engine, &host.fleet, inherited, &vars));
+            host.try_log_in(&self.context.engine, inherited, &vars);
         }
     }
 }
 
-/// Returns the connection variables that differ from the inventory's. As in Ansible, a variable
-/// overrides a keyword.
-fn login(engine: &Engine, host: &FleetHost, inherited: &Inherited, vars: &Vars) -> VarLayer {
-    let text = |inherited| keywords::text(engine, inherited, vars).ok().flatten();
-    let port = keywords::eval_keyword(engine, inherited.port.as_ref(), 0, vars)
-        .ok()
-        .filter(|port| *port > 0);
-    let keywords = [
-        ("user", text(inherited.remote_user.as_ref())),
-        ("port", port.map(|port| port.to_string())),
-        ("connection", text(inherited.connection.as_ref())),
-        (
-            "become_method",
-            text(inherited.become_method.as_ref())
-                .filter(|it| !it.ends_with("sudo") && check_become_method(it).is_ok()),
-        ),
-    ];
-    let mut login = VarLayer::new();
-    for (suffix, value) in keywords {
-        let Some(value) = value else { continue };
-        let name = format!("ansible_{suffix}");
-        if host.vars.get(&name).or(vars.get(&format!("ansible_ssh_{suffix}"))).is_none() {
-            login.insert(name, Var::Plain(value.trim_start_matches("ansible.builtin.").into()));
+impl HostRun {
+    /// Switches to the given connection settings. If they are invalid or depend on a loop item,
+    /// that is left to the task that needs them.
+    fn try_log_in(&mut self, engine: &Engine, inherited: &Inherited, vars: &Vars) {
+        let inherited = &inherited.without_omitted(engine, vars);
+        if let Ok(login) = LoginScope::new(engine, self, inherited, vars).login(false) {
+            self.log_in(login);
         }
     }
-    for name in CONNECTION_VARIABLES {
-        let Some(var) = vars.get(name) else { continue };
-        let equals =
-            |text: &str| matches!(var, Var::Plain(value) | Var::Template(value) if value == text);
-        let is_unchanged = match (name, host.vars.get(name)) {
-            // These only select among the sessions of one login.
-            ("ansible_become" | "ansible_become_user", _) => true,
-            ("ansible_host", None) => equals(&host.name),
-            ("ansible_connection", None) => equals("ssh"),
-            (_, inventory_var) => inventory_var == Some(var),
+
+    /// Names the unsupported connection variables that the playbook sets in `vars`. Those of the
+    /// inventory have been named when it was read.
+    pub(crate) fn warn_about_ignored_variables(&mut self, context: &RunContext<'_>, vars: &Vars) {
+        for name in IGNORED_VARIABLES {
+            if vars.get(name).is_some() && self.fleet.vars.get(name).is_none() {
+                self.warn_once(context, &format!("`{name}` is not supported and is ignored"));
+            }
+        }
+    }
+}
+
+/// The inputs that determine how a task logs in to a host. As in Ansible, a variable overrides a
+/// keyword.
+pub(crate) struct LoginScope<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) host: &'a HostRun,
+    pub(crate) inherited: &'a Inherited,
+    /// The variables with which keywords are rendered.
+    pub(crate) task_vars: &'a Vars,
+    /// The variables of `host`, which differ from `task_vars` if the task is delegated.
+    pub(crate) host_vars: &'a Vars,
+}
+
+impl<'a> LoginScope<'a> {
+    /// Creates the scope of a task that is not delegated.
+    pub(crate) fn new(
+        engine: &'a Engine,
+        host: &'a HostRun,
+        inherited: &'a Inherited,
+        vars: &'a Vars,
+    ) -> Self {
+        Self { engine, host, inherited, task_vars: vars, host_vars: vars }
+    }
+
+    /// Returns the user that the task runs as, or `None` for the login user.
+    pub(crate) fn user(&self) -> Result<Option<String>, TemplateError> {
+        let (host, inherited) = (&self.host.fleet, self.inherited);
+        let becomes = self.variable("ansible_become")?.map(|value| {
+            keywords::KeywordValue::of(&value)
+                .ok_or_else(|| invalid("`ansible_become` must be yes or no".to_owned()))
+        });
+        let becomes = match becomes.transpose()?.or(host.become_) {
+            Some(becomes) => becomes,
+            None => keywords::eval_keyword(
+                self.engine,
+                inherited.become_.as_ref(),
+                false,
+                self.task_vars,
+            )?,
         };
-        if !is_unchanged {
-            let value = engine.evaluate(&Json::String(format!("{{{{ {name} }}}}")), vars);
-            // A value that cannot be rendered is reported when it is used to connect.
-            let var = value.map_or_else(|_| var.clone(), |it| Var::data(it.value, it.secret));
-            login.insert(name.to_owned(), var);
+        if !becomes {
+            return Ok(None);
         }
+        for name in ["ansible_become_user", "ansible_sudo_user", "ansible_su_user"] {
+            if let Some(Json::String(user)) = self.variable(name)? {
+                return Ok(Some(user));
+            }
+        }
+        let user = self.keyword(inherited.become_user.as_ref())?;
+        Ok(Some(user.unwrap_or_else(|| host.become_user.clone())))
     }
-    login
+
+    /// Returns the connection variables that differ from the inventory's. The settings of privilege
+    /// escalation must be valid only if the task `becomes` another user.
+    pub(crate) fn login(&self, becomes: bool) -> Result<VarLayer, TemplateError> {
+        let mut login = self.keyword_variables(becomes)?;
+        let host = &self.host.fleet;
+        let is_delegate = self.task_vars.host() != Some(&host.name);
+        for name in CONNECTION_VARIABLES.into_iter().chain(BECOME_VARIABLES) {
+            let Some(var) = self.host_vars.get(name) else { continue };
+            let equals =
+                |text: &str| matches!(var, Var::Plain(it) | Var::Template(it) if it == text);
+            let is_unchanged = match (name, host.vars.get(name)) {
+                // These only select among the sessions of one login.
+                ("ansible_become" | "ansible_become_user", _) => true,
+                // A play's connection is not meant for the control node as its delegate.
+                ("ansible_connection", _) if is_delegate && self.host.implicit => true,
+                ("ansible_host", None) => equals(&host.name),
+                ("ansible_connection", None) => equals("ssh"),
+                (_, inventory_var) => inventory_var == Some(var),
+            };
+            if !is_unchanged {
+                let value = self.engine.evaluate(&reference(name), self.host_vars);
+                // A value that cannot be rendered is reported when it is used to connect.
+                let var = value.map_or_else(|_| var.clone(), |it| Var::data(it.value, it.secret));
+                login.insert(name.to_owned(), var);
+            }
+        }
+        Ok(login)
+    }
+
+    /// Returns the keywords as connection variables, except those that the inventory overrides.
+    fn keyword_variables(&self, becomes: bool) -> Result<VarLayer, TemplateError> {
+        let inherited = self.inherited;
+        let port = keywords::eval_keyword(self.engine, inherited.port.as_ref(), 0, self.task_vars);
+        let method = self.keyword(inherited.become_method.as_ref()).and_then(|method| {
+            method.as_deref().map(check_become_method).transpose().map_err(invalid)?;
+            Ok(method.filter(|method| !method.ends_with("sudo")))
+        });
+        let keywords = [
+            ("user", self.keyword(inherited.remote_user.as_ref())),
+            ("port", port.map(|port| (port > 0).then(|| port.to_string()))),
+            ("connection", self.keyword(inherited.connection.as_ref())),
+            ("become_method", method),
+            ("become_exe", self.keyword(inherited.become_exe.as_ref())),
+            ("become_flags", self.keyword(inherited.become_flags.as_ref())),
+        ];
+        let mut variables = VarLayer::new();
+        for (suffix, value) in keywords {
+            if matches!(value, Ok(None))
+                || (value.is_err() && suffix.starts_with("become") && !becomes)
+            {
+                continue;
+            }
+            let name = format!("ansible_{suffix}");
+            let alias = self.host_vars.get(&format!("ansible_ssh_{suffix}"));
+            if self.host.fleet.vars.get(&name).or(alias).is_none()
+                && let Some(value) = value?
+            {
+                variables
+                    .insert(name, Var::Plain(value.trim_start_matches("ansible.builtin.").into()));
+            }
+        }
+        Ok(variables)
+    }
+
+    fn keyword(&self, text: Option<&SpannedText>) -> Result<Option<String>, TemplateError> {
+        keywords::text(self.engine, text, self.task_vars)
+    }
+
+    /// Returns the value of the host's variable `name`, unless it is unset or null.
+    fn variable(&self, name: &str) -> Result<Option<Json>, TemplateError> {
+        let vars = self.host_vars;
+        if vars.host() != Some(self.host.name()) || vars.get(name).is_none() {
+            return Ok(None);
+        }
+        Ok(Some(self.engine.evaluate(&reference(name), vars)?.value).filter(|it| !it.is_null()))
+    }
 }
 
-/// Returns the user that tasks run as, or `None` for the login user. Variables override keywords
-/// here too, but for a task delegated from another host only inventory variables apply.
-pub(crate) fn user(
-    engine: &Engine,
-    host: &FleetHost,
-    inherited: &Inherited,
-    vars: &Vars,
-) -> Result<Option<String>, TemplateError> {
-    let value = |name: &str| {
-        let is_set = vars.host() == Some(&host.name) && vars.get(name).is_some();
-        let value = || engine.evaluate(&Json::String(format!("{{{{ {name} }}}}")), vars);
-        is_set
-            .then(value)
-            .transpose()
-            .map(|evaluated| evaluated.map(|it| it.value).filter(|it| !it.is_null()))
-    };
-    let becomes = value("ansible_become")?.as_ref().and_then(keywords::KeywordValue::of);
-    let becomes = match becomes.or(host.become_) {
-        Some(becomes) => becomes,
-        None => keywords::eval_keyword(engine, inherited.become_.as_ref(), false, vars)?,
-    };
-    if !becomes {
-        return Ok(None);
-    }
-    if host.vars.get("ansible_become_method").is_none()
-        && value("ansible_become_method")?.is_none()
-        && let Some(method) = keywords::text(engine, inherited.become_method.as_ref(), vars)?
-    {
-        check_become_method(&method).map_err(|message| TemplateError {
-            kind: ErrorKind::Other,
-            line: None,
-            message,
-        })?;
-    }
-    let user = match value("ansible_become_user")? {
-        Some(Json::String(user)) => Some(user),
-        _ => keywords::text(engine, inherited.become_user.as_ref(), vars)?,
-    };
-    Ok(Some(user.unwrap_or_else(|| host.become_user.clone())))
+/// Returns the template that evaluates to the variable `name`.
+fn reference(name: &str) -> Json {
+    format!("{{{{ {name} }}}}").into()
+}
+
+fn invalid(message: String) -> TemplateError {
+    TemplateError { kind: ErrorKind::Other, line: None, message }
 }

@@ -44,24 +44,22 @@ fn plan(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     if let Some(assertion) = args.that.iter().find(|assertion| !assertion.truth) {
         plan.set_result("assertion", assertion.expression.as_str());
         plan.set_result("evaluated_to", false);
-        let message = args.fail_msg.map(message_text);
         // The registered result has Ansible's message, while the displayed failure names the
         // expression.
-        plan.set_result("msg", message.as_deref().unwrap_or("Assertion failed"));
-        plan.failed =
-            Some(message.unwrap_or_else(|| format!("`{}` is not true", assertion.expression)));
+        let default = || format!("`{}` is not true", assertion.expression);
+        plan.failed = Some(args.fail_msg.as_ref().map_or_else(default, message_text));
+        plan.set_result("msg", args.fail_msg.unwrap_or_else(|| "Assertion failed".into()));
     } else {
-        let message = args.success_msg.map(message_text);
-        plan.set_result("msg", message.as_deref().unwrap_or("All assertions passed"));
+        plan.set_result("msg", args.success_msg.unwrap_or_else(|| "All assertions passed".into()));
     }
     Ok(plan)
 }
 
 /// Converts a message, either a string or a list of lines, to a string.
-fn message_text(message: Json) -> String {
+pub(super) fn message_text(message: &Json) -> String {
     match message {
-        Json::String(text) => text,
-        Json::Array(lines) => lines.into_iter().map(message_text).collect::<Vec<_>>().join("\n"),
+        Json::String(text) => text.clone(),
+        Json::Array(lines) => lines.iter().map(message_text).collect::<Vec<_>>().join("\n"),
         other => other.to_string(),
     }
 }

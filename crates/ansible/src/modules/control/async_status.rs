@@ -59,48 +59,60 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 #[serde(deny_unknown_fields)]
 struct Args {
     jid: String,
-    mode: Option<String>,
+    #[serde(default)]
+    mode: Mode,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "lowercase")]
+enum Mode {
+    #[default]
+    Status,
+    Cleanup,
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
+    if args.jid.contains('/') {
+        return Err(PlanError::failed("`jid` is not the ID of a job"));
+    }
     let mut plan = ModulePlan::default();
     plan.set_result("ansible_job_id", args.jid.as_str());
-    if args.mode.as_deref() == Some("cleanup") {
-        plan.change(
-            Change::Run(script_command(CLEANUP_SCRIPT, &args.jid)),
-            "cleanup of the job was requested",
-        );
-        return Ok(plan);
-    }
     let output = match host_state.get(&Read::Command(script_command(STATUS_SCRIPT, &args.jid)))? {
         ReadResult::Output(output) => &output.stdout,
         other => return Err(unexpected_response(other)),
     };
-    let text_output = String::from_utf8_lossy(output);
-    let (first, rest) = text_output.split_once('\n').unwrap_or((&text_output, ""));
+    let mut parts = output.splitn(2, |byte| *byte == b'\n');
+    let first = String::from_utf8_lossy(parts.next().unwrap_or_default());
+    let rest = parts.next().unwrap_or_default();
     let status_and_length = first.split_once(' ').and_then(|(status, length)| {
         Some((status.parse::<i64>().ok()?, length.trim().parse::<usize>().ok()?))
     });
-    plan.set_result("started", true);
-    plan.set_result("finished", status_and_length.is_some());
-    let Some((status, length)) = status_and_length else {
-        if first != "runs" {
-            plan.failed = Some(format!("job {} does not exist", args.jid));
-        }
+    let is_running = first == "runs";
+    if !is_running && status_and_length.is_none() {
+        plan.failed = Some("could not find job".to_owned());
+    } else if args.mode == Mode::Cleanup {
+        let cleanup = Change::Run(script_command(CLEANUP_SCRIPT, &args.jid));
+        plan.change(cleanup, "cleanup of the job was requested");
+        plan.changed = Some(false);
+        plan.set_result("erased", format!("~/.k3sup-rs-jobs/{}.out", args.jid));
         return Ok(plan);
-    };
-    let stdout = rest.get(..length).unwrap_or(rest);
-    for (name, text) in [("stdout", stdout), ("stderr", rest.get(length..).unwrap_or_default())] {
+    }
+    plan.set_result("started", true);
+    plan.set_result("finished", !is_running);
+    let (status, length) = status_and_length.unzip();
+    let (stdout, stderr) = rest.split_at_checked(length.unwrap_or(0)).unwrap_or((rest, &[]));
+    for (name, bytes) in [("stdout", stdout), ("stderr", stderr)] {
+        let text = String::from_utf8_lossy(bytes);
         let text = text.trim_end_matches('\n');
         plan.set_result(name, text);
         plan.set_result(&format!("{name}_lines"), text.lines().collect::<Vec<_>>());
     }
-    plan.set_result("rc", status);
-    // A finished job is reported as changed.
-    plan.set_result("changed", true);
-    if status != 0 {
-        plan.failed = Some(format!("the command exited with status {status}"));
+    if let Some(status) = status {
+        plan.set_result("rc", status);
+        // A finished job is reported as changed.
+        plan.set_result("changed", true);
+        plan.failed = (status != 0).then(|| format!("non-zero return code {status}"));
     }
     Ok(plan)
 }

@@ -5,6 +5,7 @@
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
+use super::assert::message_text;
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
@@ -37,14 +38,21 @@ struct DebugVar {
 
 fn debug(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     let args: DebugArgs = input.decode()?;
+    if args.msg.is_some() && args.var.is_some() {
+        return Err(PlanError::failed("parameters are mutually exclusive: msg|var"));
+    }
     let mut plan = ModulePlan { speaks: true, ..ModulePlan::default() };
     if args.verbosity.is_some_and(|min_verbosity| u64::from(input.verbosity) < min_verbosity) {
         plan.skipped = Some("the task requires a higher verbosity (-v)".to_owned());
+        plan.set_result("skipped_reason", "Verbosity threshold not met.");
         return Ok(plan);
     }
     match args.var.and_then(|mut variables| variables.pop()) {
         Some(evaluated) => plan.set_result(&evaluated.expression, evaluated.value),
-        None => plan.set_result("msg", args.msg.unwrap_or_else(|| "Hello world!".into())),
+        None => plan.set_result(
+            "msg",
+            input.args.get("msg").cloned().unwrap_or_else(|| "Hello world!".into()),
+        ),
     }
     Ok(plan)
 }
@@ -52,13 +60,15 @@ fn debug(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct FailArgs {
-    msg: Option<String>,
+    msg: Option<Json>,
 }
 
 fn fail(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     let args: FailArgs = input.decode()?;
-    let reason = args.msg.unwrap_or_else(|| "Failed as requested from task".to_owned());
-    Ok(ModulePlan { failed: Some(reason), ..ModulePlan::default() })
+    let message = args.msg.unwrap_or_else(|| "Failed as requested from task".into());
+    let mut plan = ModulePlan { failed: Some(message_text(&message)), ..ModulePlan::default() };
+    plan.set_result("msg", message);
+    Ok(plan)
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the module table requires this signature")]

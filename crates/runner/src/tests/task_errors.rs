@@ -1,0 +1,97 @@
+//! Tests of when a task's errors reject the playbook, and of how a task logs in.
+
+use k3sup_rs_ansible::playbook::program::PlayProgram;
+use k3sup_rs_ansible::template::{Engine, Var};
+
+use super::*;
+use crate::hosts::login::LoginScope;
+
+fn library(tasks: &str) -> Library {
+    let text = format!("- hosts: all\n  gather_facts: false\n  tasks:\n  - {tasks}\n");
+    Library::built_in().user_defined().with_playbook("play.yml", text)
+}
+
+fn inspect_tasks(tasks: &str, skip_tags: &[&str]) -> Result<Vec<String>, Failure> {
+    let skip_tags = skip_tags.iter().map(|tag| (*tag).to_owned()).collect();
+    let options = Options { skip_tags, ..Options::default() };
+    inspect_run(&library(tasks), "play.yml", &TestCluster::new(1, 0).fleet, &options)
+}
+
+#[test]
+fn an_error_that_is_certain_rejects_the_playbook() {
+    for task in [
+        "{file: {state: absent}}",
+        "{file: {state: absent}, loop: [1], tags: slow}",
+        "{debug: {msg: '{{ 1 + }}'}}",
+        "{debug: {msg: '{{ a }}'}, vars: {a: '{{ 1 + }}'}}",
+        "{ping: , when: a and}",
+        "{ping: , become: true, become_method: nosuch}",
+        "{copy: {src: absent, dest: /x}}",
+        "{block: [{ping: }], rescue: [{ping: }], always: [{file: }]}",
+    ] {
+        let failure = inspect_tasks(task, &[]).unwrap_err();
+        assert!(failure.message.starts_with("play.yml:4:"), "{task}: {failure}");
+    }
+}
+
+#[test]
+fn an_error_that_may_be_skipped_or_handled_is_a_warning() {
+    for task in [
+        "{file: , when: a}",
+        "{file: , loop: '{{ a }}'}",
+        "{file: , tags: slow}",
+        "{file: , failed_when: false}",
+        "{block: [{file: }], ignore_errors: true}",
+        "{block: [{copy: {src: absent, dest: /x}}], rescue: [{ping: }]}",
+        "{ping: , vars: {unused: '{{ 1 + }}'}}",
+        "{ping: , become_method: nosuch}",
+    ] {
+        let warnings = inspect_tasks(task, &["slow"]).unwrap();
+        assert!(matches!(&warnings[..], [only] if only.starts_with("play.yml:4:")), "{task}");
+    }
+}
+
+#[test]
+fn a_refused_escalation_can_be_rescued() {
+    let directory = tempfile::tempdir().unwrap();
+    let text = "- hosts: agent1\n  gather_facts: false\n  tasks:\n  \
+                - block: [{stat: {path: /x}, become: true, become_user: app}]\n    \
+                rescue: [{debug: {msg: rescued}}]\n";
+    std::fs::write(directory.path().join("play.yml"), text).unwrap();
+    let mut cluster = TestCluster::new(0, 1);
+    cluster.is_user_defined = true;
+    cluster.world.lock().hosts.get_mut("agent1").unwrap().refuses_become = true;
+    let summary = block_on(cluster.play("play.yml", Some(directory.path()))).unwrap();
+    assert!(summary.failed.is_empty() && summary.unreachable.is_empty(), "{summary:?}");
+    let lines = cluster.result_lines(&[Status::Failed, Status::Ok]);
+    assert_eq!(lines, ["agent1 stat: Failed", "agent1 debug: Ok"]);
+}
+
+#[test]
+fn connection_keywords_become_variables_unless_the_inventory_sets_them() {
+    let library = library(
+        "{ping: , remote_user: app, port: '{{ 22 + 1 }}', become_method: su, \
+         become_exe: sudo su, become_flags: -l}",
+    );
+    let file = library.playbook("play.yml").unwrap().file;
+    let playbook = k3sup_rs_ansible::playbook::parse(&file, &library).unwrap();
+    let program = PlayProgram::from_play(&playbook.plays[0]);
+    let mut fleet_host = FleetHost::new("web1");
+    fleet_host.vars.set("ansible_user", Var::Plain("admin".into()));
+    let vars = fleet_host.vars.clone();
+    let scope = LoginScope {
+        engine: &Engine::new(),
+        host: &HostRun::new(fleet_host, Fleet::default().distribution, false),
+        inherited: &program.tasks().next().unwrap().inherited,
+        task_vars: &vars,
+        host_vars: &vars,
+    };
+    let expected = [
+        ("ansible_port", "23"),
+        ("ansible_become_method", "su"),
+        ("ansible_become_exe", "sudo su"),
+        ("ansible_become_flags", "-l"),
+    ];
+    let expected = expected.map(|(name, value)| (name.to_owned(), Var::Plain(value.into())));
+    assert_eq!(scope.login(true).unwrap(), BTreeMap::from(expected));
+}
