@@ -70,7 +70,11 @@ impl Observer for Terminal {
         let settings =
             [("DISPLAY_SKIPPED_HOSTS", Status::Skipped), ("default.display_ok_hosts", Status::Ok)];
         let hidden = settings.into_iter().filter(|(name, _)| !self.ansible.plays.config.flag(name));
-        Box::new(ResultFilter { sink, hidden: hidden.map(|(_, status)| status).collect() })
+        Box::new(ResultFilter {
+            sink,
+            hidden: hidden.map(|(_, status)| status).collect(),
+            fields: None,
+        })
     }
 
     fn restore_event(&self, event: &RestoreEvent<'_>) -> Result<(), Failure> {
@@ -110,17 +114,27 @@ impl Observer for Terminal {
 struct ResultFilter<S> {
     sink: S,
     hidden: Vec<Status>,
+    /// The fields of the next result, which are dropped with it.
+    fields: Option<(serde_json::Value, bool)>,
 }
 
 impl<S: EventSink> EventSink for ResultFilter<S> {
     fn event(&mut self, event: &Event) {
+        let fields = self.fields.take();
         if !matches!(event, Event::Result(result) if self.hidden.contains(&result.status)) {
+            if let Some((fields, is_message)) = fields {
+                self.sink.result_fields(&fields, is_message);
+            }
             self.sink.event(event);
         }
     }
 
     fn task_tags(&mut self, tags: &[String]) {
         self.sink.task_tags(tags);
+    }
+
+    fn result_fields(&mut self, fields: &serde_json::Value, is_message: bool) {
+        self.fields = Some((fields.clone(), is_message));
     }
 
     fn aborted(&mut self) {

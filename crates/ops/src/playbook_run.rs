@@ -272,6 +272,10 @@ impl EventSink for SharedSink {
         self.sink.lock().task_tags(tags);
     }
 
+    fn result_fields(&mut self, fields: &serde_json::Value, is_message: bool) {
+        self.sink.lock().result_fields(fields, is_message);
+    }
+
     fn aborted(&mut self) {
         self.sink.lock().aborted();
     }

@@ -12,6 +12,7 @@ use k3sup_rs_ansible::inventory::{
     Become as SaidBecome, BecomeMethod, Connection as Said, Host, HostKeys as SaidKeys, Inventory,
     Ssh, resolve_connection,
 };
+use k3sup_rs_ansible::plan::become_words;
 use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_lab::LabHost;
@@ -19,8 +20,8 @@ use k3sup_rs_ssh::config::{LocalUser, Options, SshConfig};
 use k3sup_rs_ssh::hostkey::HostKeyMode;
 use k3sup_rs_ssh::ssh::keys::AskPassphrase;
 use k3sup_rs_ssh::{
-    Become, Binaries, ConnectOptions, Connection, Executor, Method, Progress, RemoteError, Session,
-    SshTarget, Target,
+    Become, BecomeCommand, Binaries, ConnectOptions, Connection, Executor, Method, Progress,
+    RemoteError, Session, SshTarget, Target,
 };
 
 use super::context::Connector;
@@ -95,6 +96,8 @@ impl LoginOptions {
 /// Opens sessions on the hosts of an inventory.
 pub struct InventoryConnector {
     hosts: BTreeMap<String, Result<Target, RemoteError>>,
+    /// The variables of the hosts, which configure privilege escalation.
+    vars: BTreeMap<String, Vars>,
     lab: String,
     login_options: LoginOptions,
     options: ConnectOptions,
@@ -125,7 +128,16 @@ impl InventoryConnector {
             target(&lab, &host.name, (connection, &host.r#become), login_options, &mut configs)
         };
         let hosts = inventory.hosts.iter().map(|it| (it.name.clone(), host_target(it))).collect();
-        Self { hosts, lab, login_options: login_options.clone(), options, start_labs, on_progress }
+        let vars = inventory.hosts.iter().map(|it| (it.name.clone(), it.vars.clone())).collect();
+        Self {
+            hosts,
+            vars,
+            lab,
+            login_options: login_options.clone(),
+            options,
+            start_labs,
+            on_progress,
+        }
     }
 
     /// Takes the executor from `directory` (`--bin-dir`) for hosts on which this program cannot
@@ -145,9 +157,9 @@ impl InventoryConnector {
         name: &str,
         become_user: Option<&str>,
     ) -> Result<Box<dyn Session>, RemoteError> {
-        match self.hosts.get(name) {
-            Some(target) => {
-                self.session_at(name, target.clone()?, become_user, &self.options).await
+        match self.hosts.get(name).zip(self.vars.get(name)) {
+            Some((target, vars)) => {
+                self.session_at(name, target.clone()?, vars, become_user, &self.options).await
             }
             None => Err(unreachable(format!("{name} is not in the inventory"), None)),
         }
@@ -157,6 +169,7 @@ impl InventoryConnector {
         &self,
         name: &str,
         mut target: Target,
+        vars: &Vars,
         become_user: Option<&str>,
         options: &ConnectOptions,
     ) -> Result<Box<dyn Session>, RemoteError> {
@@ -175,7 +188,8 @@ impl InventoryConnector {
             return Err(unreachable(format!("lab host {name} is down"), Some(hint)));
         }
         let on_progress = |progress| (self.on_progress)(name, progress);
-        k3sup_rs_ssh::connect(&target, options, &on_progress).await
+        let command = become_command(&target, vars)?;
+        k3sup_rs_ssh::connect_with(&target, &command, options, &on_progress).await
     }
 }
 
@@ -205,9 +219,20 @@ impl Connector for InventoryConnector {
             if !host.needs_program && !matches!(target.connection, Connection::Local) {
                 options.executor = Executor::small().await;
             }
-            self.session_at(&host.name, target, become_user, &options).await
+            self.session_at(&host.name, target, &host.connection_vars(), become_user, &options)
+                .await
         })
     }
+}
+
+/// Returns the custom command line for the privilege escalation of `target`.
+fn become_command(target: &Target, vars: &Vars) -> Result<BecomeCommand, RemoteError> {
+    let Some(escalation) = &target.escalation else { return Ok(BecomeCommand::default()) };
+    let words = |setting| {
+        become_words(vars, escalation.method.program(), setting)
+            .map_err(|message| RemoteError::Become { message, hint: None })
+    };
+    Ok(BecomeCommand { program: words("exe")?, flags: words("flags")? })
 }
 
 fn unreachable(message: String, hint: Option<String>) -> RemoteError {
@@ -312,6 +337,7 @@ fn target(
         method: match become_settings.method {
             BecomeMethod::Sudo => Method::Sudo,
             BecomeMethod::Doas => Method::Doas,
+            BecomeMethod::Su => Method::Su,
         },
     };
     Ok(Target { name: name.to_owned(), connection, escalation: Some(escalation) })

@@ -36,8 +36,8 @@ use k3sup_rs_lab::LabHost;
 #[cfg(test)]
 use pipe::Pipe;
 pub use target::{
-    Agent, Become, ConnectOptions, Connection, Family, Method, Progress, ProgressFn, SSH_PORT,
-    SshTarget, Target,
+    Agent, Become, BecomeCommand, ConnectOptions, Connection, Family, Method, Progress, ProgressFn,
+    SSH_PORT, SshTarget, Target,
 };
 
 /// An error connecting to a host or keeping the connection.
@@ -115,6 +115,12 @@ pub trait Session: Send {
         changes: Vec<Change>,
     ) -> BoxFuture<'_, Result<Vec<Result<ChangeResult, HostError>>, RemoteError>>;
 
+    /// Ends the executor, and waits briefly until its process is gone. Dropping a session ends the
+    /// executor too, but does not wait.
+    fn close(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// Returns the number of round trips so far, excluding the connection's handshakes.
     fn round_trips(&self) -> u64;
 }
@@ -129,10 +135,24 @@ pub async fn connect(
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Box<dyn Session>, RemoteError> {
+    connect_with(target, &BecomeCommand::default(), options, progress).await
+}
+
+/// Like [`connect`], with a custom `command` for privilege escalation.
+///
+/// # Errors
+/// Can return any kind of [`RemoteError`]. Nothing is retried.
+pub async fn connect_with(
+    target: &Target,
+    command: &BecomeCommand,
+    options: &ConnectOptions,
+    progress: ProgressFn<'_>,
+) -> Result<Box<dyn Session>, RemoteError> {
+    let mode = || LaunchMode::from_become(target.escalation.as_ref()).map(|it| it.using(command));
     progress(Progress::Connecting);
     let session = match &target.connection {
         Connection::Ssh(ssh) => {
-            let mode = LaunchMode::from_become(target.escalation.as_ref())?;
+            let mode = mode()?;
             ssh::connect(&target.name, ssh, mode, options, progress).await?
         }
         Connection::Lab(host) => {
@@ -141,12 +161,12 @@ pub async fn connect(
             ssh::connect(&target.name, &access, LaunchMode::Direct, options, progress).await?
         }
         Connection::Program(command_prefix) => {
-            let mode = LaunchMode::from_become(target.escalation.as_ref())?;
+            let mode = mode()?;
             let shell = shell::Shell::Program(command_prefix.clone());
             shell::start_executor(&target.name, &shell, mode, options, progress).await?
         }
         Connection::Local => {
-            let mode = LaunchMode::from_become(target.escalation.as_ref())?.for_local();
+            let mode = mode()?.for_local();
             let token = LaunchToken::new(None);
             let pipe = local::spawn(&options.executor, &mode, &token)?;
             launch::handshake(&target.name, pipe, &mode, &token).await?

@@ -318,3 +318,23 @@ fn plays_log_in_and_work_as_the_users_that_they_name() {
         assert!(printed.contains(&format!("told {}", test_user.name)), "{printed}");
     }
 }
+
+#[tokio::test]
+#[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
+async fn su_asks_for_the_password_of_the_target_user() {
+    let (sshd, login_user, target_user) = (Sshd::start(""), TestUser::new(), TestUser::new());
+    let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, crate::support::BINARY);
+    let ask = async |password: Option<&str>| {
+        let target = SshTarget { user: login_user.name.clone(), ..sshd.target() };
+        let escalation = Become { user: target_user.name.clone(), ..root(Method::Su, password) };
+        reach(target, Some(escalation), &options).await
+    };
+    let mut session = ask(Some(TestUser::PASSWORD)).await.unwrap();
+    let argv = ["id", "-un"].map(str::to_owned).to_vec();
+    let spec = CommandSpec { argv, timeout_ms: 20_000, ..CommandSpec::default() };
+    let answers = session.read(vec![Read::Command(spec)]).await.unwrap();
+    let [Ok(ReadResult::Output(output))] = answers.as_slice() else { panic!("{answers:?}") };
+    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), target_user.name);
+    assert!(refused(ask(Some("guess")).await, "wrong").contains("does not accept the password"));
+    assert!(refused(ask(None).await, "none").contains("-K"));
+}

@@ -188,6 +188,7 @@ fn warn_unknown_connection_variables(host: &Host, warnings: &mut Vec<SourceDiagn
         let name = name.as_str();
         if !name.starts_with("ansible_")
             || KNOWN.contains(&name)
+            || crate::plan::BECOME_VARIABLES.contains(&name)
             || IGNORED_VARIABLES.contains(&name)
         {
             continue;

@@ -92,6 +92,8 @@ pub enum BecomeMethod {
     Sudo,
     /// `doas`.
     Doas,
+    /// `su`.
+    Su,
 }
 
 /// The supported `ansible_` connection variables, including Ansible's aliases.
@@ -123,14 +125,13 @@ pub const KNOWN: [&str; 24] = [
 ];
 
 /// Ansible variables that have no effect here and are safe to ignore.
-pub(super) const IGNORED_VARIABLES: [&str; 7] = [
+pub(super) const IGNORED_VARIABLES: [&str; 6] = [
     "ansible_python_interpreter",
     "ansible_ssh_pipelining",
     "ansible_pipelining",
     "ansible_ssh_retries",
     "ansible_ssh_use_tty",
     "ansible_control_path",
-    "ansible_become_flags",
 ];
 
 /// Resolves the connection settings of a host that is not in the inventory, such as one that a
@@ -350,22 +351,26 @@ impl ConnectionVarsReader<'_> {
             Some((name, method)) => match method.trim_start_matches("ansible.builtin.") {
                 "sudo" => BecomeMethod::Sudo,
                 "doas" | "community.general.doas" => BecomeMethod::Doas,
-                "su" => {
-                    // `su` needs the target user's password and reads it only from a terminal.
-                    self.report_invalid(name, "`su` is not supported; use `sudo` or `doas`");
-                    BecomeMethod::Sudo
-                }
+                "su" => BecomeMethod::Su,
                 _ => {
-                    self.report_invalid(name, "it must be `sudo` or `doas`");
+                    self.report_invalid(name, "it must be `sudo`, `doas` or `su`");
                     BecomeMethod::Sudo
                 }
             },
         };
+        let password_alias =
+            if method == BecomeMethod::Su { "ansible_su_pass" } else { "ansible_sudo_pass" };
         Become {
             enabled: self.read_bool(&["ansible_become"]),
-            user: self.read_word(&["ansible_become_user"]).unwrap_or_else(|| "root".to_owned()),
+            user: self
+                .read_word(&["ansible_become_user", "ansible_sudo_user", "ansible_su_user"])
+                .unwrap_or_else(|| "root".to_owned()),
             method,
-            password: self.read_secret(&["ansible_become_password", "ansible_become_pass"]),
+            password: self.read_secret(&[
+                "ansible_become_password",
+                "ansible_become_pass",
+                password_alias,
+            ]),
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Keywords that tasks inherit from plays and blocks.
 
+use std::sync::Arc;
+
 use serde_json::{Map, Value as Json};
 
 use super::types::{Setting, SpannedText};
@@ -26,8 +28,14 @@ pub struct Inherited {
     pub connection: Option<SpannedText>,
     /// The SSH port, unless a variable sets one.
     pub port: Option<Setting<u32>>,
-    /// `sudo` or `doas`, unless a variable sets the method.
+    /// `sudo`, `doas` or `su`, unless a variable sets the method.
     pub become_method: Option<SpannedText>,
+    /// The command that replaces the become method's program.
+    pub become_exe: Option<SpannedText>,
+    /// The options for the become method's program.
+    pub become_flags: Option<SpannedText>,
+    /// The outer keywords, if a template overrides one of them. They apply if it yields `omit`.
+    pub outer: Option<Arc<Inherited>>,
     /// The number of seconds after which a command is terminated.
     pub timeout: Option<Setting<u32>>,
     /// Whether to continue after a failure.
@@ -67,6 +75,9 @@ impl Inherited {
     /// Merges `inner` into these keywords. Its values override or extend the outer ones.
     pub fn merged_with(&self, inner: &Inherited) -> Inherited {
         let mut merged = self.clone();
+        if self.is_overridden_by_template(inner) {
+            merged.outer = Some(Arc::new(self.clone()));
+        }
         merged.when.extend(inner.when.iter().cloned());
         merged.vars.extend(inner.vars.clone());
         merged.environment.extend(inner.environment.iter().cloned());
@@ -80,6 +91,8 @@ impl Inherited {
             connection,
             port,
             become_method,
+            become_exe,
+            become_flags,
             timeout,
             ignore_errors,
             ignore_unreachable,

@@ -16,6 +16,7 @@ pub(crate) mod inline_args;
 mod invocation;
 mod keys;
 mod location;
+mod omitted;
 mod parse;
 mod play;
 pub mod program;

@@ -267,7 +267,7 @@ impl<'a> TaskParser<'a> {
             }
             "listen" => task.listen = self.diagnostics.names(entry),
             "retries" => task.retries = Some(self.diagnostics.count(entry)),
-            "delay" => task.delay = self.diagnostics.count(entry),
+            "delay" => task.delay = self.diagnostics.seconds(entry),
             "until" => task.until = self.diagnostics.expressions(entry),
             "changed_when" => task.changed_when = self.result_conditions(entry),
             "failed_when" => task.failed_when = self.result_conditions(entry),
@@ -313,6 +313,8 @@ impl<'a> TaskParser<'a> {
             "notify" => into.notify = Some(diagnostics.unsplit_names(entry)),
             "become" => into.become_ = Some(diagnostics.flag(entry)),
             "become_user" => into.become_user = text(diagnostics),
+            "become_exe" => into.become_exe = text(diagnostics),
+            "become_flags" => into.become_flags = text(diagnostics),
             "remote_user" => into.remote_user = text(diagnostics),
             "connection" => into.connection = text(diagnostics),
             "ignore_errors" => into.ignore_errors = Some(diagnostics.flag(entry)),

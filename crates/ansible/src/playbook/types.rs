@@ -342,8 +342,12 @@ pub struct Loop {
     pub index_variable: Option<String>,
     /// The label that the report shows instead of the item.
     pub label: Option<SpannedText>,
-    /// Whether to set `ansible_loop`.
+    /// Whether `ansible_loop` may be set.
     pub extended: bool,
+    /// The value of the `extended` keyword, which may be a template.
+    pub extended_if: Option<Setting<bool>>,
+    /// Whether `ansible_loop` has `allitems`, which is the default.
+    pub extended_allitems: Option<Setting<bool>>,
     /// The pause between items, in seconds.
     pub pause: Option<Setting<u32>>,
     /// The conditions that end the loop after an item.

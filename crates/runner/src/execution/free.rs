@@ -104,6 +104,7 @@ impl Run<'_> {
             match &step {
                 ProgramStep::Task(task)
                     if self.is_module_task(task, &single_host)
+                        && !self.runs_item_by_item(task, &play_state.vars, &single_host)
                         && !involves_other_hosts(play_state, &step) =>
                 {
                     let running_task = self.start_task(play_state, progress, task);

@@ -14,7 +14,7 @@ use super::play::PlayState;
 use crate::Run;
 use crate::event::{Event, Status, TaskResult};
 use crate::hosts::initial_reads::mark_host_lost;
-use crate::hosts::login;
+use crate::hosts::login::LoginScope;
 use crate::variables::vars::PlayVars;
 
 /// The hosts of a play for which gathering facts counts as a task.
@@ -59,7 +59,8 @@ impl Run<'_> {
                 }
                 if gathers {
                     // An invalid user is reported at the first task.
-                    let user = login::user(&context.engine, &host.fleet, &play.inherited, &vars);
+                    let user =
+                        LoginScope::new(&context.engine, host, &play.inherited, &vars).user();
                     host.gather(context, user.unwrap_or_default().as_deref()).await?;
                     host.adopt_gathered_facts(environment(&context.engine, play, &vars));
                 }
@@ -136,13 +137,18 @@ impl Run<'_> {
 /// Returns the play's `environment` as `ansible_env` shows it. As in Ansible, a mapping that needs
 /// facts is left out. So is one with secrets, because facts are displayed and cached.
 fn environment(engine: &Engine, play: &Play, vars: &Vars) -> Map<String, Json> {
-    let needs_facts = |mapping: &&Json| {
+    let needs_facts = |mapping: &Json| {
         let text = mapping.to_string();
         text.contains("ansible_env") || text.contains("ansible_facts")
     };
-    let mappings = play.inherited.environment.iter().filter(|mapping| !needs_facts(mapping));
+    let mappings = play.inherited.environment.iter().cloned().filter_map(|mut mapping| {
+        if let Json::Object(values) = &mut mapping {
+            values.retain(|_, value| !needs_facts(value));
+        }
+        Some(mapping).filter(|mapping| !mapping.is_string() || !needs_facts(mapping))
+    });
     let mut environment = Map::new();
-    for evaluated in mappings.filter_map(|mapping| engine.evaluate(mapping, vars).ok()) {
+    for evaluated in mappings.filter_map(|mapping| engine.evaluate(&mapping, vars).ok()) {
         if let (Json::Object(values), false) = (evaluated.value, evaluated.secret) {
             environment.extend(values.into_iter().map(|(name, it)| (name, plain_text(&it).into())));
         }

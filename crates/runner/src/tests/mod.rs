@@ -5,6 +5,7 @@ mod bootstrap;
 mod node_files;
 mod rolling;
 mod syntax;
+mod task_errors;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
