@@ -213,6 +213,19 @@ fn passwords_come_from_files_and_prompts() {
 }
 
 #[test]
+fn the_become_command_is_configurable() {
+    let project = project("", "{command: 'true', become: true, become_user: nobody}");
+    project.write("escalate", "#!/bin/sh\necho \"$@\" >\"$0.arguments\"\nexit 1\n");
+    let program = project.path("escalate");
+    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let config = "[privilege_escalation]\nbecome_flags = --mine\nbecome_exe = ";
+    project.write("ansible.cfg", format!("{config}{}\n", program.display()));
+    project.run("play play.yml --limit a", 2, &[]);
+    let arguments = std::fs::read_to_string(project.path("escalate.arguments")).unwrap();
+    assert!(arguments.contains("--mine") && arguments.contains("nobody"), "{arguments}");
+}
+
+#[test]
 fn connection_settings_are_defaults_for_the_inventory() {
     let listen = || TcpListener::bind("127.0.0.1:0").unwrap();
     let port = |listener: &TcpListener| listener.local_addr().unwrap().port();

@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 use crate::support::{BINARY, shown};
 
 /// A working directory that is also the home directory.
-pub struct Project(tempfile::TempDir);
+pub(super) struct Project(tempfile::TempDir);
 
 impl Project {
     /// Creates a project with `files`, given as names and contents.
-    pub fn new(files: &[(&str, &str)]) -> Self {
+    pub(super) fn new(files: &[(&str, &str)]) -> Self {
         let project = Self(tempfile::tempdir().unwrap());
         for (name, text) in files {
             project.write(name, text);
@@ -18,11 +18,11 @@ impl Project {
         project
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+    pub(super) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         std::fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
         std::fs::write(self.path(name), content).unwrap();
     }
@@ -30,7 +30,7 @@ impl Project {
     /// Runs `line`, which may start with `NAME=value` words. Asserts the exit code and that the
     /// output contains all of `expected`, and returns the output.
     #[track_caller]
-    pub fn run(&self, line: &str, code: i32, expected: &[&str]) -> String {
+    pub(super) fn run(&self, line: &str, code: i32, expected: &[&str]) -> String {
         let words = shell_words::split(line).unwrap();
         let variables: Vec<_> = words.iter().map_while(|word| word.split_once('=')).collect();
         let output = Command::new(BINARY)

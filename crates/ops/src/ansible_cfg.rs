@@ -26,7 +26,7 @@ const CONNECTION_SETTINGS: [(&str, &str); 5] = [
 ];
 
 /// The other settings that affect how hosts are found and reached.
-const ACCESS_SETTINGS: [&str; 13] = [
+const ACCESS_SETTINGS: [&str; 15] = [
     "ssh.remote_user",
     "ssh.private_key_file",
     "ssh.host_key_checking",
@@ -35,6 +35,8 @@ const ACCESS_SETTINGS: [&str; 13] = [
     "CONNECTION_PASSWORD_FILE",
     "DEFAULT_ASK_PASS",
     "DEFAULT_BECOME_ASK_PASS",
+    "DEFAULT_BECOME_EXE",
+    "DEFAULT_BECOME_FLAGS",
     "DEFAULT_BECOME_METHOD",
     "DEFAULT_TRANSPORT",
     "DEFAULT_VAULT_IDENTITY_LIST",

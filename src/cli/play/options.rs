@@ -14,7 +14,7 @@ use crate::ops::ansible_cfg::AnsibleConfig;
 #[derive(Debug, Default, clap::Args)]
 pub struct AnsibleOptions {
     /// Privilege escalation method, unless the inventory or playbook sets one [default: sudo]
-    #[arg(long, value_name = "METHOD", value_parser = ["sudo", "doas"])]
+    #[arg(long, value_name = "METHOD", value_parser = ["sudo", "doas", "su"])]
     become_method: Option<String>,
     /// File containing the privilege escalation password, an executable that prints it, or `-`
     #[arg(

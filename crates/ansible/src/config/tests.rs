@@ -94,8 +94,8 @@ fn invalid_and_unsupported_values_are_refused() {
         assert_eq!(errors, [format!("/site/ansible.cfg:2:1: {expected}")]);
     }
     assert!(config("forks = 5\n", &[]).check().is_err());
-    assert!(config("", &[("ANSIBLE_BECOME_FLAGS", "-H -E")]).check().is_err());
-    assert!(config("", &[("ANSIBLE_BECOME_FLAGS", "-S -H")]).check().is_ok());
+    assert!(config("", &[("ANSIBLE_SUDO_FLAGS", "-H -E")]).check().is_err());
+    assert!(config("", &[("ANSIBLE_SUDO_FLAGS", "-S -H")]).check().is_ok());
 }
 
 #[test]
