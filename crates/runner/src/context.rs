@@ -114,6 +114,8 @@ impl PlayDefaults {
             for (setting, default) in [
                 (&mut inherited.become_user, &self.become_user),
                 (&mut inherited.become_method, &self.become_method),
+                (&mut inherited.become_exe, &self.config.text("DEFAULT_BECOME_EXE")),
+                (&mut inherited.become_flags, &self.config.text("DEFAULT_BECOME_FLAGS")),
                 (&mut inherited.connection, &self.connection),
             ] {
                 *setting = setting.take().or_else(|| default.as_ref().map(text));
