@@ -28,6 +28,10 @@
       rescue:
         - set_fact: {log: "{{ log | default([]) + [ansible_failed_result.validate_args_context.name] }}"}
     - {debug: {msg: x}, changed_when: true, notify: all handlers}
+    - meta: flush_handlers
+    - {debug: {msg: x}, changed_when: true, notify: "app : all handlers"}
+    - set_fact: {log: "{{ log + [ansible_delegated_vars.localhost.inventory_hostname_short] }}"}
+      delegate_to: localhost
 - hosts: all
   gather_facts: false
   tasks:

@@ -1,6 +1,6 @@
 //! Collects the handlers of a play, and checks that its notifications name them.
 
-use k3sup_rs_core::yaml::did_you_mean;
+use k3sup_rs_core::yaml::{Entry, did_you_mean};
 
 use super::inherited::Inherited;
 use super::program::{PlayProgram, TaskStep};
@@ -27,6 +27,18 @@ impl TaskParser<'_> {
         let parsed = parse(self);
         (self.is_conditional, self.scope.in_handlers) = (was_conditional, was_in_handlers);
         parsed
+    }
+
+    /// Parses `listen`. A role's handler also listens to `role : topic`.
+    pub(super) fn topics(&mut self, entry: &Entry) -> Vec<String> {
+        let mut topics = self.diagnostics.names(entry);
+        if let Some(role) = &self.location.role {
+            for topic in topics.clone() {
+                topics.extend([&role.name, &role.full_name].map(|it| format!("{it} : {topic}")));
+            }
+            topics.dedup();
+        }
+        topics
     }
 
     /// Passes the keywords and variables of `block` on to the handlers of the roles that were

@@ -50,7 +50,9 @@ impl RoleReference {
     pub(super) fn from_task(task: &Task, args: &Map<String, Json>) -> Result<Self, String> {
         let get = |key: &str| args.get(key).filter(|value| !value.is_null() && **value != OMIT);
         let text = |key: &str| match get(key) {
-            Some(Json::Array(_) | Json::Object(_)) => Err(format!("`{key}` must be a string")),
+            Some(Json::Array(_) | Json::Object(_)) => {
+                Err(format!("Expected a string for {key} but got a list or a mapping"))
+            }
             Some(Json::String(text)) if has_template(text) => {
                 Err(format!("`{key}` must not evaluate to a template"))
             }

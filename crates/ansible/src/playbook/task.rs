@@ -265,7 +265,7 @@ impl<'a> TaskParser<'a> {
                 self.parse_inherited_keyword(&mut task.inherited, entry);
                 task.notify = task.inherited.notify.clone().unwrap_or_default();
             }
-            "listen" => task.listen = self.diagnostics.names(entry),
+            "listen" => task.listen = self.topics(entry),
             "retries" => task.retries = Some(self.diagnostics.count(entry)),
             "delay" => task.delay = self.diagnostics.seconds(entry),
             "until" => task.until = self.diagnostics.expressions(entry),

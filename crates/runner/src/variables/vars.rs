@@ -157,7 +157,7 @@ impl VarScope<'_> {
     }
 }
 
-/// Returns the variables that describe where a task is defined.
+/// Returns the variables that describe where a task is defined and where it runs.
 fn task_location_vars(step: &TaskStep) -> VarLayer {
     let location = &step.task.place;
     let mut names = VarLayer::new();
@@ -183,6 +183,12 @@ fn task_location_vars(step: &TaskStep) -> VarLayer {
     if !parents.is_empty() {
         set("ansible_parent_role_names", parents.iter().map(|it| json!(it.full_name)).collect());
         set("ansible_parent_role_paths", parents.iter().map(|it| absolute(&it.path)).collect());
+    }
+    if let Some(delegate) = &step.inherited.delegate_to {
+        let name = "_ansible_delegate_to";
+        let vars = format!("{{{{ {{{name}: hostvars[{name}] | default({{}})}} }}}}");
+        names.insert(name.to_owned(), Var::Template(delegate.text.as_str().into()));
+        names.insert("ansible_delegated_vars".to_owned(), Var::Template(vars.into()));
     }
     names
 }
