@@ -13,6 +13,7 @@ pub(crate) mod meta;
 pub(crate) mod pending;
 pub(crate) mod perform;
 pub(crate) mod play;
+pub(crate) mod play_hosts;
 pub(crate) mod play_keywords;
 pub(crate) mod play_setup;
 pub(crate) mod result_conditions;
