@@ -52,8 +52,10 @@ fn keywords() {
         let is_comparable = |name: &&str| match level.as_str() {
             // Any other key of a role is one of its parameters.
             "role" => false,
-            // These keys turn a task into a block.
-            "task" | "handler" => !["block", "rescue", "always"].contains(name),
+            // These keys turn a task into a block, or name its module.
+            "task" | "handler" => {
+                !["block", "rescue", "always"].contains(name) && modules::find(name).is_none()
+            }
             _ => true,
         };
         audit
@@ -109,7 +111,7 @@ fn accepts_keyword(level: &str, name: &str) -> bool {
     let diagnostics = playbook::parse(&file, &EmptyRoles).err().unwrap_or_default();
     !diagnostics.iter().any(|diagnostic| {
         let message = &diagnostic.message;
-        (message.starts_with("unknown ") && message.contains(&format!("`{name}`")))
+        (message.starts_with("unknown ") && message.ends_with(&format!("`{name}`")))
             || message.starts_with(&format!("`{name}` is not supported"))
     })
 }

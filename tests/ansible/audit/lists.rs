@@ -123,12 +123,10 @@ impl<'a> Audit<'a> {
         let Some(test) = &line.test else { return Ok(()) };
         let text = TESTS.get(test).ok_or_else(|| format!("there is no test `{test}`"))?;
         let name = if FREE_FORM_NAMES.contains(&name) { subject } else { name };
-        let is_spelling =
-            |word: &str| word == name || aliases.is_some_and(|all| all.contains(&word.into()));
-        // In a Rust string, a name may follow the escape for a line break.
-        let text = text.replace("\\n", " ");
-        let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
-        words.any(is_spelling).then_some(()).ok_or_else(|| format!("`{test}` does not mention it"))
+        let spellings = aliases.into_iter().flatten().map(String::as_str).chain([name]);
+        let pattern = format!(r"(?-u:\b)({})(?-u:\b)", spellings.collect::<Vec<_>>().join("|"));
+        let is_mentioned = Regex::new(&pattern).unwrap().is_match(text);
+        is_mentioned.then_some(()).ok_or_else(|| format!("`{test}` does not mention it"))
     }
 
     /// Compares the lines of `subject` with what the product `accepts`: for each documented name
