@@ -1,10 +1,12 @@
 //! Normalizes lists and mappings.
 
+use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, did_you_mean};
 use serde_json::{Map, Value as Json};
 
 use super::description::{Form, Variable, alternatives};
-use super::input::{Input, contains_template};
+use super::input::{Input, as_list, contains_template};
+use super::labels::conflicting_taint_key;
 use super::normalize::Normalizer;
 use super::syntax::Syntax;
 
@@ -27,10 +29,23 @@ impl Normalizer<'_> {
         if self.skips_templates && has_templated_mapping(input.value) {
             return spelled(input);
         }
-        self.items(form, input, &mut |this, item| match item.value {
+        let pairs = self.items(form, input, &mut |this, item| match item.value {
             Json::Object(_) => this.pairs_in_mapping(form, item),
             _ => vec![this.normalize(form, item)],
-        })
+        });
+        if matches!(form, Form::Joined(Syntax::Taint))
+            && self.node.distribution == Distribution::K3s
+            && !contains_template(&pairs)
+        {
+            let texts = as_list(&pairs).iter().filter_map(Json::as_str);
+            if let Some(key) = conflicting_taint_key(texts.flat_map(|text| text.split(','))) {
+                self.reject(
+                    &input.derived(&key.into()),
+                    "is the key of two taints with one effect",
+                );
+            }
+        }
+        pairs
     }
 
     /// Applies `normalize` to each item of a list, of nested lists, or of a string with several.

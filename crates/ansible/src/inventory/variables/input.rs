@@ -128,3 +128,12 @@ pub(super) fn contains_template(value: &Json) -> bool {
         || value.as_array().is_some_and(|items| items.iter().any(contains_template))
         || value.as_object().is_some_and(|map| map.values().any(contains_template))
 }
+
+/// Returns the items of a list, or a single value as one item.
+pub(super) fn as_list(value: &Json) -> &[Json] {
+    match value {
+        Json::Null => &[],
+        Json::Array(items) => items,
+        single => std::slice::from_ref(single),
+    }
+}

@@ -1,5 +1,7 @@
 //! The rules of Kubernetes for node labels and taints. Each error is a predicate about the input.
 
+use std::collections::BTreeMap;
+
 use super::super::names::node_name_problem;
 
 /// The domains that Kubernetes reserves, including their subdomains.
@@ -57,6 +59,16 @@ pub(super) fn check_taint(taint: &str) -> Result<(), String> {
     };
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
     check_key_and_value(key, value)
+}
+
+/// Returns a key that two different `taints` use with the same effect, which Kubernetes refuses.
+pub(super) fn conflicting_taint_key<'a>(taints: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let mut seen = BTreeMap::new();
+    taints.map(str::trim).find_map(|taint| {
+        let (pair, effect) = taint.rsplit_once(':')?;
+        let key = pair.split_once('=').map_or(pair, |(key, _)| key);
+        seen.insert((key, effect), taint).filter(|earlier| *earlier != taint).map(|_| key)
+    })
 }
 
 fn check_key_and_value(key: &str, value: &str) -> Result<(), String> {

@@ -6,7 +6,7 @@ use k3sup_rs_core::yaml::{SourcePosition, did_you_mean};
 use serde_json::{Map, Value as Json};
 
 use super::description::Form;
-use super::input::{Input, contains_template, scalar_text};
+use super::input::{Input, as_list, contains_template, scalar_text};
 use super::normalize::Normalizer;
 use super::syntax::Syntax;
 
@@ -204,13 +204,5 @@ pub(super) fn merge(settings: &mut Map<String, Json>, later: Map<String, Json>) 
             }
             None => drop(settings.insert(key, value)),
         }
-    }
-}
-
-fn as_list(value: &Json) -> &[Json] {
-    match value {
-        Json::Null => &[],
-        Json::Array(items) => items,
-        single => std::slice::from_ref(single),
     }
 }
