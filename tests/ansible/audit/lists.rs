@@ -125,7 +125,8 @@ impl<'a> Audit<'a> {
         let name = if FREE_FORM_NAMES.contains(&name) { subject } else { name };
         let spellings = aliases.into_iter().flatten().map(String::as_str).chain([name]);
         let pattern = format!(r"(?-u:\b)({})(?-u:\b)", spellings.collect::<Vec<_>>().join("|"));
-        let is_mentioned = Regex::new(&pattern).unwrap().is_match(text);
+        // In a Rust string, a name may follow the escape for a line break.
+        let is_mentioned = Regex::new(&pattern).unwrap().is_match(&text.replace("\\n", " "));
         is_mentioned.then_some(()).ok_or_else(|| format!("`{test}` does not mention it"))
     }
 
