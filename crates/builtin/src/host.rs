@@ -48,7 +48,7 @@ pub async fn store_hash(data_dir: &str, endpoint: &str, revision: i64) -> HostRe
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::Cluster`].
 pub async fn view(data_dir: &str, supervisor: &str) -> HostResult<Option<Box<ClusterView>>> {
-    match client::cluster_view(Path::new(data_dir), supervisor).await {
+    match client::host_view(Path::new(data_dir), supervisor).await {
         Ok(view) => Ok(view.map(Box::new)),
         Err(error) => Err(HostError::other(format!("cannot query the node: {}", chain(&error)))),
     }

@@ -17,7 +17,7 @@ use super::identity::DataDir;
 use super::keys::CaRolloverStatus;
 use super::snapshots::api::SnapshotRequest;
 use super::supervisor::rotation::{CaRolloverStage, CaStep, TokenRotate};
-use super::wire::WireSecret;
+use super::wire::{StatusQuery, WireSecret};
 #[doc(hidden)]
 pub use crate::compat::node_client::*;
 
@@ -71,8 +71,27 @@ pub async fn cluster_view(
     data_dir: &Path,
     supervisor: &str,
 ) -> Result<Option<ClusterView>, ClientError> {
+    fetch_view(data_dir, supervisor, true).await
+}
+
+/// Like [`cluster_view`], but only a server lists the nodes. If every agent did, the cost of
+/// observing all hosts would be quadratic in their number.
+pub async fn host_view(
+    data_dir: &Path,
+    supervisor: &str,
+) -> Result<Option<ClusterView>, ClientError> {
+    fetch_view(data_dir, supervisor, false).await
+}
+
+async fn fetch_view(
+    data_dir: &Path,
+    supervisor: &str,
+    agent_lists_nodes: bool,
+) -> Result<Option<ClusterView>, ClientError> {
     let Some(client) = LocalNodeClient::open(data_dir, supervisor)? else { return Ok(None) };
-    let response = match client.request("GET", "/v1-k3sup/status", &[]).await {
+    let is_server = client.bearer.is_none();
+    let query = StatusQuery { nodes: Some(is_server || agent_lists_nodes) };
+    let response = match client.request("GET", query.path(), &[]).await {
         Err(HttpError::Connect(_)) => return Ok(None),
         other => other.map_err(|source| client.http_error(source))?,
     };
@@ -99,7 +118,7 @@ pub async fn wait_until_ready(
 ) -> Result<(), String> {
     let deadline = Instant::now() + timeout;
     loop {
-        let reason = match cluster_view(data_dir, supervisor).await {
+        let reason = match host_view(data_dir, supervisor).await {
             Ok(Some(view)) if view.ready => return Ok(()),
             Ok(Some(view)) => view.not_ready_reason.unwrap_or_else(|| "no reason given".into()),
             Ok(None) => format!("no node responds at {supervisor}"),

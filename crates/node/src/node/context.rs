@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use k3sup_rs_store::raft::api::{Consensus, RaftStatus};
 use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::MemberRecord;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -127,12 +128,20 @@ impl ServerContext {
     /// its last `-`.
     pub fn node_of_member(&self, id: u64, member_name: &str) -> String {
         let hex = format!("{id:x}");
-        let nodes = self.records.nodes();
-        let matching_node = nodes.into_iter().find(|(_, node)| node.member_id == hex);
-        matching_node.map_or_else(
-            || member_name.rsplit_once('-').map_or(member_name, |(node, _)| node).to_owned(),
-            |(name, _)| name,
-        )
+        let usual_name = member_name.rsplit_once('-').map_or(member_name, |(node, _)| node);
+        // Decoding all records for each agent's request would be quadratic in the cluster's size.
+        if self.records.node(usual_name).is_some_and(|node| node.member_id == hex) {
+            return usual_name.to_owned();
+        }
+        let matching_node =
+            self.records.nodes().into_iter().find(|(_, node)| node.member_id == hex);
+        matching_node.map_or_else(|| usual_name.to_owned(), |(name, _)| name)
+    }
+
+    /// Returns the `host:port` of a member's supervisor, if its node is registered.
+    pub(crate) fn supervisor_of(&self, member: &MemberRecord) -> Option<String> {
+        let node = self.records.node(&self.node_of_member(member.id, &member.name))?;
+        node.supervisor_url.strip_prefix("https://").map(str::to_owned)
     }
 
     /// Checks that this server is ready: it is a voter, has a leader that a quorum acknowledges,

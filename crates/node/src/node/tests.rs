@@ -221,6 +221,12 @@ async fn three_servers_and_an_agent_survive_server_losses() {
         view.ready && (view.members.len(), view.nodes.len()) == (3, 4) && is_alone
     })
     .await;
+    for (number, port, nodes) in [(3, SUPERVISOR_PORT, 4), (4, AGENT_HEALTH_PORT, 0)] {
+        let (data, authority) =
+            (cluster.data(number), format!("{}:{port}", cluster.address(number)));
+        let view = client::host_view(data.path(), &authority).await.unwrap().unwrap();
+        assert_eq!((view.members.len(), view.nodes.len()), (3, nodes));
+    }
 
     agent.stop().await;
     tokio::join!(two.stop(), three.stop());

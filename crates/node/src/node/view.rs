@@ -18,6 +18,12 @@ pub use crate::compat::node_view::*;
 /// Builds the view, querying the supervisors of all other members concurrently with a short
 /// timeout.
 pub async fn cluster(context: &ServerContext) -> ClusterView {
+    let view = without_nodes(context).await;
+    ClusterView { nodes: context.records.views(unix_now()), ..view }
+}
+
+/// Like [`cluster`], without the list of nodes. Its cost does not depend on the number of agents.
+pub(crate) async fn without_nodes(context: &ServerContext) -> ClusterView {
     let (ready, (members, snapshots)) = futures::join!(context.ready(), collect_statuses(context));
     let status = context.consensus.status().borrow().clone();
     let alarms = context.state.alarms().into_iter().map(|(member, kind)| {
@@ -38,7 +44,7 @@ pub async fn cluster(context: &ServerContext) -> ClusterView {
         term: status.term,
         ca_hash: ca_hash(context.keys.authorities().server.certificate()),
         members,
-        nodes: context.records.views(unix_now()),
+        nodes: Vec::new(),
         revision: context.state.revision(),
         certificates: context.keys.tree().views(),
         alarms: alarms.collect(),
@@ -85,9 +91,8 @@ async fn fetch_member_status(
     if record.id == context.identity.member_id {
         return Some(own_status(context));
     }
-    let node = context.records.node(&context.node_of_member(record.id, &record.name))?;
-    let authority = node.supervisor_url.strip_prefix("https://")?;
-    let report = context.peers.ask(authority, "GET", "/v1-k3sup/self", None, b"").await.ok()?;
+    let authority = context.supervisor_of(record)?;
+    let report = context.peers.ask(&authority, "GET", "/v1-k3sup/self", None, b"").await.ok()?;
     let report: MemberStatusReport = report.json().ok()?;
     (report.member_id == record.id).then_some(report)
 }

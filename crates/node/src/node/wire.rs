@@ -197,3 +197,17 @@ pub struct MemberStatusReport {
     /// The version of the member's binary.
     pub version: String,
 }
+
+/// The query of a status request.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub(crate) struct StatusQuery {
+    /// Whether to list the nodes, which is the default.
+    pub(crate) nodes: Option<bool>,
+}
+
+impl StatusQuery {
+    /// Returns the path and query of the request.
+    pub(crate) fn path(self) -> &'static str {
+        if self.nodes == Some(false) { "/v1-k3sup/status?nodes=false" } else { "/v1-k3sup/status" }
+    }
+}

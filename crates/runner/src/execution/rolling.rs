@@ -53,9 +53,11 @@ impl Run<'_> {
 
     /// Returns the cluster view of a server that sees a leader, or else that of any server.
     pub(crate) fn best_view(&self) -> Option<&ClusterView> {
-        k3sup_rs_cluster::split_brain::best_view(
-            self.hosts.iter().filter_map(|host| self.cluster.view(host)),
-        )
+        // An agent's view does not list the nodes, so it is the last resort.
+        let (servers, agents): (Vec<_>, Vec<_>) =
+            self.hosts.iter().partition(|host| host.fleet.role == Some(Role::Server));
+        let views = servers.into_iter().chain(agents).filter_map(|host| self.cluster.view(host));
+        k3sup_rs_cluster::split_brain::best_view(views)
     }
 
     /// Reports `findings` as blocking.

@@ -45,6 +45,9 @@ impl Run<'_> {
         }
         changes_by_machine.remove(&None);
         may_affect_any_host &= self.context.library.is_user_playbook();
+        if changes_by_machine.is_empty() && !may_affect_any_host {
+            return;
+        }
         for (host_index, host) in self.hosts.iter_mut().enumerate() {
             let aliases = changes_by_machine.get(&host.machine_id()).into_iter().flatten();
             for (_, changes) in aliases.filter(|(other_index, _)| *other_index != host_index) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use http::{HeaderMap, StatusCode, header};
@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::AgentState;
+use crate::node::wire::StatusQuery;
 
 /// The maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -92,11 +93,15 @@ fn unauthorized() -> Response {
         .into_response()
 }
 
-async fn status(State(shared): State<Arc<AgentState>>, headers: HeaderMap) -> Response {
+async fn status(
+    State(shared): State<Arc<AgentState>>,
+    Query(query): Query<StatusQuery>,
+    headers: HeaderMap,
+) -> Response {
     if !has_local_token(&shared, &headers) {
         return unauthorized();
     }
-    axum::Json(cluster_view(&shared).await).into_response()
+    axum::Json(cluster_view(&shared, query).await).into_response()
 }
 
 async fn rotate(State(shared): State<Arc<AgentState>>, headers: HeaderMap) -> Response {
@@ -110,8 +115,8 @@ async fn rotate(State(shared): State<Arc<AgentState>>, headers: HeaderMap) -> Re
 }
 
 /// Returns a server's view of the cluster, with this node's own readiness.
-async fn cluster_view(shared: &AgentState) -> ClusterView {
-    let response = shared.request("GET", "/v1-k3sup/status").await;
+async fn cluster_view(shared: &AgentState, query: StatusQuery) -> ClusterView {
+    let response = shared.request("GET", query.path()).await;
     let server_view = response.ok().filter(|response| response.status == 200);
     let server_view = server_view.and_then(|response| response.json::<ClusterView>().ok());
     let readiness = match &server_view {

@@ -182,7 +182,11 @@ pub(super) fn heartbeat(
 fn servers(context: &ServerContext) -> SupervisorList {
     let (trusted, signing) = (context.keys.trusted_cas(), context.keys.authorities());
     let trust = ca_hash(&format!("{}{}", trusted.server, signing.client.certificate()));
-    SupervisorList { supervisors: context.records.supervisors(), trust }
+    let members = context.state.members();
+    let mut supervisors: Vec<_> =
+        members.iter().filter_map(|it| context.supervisor_of(it)).collect();
+    supervisors.sort();
+    SupervisorList { supervisors, trust }
 }
 
 /// Removes a member and its node's record. A missing member is not an error.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{DefaultBodyLimit, Extension, Request, State};
+use axum::extract::{DefaultBodyLimit, Extension, Query, Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
@@ -17,6 +17,7 @@ use super::super::records::unix_now;
 use super::super::snapshots::manager::SnapshotManagerError;
 use super::super::snapshots::{self};
 use super::super::view;
+use super::super::wire::StatusQuery;
 use super::caller::{Caller, RequestOrigin, identify};
 use super::{join, nodes, rotation};
 
@@ -151,9 +152,13 @@ async fn config(State(context): ContextState) -> JsonResult<Vec<(String, String)
 async fn status(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
+    Query(query): Query<StatusQuery>,
 ) -> JsonResult<k3sup_rs_cluster::view::ClusterView> {
     authorize(caller.can_read())?;
-    Ok(Json(view::cluster(&context).await))
+    Ok(Json(match query.nodes {
+        Some(false) => view::without_nodes(&context).await,
+        _ => view::cluster(&context).await,
+    }))
 }
 
 async fn members(
