@@ -33,6 +33,7 @@ fn expressions_cannot_exceed_the_limits() {
         "([big] * 9000) | string",
         "([big] * 9000) | to_json",
         "([big] * 9000) | join",
+        "([big] * 9000) | sort",
         "([big] * 9000) | map('string')",
         "big.join(['a'] * 9000)",
         "'a' | center(3000000000)",

@@ -7,6 +7,7 @@ use minijinja::value::{Enumerator, Object, ObjectRepr, Value};
 use minijinja::{Environment, Error};
 
 use super::{FilterArgs, add_filter, attribute_of, defined, invalid, items_of, pairs_of, tuple};
+use crate::template::limits::Size;
 use crate::template::operators::compare;
 
 pub(super) fn register(env: &mut Environment<'static>) {
@@ -64,7 +65,11 @@ pub(in crate::template) fn sort_by_key(
     reverse: bool,
     key: impl Fn(&Value) -> Result<Value, Error>,
 ) -> Result<Vec<Value>, Error> {
-    let keyed = items.into_iter().map(|item| Ok((key(&item)?, item)));
+    let mut size = Size::default();
+    let keyed = items.into_iter().map(|item| {
+        let key = key(&item)?;
+        size.add_value(&key).map(|()| (key, item))
+    });
     let mut keyed: Vec<(Value, Value)> = keyed.collect::<Result<_, Error>>()?;
     // Sorting needs a total order. The engine's agrees with Python's wherever that is defined.
     keyed.sort_by(|(left, _), (right, _)| if reverse { right.cmp(left) } else { left.cmp(right) });

@@ -94,6 +94,7 @@ fn register_conversions(env: &mut Environment<'static>) {
     });
     add_filter(env, "xmlattr", |value, args| {
         let space = args.flag("autospace", true)?;
+        limits::Size::of(value)?;
         let mut parts = Vec::new();
         for (key, value) in super::pairs_of(value)? {
             if string_of(&key)?.contains(|c: char| c.is_ascii_whitespace() || "/>=".contains(c)) {
