@@ -5,6 +5,10 @@ use std::net::IpAddr;
 use k3sup_rs_ansible::template::{Engine, TemplateError, Var, Vars};
 use serde_json::{Value as Json, json};
 
+/// The variables of k3s-ansible from which `config` is derived.
+const CONFIG_SOURCES: [&str; 4] =
+    ["agent_config_yaml", "extra_agent_args", "extra_server_args", "server_config_yaml"];
+
 /// A node's addresses according to its variables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeNetwork {
@@ -21,20 +25,22 @@ impl NodeNetwork {
     /// # Errors
     /// Fails if a variable cannot be evaluated, for example because `vars` lacks a fact.
     pub fn configured(engine: &Engine, vars: &Vars) -> Result<Self, TemplateError> {
-        let first_address = |expression: &str| {
-            let template = json!(format!("{{{{ {expression} | first_address }}}}"));
-            let address = engine.evaluate(&template, vars)?.value;
-            Ok(address.as_str().filter(|text| !text.is_empty()).map(str::to_owned))
-        };
+        // The `config` of a k3s-ansible inventory is empty while its sources cannot be evaluated.
+        if let Some(Var::Template(Json::String(config))) = vars.get("config") {
+            let is_source = |name: &&str| config.contains(*name) && vars.get(name).is_some();
+            for name in CONFIG_SOURCES.into_iter().filter(is_source) {
+                engine.evaluate(&json!(format!("{{{{ {name} }}}}")), vars)?;
+            }
+        }
         let setting = |key: &str| -> Result<Option<String>, TemplateError> {
             if may_have_setting(vars, key) {
-                first_address(&format!("config.get('{key}')"))
+                first_address(engine, vars, &format!("config.get('{key}')"))
             } else {
                 Ok(None)
             }
         };
         let node_ip = match setting("node-ip")? {
-            None if vars.get("node_ip").is_some() => first_address("node_ip")?,
+            None if vars.get("node_ip").is_some() => first_address(engine, vars, "node_ip")?,
             address => address,
         };
         let is_reachable = |text: &String| {
@@ -43,6 +49,24 @@ impl NodeNetwork {
         };
         Ok(Self { node_ip, bind_address: setting("bind-address")?.filter(is_reachable) })
     }
+
+    /// Like [`Self::configured`], but falls back to `node_ip` if `config` cannot be evaluated.
+    pub fn known(engine: &Engine, vars: &Vars) -> Self {
+        Self::configured(engine, vars).unwrap_or_else(|_| Self {
+            node_ip: first_address(engine, vars, "node_ip").unwrap_or_default(),
+            bind_address: None,
+        })
+    }
+}
+
+fn first_address(
+    engine: &Engine,
+    vars: &Vars,
+    expression: &str,
+) -> Result<Option<String>, TemplateError> {
+    let template = json!(format!("{{{{ {expression} | first_address }}}}"));
+    let address = engine.evaluate(&template, vars)?.value;
+    Ok(address.as_str().filter(|text| !text.is_empty()).map(str::to_owned))
 }
 
 /// Returns whether the host's `config` can contain `key`, without evaluating it: other settings may

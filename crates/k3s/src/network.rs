@@ -23,7 +23,7 @@ pub(crate) fn add_network_settings(run: &dyn RunState, hosts: &mut [HostPreparat
     for prepared in hosts {
         let Some((host, vars)) = known.get(prepared.name.as_str()) else { continue };
         let Some(facts) = host.facts.filter(|facts| facts.lab_root.is_none()) else { continue };
-        let network = NodeNetwork::configured(run.engine(), vars).unwrap_or_default();
+        let network = NodeNetwork::known(run.engine(), vars);
         let has_any = |keys: [&str; 2]| keys.iter().any(|key| setting(prepared, key).is_some());
         let mut settings = Map::new();
         // With a VPN, K3s chooses flannel's interface itself.

@@ -259,7 +259,7 @@ fn warn_about_user_data(context: &Context, request: &RenderRequest, host: &Host)
     }
     let Host { name, vars, .. } = host;
     let engine = Engine::new();
-    if NodeNetwork::configured(&engine, vars).unwrap_or_default().node_ip.is_none() {
+    if NodeNetwork::known(&engine, vars).node_ip.is_none() {
         context.warning(&format!(
             "note: `node_ip` is not set: {name} must have its SSH address, {}, on the interface of its default route",
             configured_address(&engine, name, vars)

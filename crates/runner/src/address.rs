@@ -53,7 +53,7 @@ impl NodeLocation {
             (network, vars)
         } else {
             with_facts = vars_with_facts(vars, facts, default_address);
-            (NodeNetwork::configured(engine, &with_facts).unwrap_or_default(), &with_facts)
+            (NodeNetwork::known(engine, &with_facts), &with_facts)
         };
         let bind_address =
             network.bind_address.filter(|_| role == Role::Server && facts.lab_root.is_none());

@@ -21,10 +21,8 @@ pub fn k3s_supervisor(engine: &Engine, vars: &Vars, facts: &Facts) -> Option<Str
     let port = |name: &str| setting(name)?.parse::<u16>().ok().filter(|port| *port != 0);
     let port = port("supervisor-port").or_else(|| port("https-listen-port"));
     let port = port.unwrap_or(SUPERVISOR_PORT);
-    let node_ip = NodeNetwork::configured(engine, vars)
-        .unwrap_or_default()
-        .node_ip
-        .or_else(|| facts.default_address.clone())?;
+    let node_ip =
+        NodeNetwork::known(engine, vars).node_ip.or_else(|| facts.default_address.clone())?;
     let address = match setting("bind-address") {
         Some(bind) if ![node_ip.as_str(), "0.0.0.0", "::"].contains(&bind.as_str()) => {
             if bind.contains(':') { "::1" } else { "127.0.0.1" }

@@ -46,7 +46,7 @@ fn may_need_flannel_interface(host: &Host) -> bool {
     let engine = Engine::new();
     let value = |expression: &str| eval_host_var(&engine, &host.vars, expression);
     let ssh_address = value("ansible_host").unwrap_or_else(|| host.name.clone());
-    let node_ip = NodeNetwork::configured(&engine, &host.vars).unwrap_or_default().node_ip;
+    let node_ip = NodeNetwork::known(&engine, &host.vars).node_ip;
     node_ip.is_some_and(|address| address != ssh_address)
         && value("config['flannel-iface']").is_none()
         && value("config['flannel-backend']").is_none_or(|backend| backend != "none")

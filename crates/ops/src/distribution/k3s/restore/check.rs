@@ -40,7 +40,7 @@ pub(super) async fn servers(
         let node_ip = job
             .inventory
             .host(&server.name)
-            .and_then(|host| NodeNetwork::configured(&Engine::new(), &host.vars).ok()?.node_ip);
+            .and_then(|host| NodeNetwork::known(&Engine::new(), &host.vars).node_ip);
         let mut server_problems = settings_problems(server, node_ip.as_deref());
         server_problems.extend(file_problems(server).await?);
         server_problems.extend(directory_problems(server).await?);
