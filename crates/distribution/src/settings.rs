@@ -47,14 +47,13 @@ pub fn server_url(address: &str, port: u16) -> String {
 
 /// Returns the address at which other hosts reach a server's API, according to the inventory.
 pub fn configured_server_address(engine: &Engine, name: &str, vars: &Vars) -> String {
-    let address = NodeNetwork::configured(engine, vars).unwrap_or_default().bind_address;
+    let address = NodeNetwork::known(engine, vars).bind_address;
     address.unwrap_or_else(|| configured_address(engine, name, vars))
 }
 
 /// Returns the address at which other hosts reach this host, according to the inventory.
 pub fn configured_address(engine: &Engine, name: &str, vars: &Vars) -> String {
-    let address = NodeNetwork::configured(engine, vars)
-        .unwrap_or_default()
+    let address = NodeNetwork::known(engine, vars)
         .node_ip
         .or_else(|| eval_host_var(engine, vars, "ansible_host"));
     address.unwrap_or_else(|| name.to_owned())
