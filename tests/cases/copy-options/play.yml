@@ -62,7 +62,7 @@
     - copy:
         dest: "{{ out }}/report"
         content: |
-          {{ tree.results | map(attribute='changed') | list }} {{ parts.md5sum }} {{ copied.src is string }}
+          {{ tree.results | map(attribute='changed') | list }} {{ parts.md5sum }} {{ page.src is string }}
           {% for result in [copied, page] %}
           {{ result.dest }} {{ result.checksum }} {{ result.md5sum }} {{ result.mode }} {{ result.size }} {{ result.state }}
           {{ result.uid is number }} {{ result.gid is number }} {{ result.owner == me }} {{ result.group == my_group }}
