@@ -5,6 +5,7 @@
   tasks:
     - {command: "true", register: tried, until: tried.attempts == 2, delay: 0.1, changed_when: tried.attempts > 5}
     - {set_fact: {never: 1}, register: local, until: never == 2, retries: 1, delay: 0, ignore_errors: true}
+    - {command: "true", register: spent, until: false, retries: 1, delay: 0, failed_when: false}
     - {command: "true", register: invalid, changed_when: nowhere, ignore_errors: true}
     - {command: "true", retries: "{{ nowhere }}", ignore_errors: true}
     - {command: sleep 60, timeout: 1, register: slow, failed_when: false, ignore_errors: true}
@@ -29,7 +30,7 @@
         dest: "{{ out }}/results"
         content: |
           {{ tried.attempts }} {{ tried.changed }} {{ local.failed }} {{ 'nowhere' in invalid.changed_when_result }}
-          {{ slow.failed }} {{ slow.timedout.period }} {{ waited.timedout.period }}
+          {{ spent.failed }} {{ slow.failed }} {{ slow.timedout.period }} {{ waited.timedout.period }}
           {{ status.started }} {{ status.stdout }} {{ status.stderr }} {{ cleaned.erased is string }} {{ made.state }}
           {{ first_false.msg }} {{ first_false.assertion }} {{ supplied.msg }}
           {{ both.failed }} {{ quiet.skipped_reason }} {{ key_value }}

@@ -49,7 +49,7 @@ impl ItemRunner<'_, '_> {
                 break;
             }
             if attempt == retries || context.is_interrupted() {
-                item.stage = ItemStage::Ended(Box::new(give_up(outcome, retries)));
+                item.stage = ItemStage::Ended(Box::new(give_up(context, outcome, retries)));
                 break;
             }
             let (host, task) = (self.host.name().to_owned(), step.task.name.clone());
@@ -245,8 +245,11 @@ fn needs_retry(
 }
 
 /// Returns the outcome of an item whose last attempt would need another retry.
-fn give_up(mut outcome: ItemOutcome, retries: u32) -> ItemOutcome {
-    if outcome.status != Status::Failed {
+fn give_up(context: &RunContext<'_>, mut outcome: ItemOutcome, retries: u32) -> ItemOutcome {
+    // As in Ansible, `failed_when` still decides whether the host fails.
+    let is_tolerated =
+        context.library.is_user_playbook() && outcome.result.contains_key("failed_when_result");
+    if outcome.status != Status::Failed && !is_tolerated {
         outcome.status = Status::Failed;
         outcome.message = Some("`until` is still not true".to_owned());
     }
