@@ -33,7 +33,12 @@
         validate_args_context: {type: list}
       register: checked
       ignore_errors: true
-    - {pause: {seconds: 1.5, echo: false, prompt: Waiting}}
+    - {pause: {seconds: 1.5, echo: false, prompt: Waiting}, register: paused, run_once: true}
+    - assert:
+        that:
+          - paused.delta >= 1 and paused.start < paused.stop
+          - paused.stdout is match('Paused for [0-9.]+ seconds')
+          - paused.user_input == '' and not paused.echo
     - {pause: {seconds: 1, minutes: 1}, ignore_errors: true}
     - set_fact: {log: "{{ log | default([]) + [[checked.failed, checked.argument_errors | length, checked.argument_spec_data, checked.validate_args_context]] }}"}
 - hosts: all

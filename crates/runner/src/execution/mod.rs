@@ -10,6 +10,7 @@ pub(crate) mod items;
 pub(crate) mod job;
 pub(crate) mod local_actions;
 pub(crate) mod meta;
+pub(crate) mod pause_result;
 pub(crate) mod pending;
 pub(crate) mod perform;
 pub(crate) mod play;
