@@ -63,7 +63,8 @@ impl Run<'_> {
         for job in jobs {
             by_owner.entry(job.owner).or_default().push(job);
         }
-        for (owner, jobs) in by_owner {
+        for owner in host_indices {
+            let Some(jobs) = by_owner.remove(&owner) else { continue };
             let result_hosts = if run_once { all_hosts.clone() } else { vec![owner] };
             self.record_task_result(program, step, &name, owner, jobs, &result_hosts);
         }
@@ -198,12 +199,13 @@ impl Run<'_> {
         }
     }
 
-    /// Processes all jobs, running those of different targets concurrently.
+    /// Processes all jobs, running those of different targets concurrently. They start in their
+    /// order, which is that of the play's hosts, and keep it.
     async fn process_jobs(&mut self, jobs: &mut Vec<Job>, phase: JobPhase, step: &TaskStep) {
         let context = &self.context;
-        let mut by_target: BTreeMap<usize, Vec<Job>> = BTreeMap::new();
-        for job in jobs.drain(..) {
-            by_target.entry(job.target).or_default().push(job);
+        let mut by_target: BTreeMap<usize, Vec<(usize, Job)>> = BTreeMap::new();
+        for (position, job) in jobs.drain(..).enumerate() {
+            by_target.entry(job.target).or_default().push((position, job));
         }
         // Servers that start together wait for each other, so none may be queued. In a user-defined
         // playbook, however, `--forks 1` is the usual way to process servers one at a time.
@@ -215,21 +217,25 @@ impl Run<'_> {
         }
         let tasks = self.hosts.iter_mut().enumerate().filter_map(|(host_index, host)| {
             let mut jobs = by_target.remove(&host_index)?;
-            Some(async move {
-                for job in &mut jobs {
+            let first = jobs.first().map(|(position, _)| *position);
+            let task = async move {
+                for (_, job) in &mut jobs {
                     match phase {
                         JobPhase::Plan => plan_job(context, host, job, step).await,
                         JobPhase::Execute { .. } => execute_job(context, host, job, step).await,
                     }
                 }
                 jobs
-            })
+            };
+            Some((first, task))
         });
-        let tasks: Vec<_> = tasks.collect();
-        let finished_jobs: Vec<Vec<Job>> =
+        let mut tasks: Vec<_> = tasks.collect();
+        tasks.sort_by_key(|(first, _)| *first);
+        let tasks: Vec<_> = tasks.into_iter().map(|(_, task)| task).collect();
+        let finished: Vec<Vec<(usize, Job)>> =
             futures::stream::iter(tasks).buffer_unordered(concurrency.min(4096)).collect().await;
-        jobs.extend(finished_jobs.into_iter().flatten());
-        jobs.sort_by_key(|job| (job.owner, job.items.first().map(|item| item.index)));
+        let finished: BTreeMap<usize, Job> = finished.into_iter().flatten().collect();
+        jobs.extend(finished.into_values());
     }
 
     /// Returns the jobs of `step`, planned as far as possible.

@@ -15,6 +15,7 @@ use super::{ItemRunner, time_limits};
 use crate::context::RunContext;
 use crate::event::{Event, Status};
 use crate::execution::job::{ItemOutcome, ItemStage, JobItem};
+use crate::execution::pause_result::pause_result;
 use crate::execution::pending;
 use crate::execution::result_conditions::{apply_result_conditions, vars_with_result};
 use crate::execution::wait::{node_service, pause, service_log, wait_for};
@@ -174,8 +175,12 @@ impl ItemRunner<'_, '_> {
         deadline: Option<Instant>,
         outcome: &mut ItemOutcome,
     ) -> Result<(), RemoteError> {
+        let start = chrono::Local::now();
         let waited = wait_for(self.context, self.host, self.user, wait, deadline).await?;
         outcome.result.extend(waited.result_fields);
+        if self.step.task.module.name == "pause" {
+            outcome.result.extend(pause_result(&self.step.task.args, start));
+        }
         outcome.result.insert("elapsed".to_owned(), waited.seconds.into());
         if let Err(reason) = waited.result {
             let default = || format!("waited for {}: {reason}", wait.what);

@@ -59,8 +59,6 @@ impl Run<'_> {
         while let Some(duration) = cursors.iter().filter_map(LoopCursor::next_pause).max() {
             pause(&self.context, duration).await;
             cursors.retain(|cursor| cursor.next_pause().is_some());
-            // Jobs come back ordered by their host.
-            cursors.sort_by_key(|cursor| cursor.owner);
             let task_context = self.task_context(&scope);
             let prepare = |cursor: &mut LoopCursor| task_context.prepare_next(cursor, step);
             let mut jobs: Vec<Job> = cursors.iter_mut().filter_map(prepare).collect();
