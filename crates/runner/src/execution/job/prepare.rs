@@ -136,10 +136,10 @@ impl TaskContext<'_, '_> {
         if is_user_playbook {
             job.login = Some(scope.login(job.user.is_some()).map_err(to_outcome)?);
         }
-        let input = self.build_input(target_host, step, inherited, vars, job.user.clone());
+        let input = reject_async(step, &item.task_keywords)
+            .and_then(|()| self.build_input(target_host, step, inherited, vars, job.user.clone()));
         item.has_secret = input.as_ref().is_ok_and(|input| !input.secrets.is_empty());
         input
-            .and_then(|input| reject_async(step, &item.task_keywords).map(|()| input))
             .and_then(|input| local_actions::run_if_local(self.context, step, vars, input))
             // `failed_when` also applies to an invalid argument or a missing source file.
             .map_err(|outcome| {
