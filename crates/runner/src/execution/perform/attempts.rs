@@ -242,7 +242,8 @@ fn needs_retry(
             false
         }
         Err(error) if context.library.is_user_playbook() => {
-            outcome.record_template_error(&error);
+            let message = format!("`until` is still not true, and cannot be evaluated: {error}");
+            outcome.record_template_error(&TemplateError { message, ..error });
             false
         }
         _ => true,
