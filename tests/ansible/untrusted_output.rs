@@ -164,7 +164,8 @@ fn arguments_are_evaluated_once() {
         "- {include_tasks: show.yml, loop: ['{{ r.stdout }}']}",
         "- debug: {msg: \"{{ lookup('template', 'page.j2', template_vars={'extra': r.stdout}) }}\"}",
         "- add_host: {name: new, note: '{{ r.stdout }}'}\n- debug: {msg: '{{ hostvars.new.note }}'}",
-        "- set_fact: {settings: {a: '{{ r.stdout }}', c: '{{ r.stdout }}'}}\n\
+        "- add_host:\n    name: '{{ inventory_hostname }}'\n    \
+         settings: {a: '{{ r.stdout }}', c: '{{ r.stdout }}'}\n\
          - include_vars: {file: more.yml, hash_behaviour: merge}\n\
          - include_vars: {file: more.yml, hash_behaviour: merge}\n\
          - assert: {that: [settings.b == 7, settings.c.d == 1]}\n\
