@@ -105,28 +105,41 @@ impl LocalNodeArgs {
     }
 
     /// Returns the local node if the command acts on it instead of on `inventory`.
+    fn find(&self, inventory: &Path, options: &Occurrences) -> Option<LocalNode> {
+        let node = self.local();
+        let is_default = options.is_default("inventory");
+        (self.is_given() || (is_default && node.is_selected(inventory))).then_some(node)
+    }
+
+    /// Like [`Self::find`], for a command that changes the node.
     pub(super) fn select(
         &self,
         inventory: &Path,
         options: &Occurrences,
     ) -> Result<Option<LocalNode>, Failure> {
-        let node = self.local();
-        if !(self.is_given() || (options.is_default("inventory") && node.is_selected(inventory))) {
-            return Ok(None);
-        }
+        let Some(node) = self.find(inventory, options) else { return Ok(None) };
         refuse_cluster_options(options)?;
         Ok(Some(node))
     }
 }
 
-/// Refuses the options that a request to the local node cannot honour.
+/// Refuses the options that would restrict or redirect a change, which the local node cannot honour.
 fn refuse_cluster_options(options: &Occurrences) -> Result<(), Failure> {
-    let ids =
-        ["inventory", "check", "diff", "limit", "tags", "skip_tags", "extra_vars", "playbook_dir"];
-    let Some(id) = ids.into_iter().find(|id| options.is_given(id)) else { return Ok(()) };
-    let message = format!("--{} does not apply to the local node", id.replace('_', "-"));
-    Err(Failure::new(ExitCode::BadInput, message)
-        .hint("omit it, or name the cluster with -i and omit --data-dir and --server"))
+    let ids = ["inventory", "check", "limit", "tags", "skip_tags"];
+    if let Some(id) = ids.into_iter().find(|id| options.is_given(id)) {
+        let message = format!("--{} does not apply to the local node", id.replace('_', "-"));
+        return Err(Failure::new(ExitCode::BadInput, message)
+            .hint("omit it, or name the cluster with -i and omit --data-dir and --server"));
+    }
+    warn_about_cluster_options(options);
+    Ok(())
+}
+
+/// Names the given options that have no effect on the local node.
+fn warn_about_cluster_options(options: &Occurrences) {
+    let flags = ["--inventory", "--limit", "--diff", "--extra-vars", "--playbook-dir"];
+    let is_given = |flag: &str| options.is_given(&flag.trim_start_matches('-').replace('-', "_"));
+    output::warn_unused("the local node", flags.map(|flag| (flag, is_given(flag))));
 }
 
 /// Runs a `certificate` subcommand.

@@ -161,7 +161,7 @@ struct S3Flags {
 }
 
 impl S3Flags {
-    /// Refuses options that would not reach the server.
+    /// Reports options that would not reach the server.
     fn check(&self) -> Result<(), Failure> {
         // Credentials in the environment may be meant for other programs.
         let is_option = |value: Option<&str>, variable: &str| {
@@ -186,13 +186,14 @@ impl S3Flags {
         let Some((name, _)) = options.into_iter().find(|(_, is_given)| *is_given) else {
             return Ok(());
         };
-        let bad_input = |message: String| Failure::new(ExitCode::BadInput, message);
-        match (self.s3, &self.s3_bucket) {
-            (Some(false), _) => Err(bad_input(format!("--s3-{name} conflicts with --s3=false"))),
-            (_, None) => Err(bad_input(format!("--s3-{name} requires --s3-bucket"))
-                .hint("the --s3-* options replace all of the server's S3 settings")),
-            (_, Some(_)) => Ok(()),
+        if self.s3 == Some(false) {
+            output::warn_unused("--s3=false", [("--s3-*", true)]);
+        } else if self.s3_bucket.is_none() {
+            let message = format!("--s3-{name} requires --s3-bucket");
+            return Err(Failure::new(ExitCode::BadInput, message)
+                .hint("the --s3-* options replace all of the server's S3 settings"));
         }
+        Ok(())
     }
 
     /// Returns the S3 configuration, or `None` if no bucket was given.

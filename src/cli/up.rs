@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 
 use super::bundle;
 use super::output::{self, Format};
@@ -34,16 +34,13 @@ pub struct Args {
     #[arg(long)]
     pub force: bool,
     /// Print nothing if there are no changes; useful with `--check` under cron, which mails any
-    /// output
+    /// output. The events of `--output json` are always printed
     #[arg(long, short, conflicts_with = "verbose")]
     pub quiet: bool,
 }
 
 /// Brings the cluster up and prints how to access it.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
-    if args.quiet && args.run.output == Format::Json {
-        return Err(Failure::new(ExitCode::BadInput, "--quiet conflicts with --output json"));
-    }
     args.run.preflight = Preflight { skip: args.skip_preflight, force: args.force };
     args.run.quiet = args.quiet;
     let UpOutcome { inventory, credentials } = up(&args.run.context()).await?;

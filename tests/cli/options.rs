@@ -38,13 +38,22 @@ fn options_that_would_be_ignored_are_refused() {
         ("recover --skip-tags x", "--skip-tags are not supported"),
         ("up --check --tags x", "no task of site.yml has the tag `x`"),
         ("exec --tags x -- true", "has the tag `x`"),
-        ("up --check --quiet --output json", "--quiet conflicts"),
         ("etcd-snapshot ls -d data -s none --s3-folder x", "--s3-folder requires --s3-bucket"),
-        ("etcd-snapshot ls -d data -s none --s3=false --s3-bucket x", "conflicts with --s3=false"),
-        ("join --server-ip '' --no-extras", "apply only to servers"),
     ] {
         project.run(line, 5, &[expected]);
     }
+}
+
+#[test]
+fn harmless_options_cause_warnings() {
+    let project = Project::new(&[]);
+    let warning = "warning: --inventory, --extra-vars: no effect with the local node";
+    project.run("certificate check --data-dir data -i inventory.yaml -e a=b", 0, &[warning]);
+    // These continue after the warning, and stop because an address is missing.
+    let warning = "warning: --no-extras, --tls-san: no effect with an agent";
+    project.run("join --server-ip '' --no-extras --tls-san a", 5, &[warning, "no host specified"]);
+    let warning = "warning: --s3-*: no effect with --s3=false";
+    project.run("etcd-snapshot ls -d data -s '' --s3=false --s3-bucket x", 5, &[warning]);
 }
 
 #[test]

@@ -58,6 +58,8 @@ fn quiet_check_reports_only_drift(lab: &Lab) {
     let silent = quiet();
     assert_eq!(silent.status.code(), Some(0), "{}", shown(&silent));
     assert!(silent.stdout.is_empty() && silent.stderr.is_empty(), "{}", shown(&silent));
+    let events = lab.run(["up", "-i", lab.inventory_path(), "--check", "-q", "--output", "json"]);
+    assert!(events.status.success() && events.stdout.starts_with(b"{"), "{}", shown(&events));
     std::fs::write(lab.host_dir("agent1").join("etc/k3sup/config.yaml"), "debug: true\n").unwrap();
     let drifted = quiet();
     assert_eq!(drifted.status.code(), Some(7), "{}", shown(&drifted));

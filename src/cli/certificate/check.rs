@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::json;
 
-use super::LocalNodeArgs;
+use super::{LocalNodeArgs, warn_about_cluster_options};
 use crate::cli::output::{self, Format};
 use crate::cli::target::Target;
 use crate::ops::certificate::{self, CertificateListing};
@@ -48,8 +48,9 @@ pub struct Check {
 }
 
 pub(super) async fn run(args: Check) -> Result<(), Failure> {
-    let node = args.node.select(&args.target.inventory, &args.target.occurrences)?;
+    let node = args.node.find(&args.target.inventory, &args.target.occurrences);
     let CertificateListing { certificates, unreachable } = if let Some(node) = node {
+        warn_about_cluster_options(&args.target.occurrences);
         let certificates = node.certificates().into_iter().map(|view| (String::new(), view));
         CertificateListing { certificates: certificates.collect(), unreachable: Vec::new() }
     } else {

@@ -103,9 +103,10 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     if let (Some(current), Some(given)) = (&token, &args.token)
         && password(current.expose()) != password(given)
     {
-        let message = format!("--token differs from the token of the cluster on {address}");
-        return Err(Failure::new(ExitCode::BadInput, message)
-            .hint("omit --token, or replace the token with `k3sup-rs token rotate`"));
+        output::error(&format!(
+            "warning: --token has no effect: the cluster on {address} keeps its token (to replace \
+             it, run `k3sup-rs token rotate`)"
+        ));
     }
     args.apply_to(&mut draft, &address);
     let mut inventory = draft.inventory(&args.k3s.extra_vars)?;

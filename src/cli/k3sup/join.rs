@@ -67,16 +67,17 @@ pub struct Args {
 
 /// Reads the cluster's configuration from the server and adds the host.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    if !args.server && (args.k3s.no_extras || !args.k3s.tls_san.is_empty()) {
-        return Err(bad_input("--no-extras and --tls-san apply only to servers")
-            .hint("omit them, or add --server"));
+    if !args.server {
+        let server_options =
+            [("--no-extras", args.k3s.no_extras), ("--tls-san", !args.k3s.tls_san.is_empty())];
+        output::warn_unused("an agent (to join a server, add --server)", server_options);
     }
     let data_dir = [("--server-data-dir", args.server_data_dir.is_some())];
     output::warn_unused("`join`, which detects the directory", data_dir);
+    let address = args.login.address()?.to_owned();
     let login_options = args.passwords.ask()?;
     let server = args.server_login()?;
     let cluster = adopt::find_cluster(server.vars()?, &login_options).await?;
-    let address = args.login.address()?.to_owned();
     // These values come from the hosts, so they must not be evaluated as templates.
     let mut draft = InventoryDraft { tree: with_templates_disabled(cluster.inventory) };
     let host = existing_host(&draft.tree, &address).unwrap_or_else(|| host_name(&address));
