@@ -39,6 +39,13 @@ fn a_misnamed_server_group_is_suggested() {
 }
 
 #[test]
+fn own_variables_do_not_reach_the_network_settings() {
+    let project = Project::new(&[("inventory.yaml", K3S)]);
+    let expected = project.run("render config", 0, &["node-ip: 192.0.2.11"]);
+    assert_eq!(project.run("render config -e k3s_network=10.0.0.0/24", 0, &[]), expected);
+}
+
+#[test]
 fn init_writes_a_valid_inventory_and_keeps_an_existing_one() {
     let project = Project::new(&[]);
     project.run("init", 5, &["--servers"]);

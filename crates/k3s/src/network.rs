@@ -10,7 +10,7 @@ use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::{HostPreparation, RunState};
 use serde_json::{Map, Value as Json};
 
-/// Sets each host's `k3s_network`: defaults for its `config`, which are empty with one network.
+/// Sets each host's `k3sup_network`: defaults for its `config`, which are empty with one network.
 pub(crate) fn add_network_settings(run: &dyn RunState, hosts: &mut [HostPreparation]) {
     // Agents receive these two settings from the servers.
     let flannel_uses_node_network = !hosts.iter().any(|host| {
@@ -42,7 +42,7 @@ pub(crate) fn add_network_settings(run: &dyn RunState, hosts: &mut [HostPreparat
         {
             settings.insert("advertise-address".to_owned(), address.into());
         }
-        prepared.vars.insert("k3s_network".to_owned(), Var::Plain(settings.into()));
+        prepared.vars.insert("k3sup_network".to_owned(), Var::Plain(settings.into()));
     }
 }
 

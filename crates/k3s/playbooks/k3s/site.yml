@@ -3,7 +3,7 @@
 #
 # Each host gets the variables listed in the top-level site.yml, and these:
 #   k3s_config      the inventory's `config`, without the settings that do not apply to the host's role
-#   k3s_network     defaults for `k3s_config` on a host with several networks, such as flannel-iface
+#   k3sup_network   defaults for `k3s_config` on a host with several networks, such as flannel-iface
 #   k3s_kept        whether K3s is adopted (not installed by k3sup-rs), so its files are preserved (k3s/kept.yml)
 #   k3s_external    whether the servers use an external datastore
 #   k3s_datastore   the TLS files of the external datastore (paths on the control node; empty if unset)

@@ -153,6 +153,9 @@ fn variables_without_effect_cause_warnings() {
             k3s("k3s_verison: v1"),
             "7:5: `k3s_verison` is not a cluster variable (did you mean `k3s_version`?)",
         ),
+        (k3s("cluster: prod"), "7:5: `cluster` replaces a variable of the built-in playbooks"),
+        (k3s("k3s_config: {}"), "(rename it; did you mean `config`?)"),
+        (k3s("loadbalancer_ruoter_id: 1"), "did you mean `loadbalancer_router_id`?"),
         (k3s("k3s_tls_san: a"), "did you mean `tls_san`?"),
         (k3s("flannel_backend: none"), "did you mean `flannel-backend` in `config`?"),
         (k3s("config: {flanel-iface: a}"), "did you mean `flannel-iface`?"),
@@ -195,6 +198,8 @@ fn variables_without_effect_cause_warnings() {
     }
     let own = k3s("api_host: a\ndb_port: 1\nnode_label: a=b\nnode_labels: '{{ node_label }}'");
     assert_eq!(report(&resolve_valid(&own).warnings), "");
+    let similar = k3s("app_port: 1\nnode_id: 1\nk9s_version: a\nfirewalld: true");
+    assert_eq!(report(&resolve_valid(&similar).warnings), "");
     let defaults = format!("{cluster}systemd_dir: /etc/systemd/system, extra_agent_args: ''}}}}");
     assert_eq!(report(&resolve_valid(&defaults).warnings), "");
     assert!(error_report("masters: {hosts: {m1: }}").contains("`masters` is probably meant"));

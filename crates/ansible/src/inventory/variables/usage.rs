@@ -18,6 +18,30 @@ use super::node_settings::CONFIG;
 use super::references::{direct_references, template_of};
 use super::{catalog, foreign};
 
+/// The variables that a run computes for the built-in playbooks, and that an inventory overrides.
+const RESERVED: [&str; 16] = [
+    "bootstrap",
+    "cluster",
+    "doors",
+    "entry_address",
+    "entry_names",
+    "entry_url",
+    "k3s_config",
+    "k3s_datastore",
+    "k3s_external",
+    "k3s_kept",
+    "k3s_source",
+    "layout",
+    "loadbalancers",
+    "node",
+    "peers",
+    "servers",
+];
+
+/// Words that resemble one in a cluster variable's name, but mean something else: `app_port` is no
+/// misspelling of `api_port`.
+const OTHER_WORDS: [&str; 7] = ["app", "firewalld", "id", "ip6", "k0s", "k3d", "k9s"];
+
 /// One definition of a variable, and the cluster's hosts on which it gives the value.
 struct Usage<'a> {
     name: &'a str,
@@ -53,7 +77,9 @@ pub(in crate::inventory) fn warn_about_unused(
         let is_referenced = referenced.contains(usage.name);
         let may_be_foreign = inventory.groups.contains_key(GROUP)
             || ["k3s_", "apiserver_"].iter().any(|prefix| usage.name.starts_with(prefix));
-        if let Some(variable) = catalog::find(usage.name) {
+        if RESERVED.contains(&usage.name) {
+            warnings.push(reserved(usage));
+        } else if let Some(variable) = catalog::find(usage.name) {
             warnings.extend(misplaced(usage, variable, distribution).filter(|_| !is_referenced));
         } else if let Some((index, entry)) =
             foreign::find(usage.name).filter(|_| is_k3s && may_be_foreign)
@@ -95,6 +121,14 @@ fn usages<'a>(inventory: &'a Inventory, definitions: &'a Definitions<'_>) -> Vec
         }
     }
     usages.into_values().collect()
+}
+
+fn reserved(usage: &Usage<'_>) -> SourceDiagnostic {
+    let message = format!("`{}` replaces a variable of the built-in playbooks", usage.name);
+    usage.mark.finding(message).hint(match similar_variable(usage.name) {
+        Some(suggestion) => format!("rename it; did you mean `{suggestion}`?"),
+        None => "rename it".to_owned(),
+    })
 }
 
 /// Checks that a cluster variable reaches a host on which it has an effect.
@@ -181,6 +215,10 @@ fn similar_variable(name: &str) -> Option<&'static str> {
             5..=11 => 1,
             _ => 2,
         };
-        did_you_mean(name, known()).filter(|known| edit_distance(name, known) <= edits_max)
+        let has_other_word = |known: &str| {
+            name.split('_').any(|word| OTHER_WORDS.contains(&word) && !known.contains(word))
+        };
+        did_you_mean(name, known())
+            .filter(|known| edit_distance(name, known) <= edits_max && !has_other_word(known))
     })
 }
