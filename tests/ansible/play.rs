@@ -4,6 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::vault;
+
 use crate::support;
 use crate::support::{Lab, shown};
 
@@ -202,4 +205,32 @@ fn a_playbook_is_listed_without_a_host() {
         shown(&refused)
     );
     assert!(!lab.dir.path().join("labs/play/web1").exists());
+}
+
+#[test]
+fn encrypted_variables_and_no_log_stay_out_of_the_output() {
+    let lab = lab();
+    let dir = lab.dir.path();
+    let seal = |text: &str| vault::seal(&Secret::new(text), &Secret::new("key"), &[7; 32], None);
+    let playbook = "\
+- hosts: web1
+  gather_facts: false
+  vars_files: [first.yml]
+  tasks:
+    - include_vars: second.yml
+    - debug: {msg: 'values {{ first_value }} {{ second_value }}'}
+    - {command: 'ls {{ first_value }} {{ second_value }}', ignore_errors: true}
+    - {debug: {msg: \"{{ lookup('file', 'hidden-name', errors='warn') }}\"}, no_log: true}
+";
+    fs::write(dir.join("secrets.yml"), playbook).unwrap();
+    fs::write(dir.join("first.yml"), seal("first_value: hidden-one\n")).unwrap();
+    fs::write(dir.join("second.yml"), seal("second_value: hidden-two\n")).unwrap();
+    fs::write(dir.join("key"), "key\n").unwrap();
+    let inventory = lab.inventory_path();
+    let output = lab.run(["play", "secrets.yml", "-i", inventory, "--vault-password-file", "key"]);
+    let text = shown(&output);
+    assert!(output.status.success(), "{text}");
+    assert!(text.contains("values ******** ********"), "{text}");
+    assert!(text.contains("a lookup has a warning"), "{text}");
+    assert!(!text.contains("hidden-"), "{text}");
 }

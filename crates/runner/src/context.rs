@@ -182,6 +182,13 @@ impl RunContext<'_> {
         self.emit(&Event::Warning { message: self.masker.mask(&message.into()) });
     }
 
+    /// Reports that lookups have warned, without the text, which may name their arguments.
+    pub(super) fn hide_lookup_warnings(&self) {
+        if self.control_node.as_ref().is_some_and(|node| !node.take_warnings().is_empty()) {
+            self.warn("a lookup has a warning, which is hidden: no_log is set");
+        }
+    }
+
     pub(super) fn emit_result(&self, mut result: TaskResult) {
         for warning in self.control_node.iter().flat_map(|node| node.take_warnings()) {
             self.warn(warning);

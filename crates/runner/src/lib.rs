@@ -245,7 +245,7 @@ impl<'a> Run<'a> {
         }
         let cluster = ClusterState::new(&fleet.cluster_name, &fleet.token)
             .map_err(|error| bad_input(format!("invalid token: {error}")))?;
-        let mut masker = variables::mask::Masker::default();
+        let mut masker = variables::mask::Masker::new(fleet.outside.clone());
         masker.add_secret(cluster.secret());
         let vars = fleet.hosts.iter().flat_map(|host| host.vars.iter().map(|(_, var)| var));
         for var in vars.chain(fleet.extra.values()) {

@@ -84,6 +84,13 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Returns the values that [`Self::open_vault`] has decrypted and that occur in `text`. They
+    /// include the strings that an encrypted file of variables defines.
+    fn vault_values_in(&self, text: &str) -> Vec<Secret> {
+        let _ = text;
+        Vec::new()
+    }
+
     /// Returns the directory that path filters and tests resolve relative paths against.
     fn working_directory(&self) -> PathBuf {
         PathBuf::new()

@@ -14,6 +14,7 @@ use std::sync::OnceLock;
 
 use chrono::{DateTime, FixedOffset, Local, Utc};
 use k3sup_rs_ansible::config::Config;
+use k3sup_rs_ansible::playbook::{SourceFile, read_vars};
 use k3sup_rs_ansible::template::{
     LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport,
 };
@@ -35,6 +36,8 @@ pub struct ControlMachine {
     plugins: Mutex<Plugins>,
     /// The plaintexts by ciphertext. Deriving a vault's key takes milliseconds.
     decrypted: Mutex<HashMap<String, Secret>>,
+    /// The plaintexts, and the strings that they define as variables.
+    vault_values: Mutex<Vec<Secret>>,
     config: OnceLock<Result<Config, String>>,
     warnings: Mutex<Warnings>,
 }
@@ -56,6 +59,7 @@ impl ControlMachine {
             directory: directory.to_owned(),
             plugins,
             decrypted: Mutex::default(),
+            vault_values: Mutex::default(),
             config: OnceLock::new(),
             warnings: Mutex::default(),
         }
@@ -66,6 +70,15 @@ impl ControlMachine {
     }
 }
 
+/// Returns a decrypted text and, if it is a file of variables, the strings that it defines.
+fn vault_values(plain: &str) -> Vec<Secret> {
+    let file = SourceFile { text: plain.to_owned(), ..SourceFile::default() };
+    let vars = read_vars(&file).unwrap_or_default();
+    let values = vars.values().filter_map(Json::as_str).chain([plain]);
+    // Commands and lookups drop the line break at the end of a value.
+    values.map(|value| Secret::new(value.trim_end())).collect()
+}
+
 impl LookupContext for ControlMachine {
     fn open_vault(&self, encrypted: &str) -> Result<Secret, String> {
         if let Some(plain) = self.decrypted.lock().get(encrypted) {
@@ -73,6 +86,7 @@ impl LookupContext for ControlMachine {
         }
         let plain = self.vault.open(encrypted).map_err(|error| error.to_string())?;
         self.decrypted.lock().insert(encrypted.to_owned(), plain.clone());
+        self.vault_values.lock().extend(vault_values(plain.expose()));
         Ok(plain)
     }
 
@@ -85,6 +99,11 @@ impl LookupContext for ControlMachine {
 
     fn is_from_vault(&self, text: &str) -> bool {
         self.decrypted.lock().values().any(|plain| plain.expose() == text)
+    }
+
+    fn vault_values_in(&self, text: &str) -> Vec<Secret> {
+        let values = self.vault_values.lock();
+        values.iter().filter(|value| text.contains(value.expose())).cloned().collect()
     }
 
     fn working_directory(&self) -> PathBuf {

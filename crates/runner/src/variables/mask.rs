@@ -1,6 +1,9 @@
 //! Removes secrets from text that is displayed or written to a file, and control characters from
 //! host output. This is the second line of defense. The first is that secrets have their own type.
 
+use std::sync::Arc;
+
+use k3sup_rs_ansible::template::LookupContext;
 use k3sup_rs_core::secret::{MASK, Secret};
 
 /// The minimum length of a secret to mask. Shorter ones would match too much ordinary text.
@@ -13,24 +16,33 @@ const TEXT_CHARS_MAX: usize = 64 * 1024;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Masker {
     secrets: Vec<Secret>,
+    control_node: Option<Arc<dyn LookupContext>>,
 }
 
 impl Masker {
+    /// Creates a masker for the values that `control_node` decrypts, before or during the run.
+    pub(crate) fn new(control_node: Option<Arc<dyn LookupContext>>) -> Self {
+        Self { secrets: Vec::new(), control_node }
+    }
+
     /// Registers a secret to mask.
     pub(crate) fn add_secret(&mut self, secret: &Secret) {
         if secret.expose().len() >= LENGTH_MIN && !self.secrets.contains(secret) {
             self.secrets.push(secret.clone());
-            self.secrets.sort_by_key(|secret| std::cmp::Reverse(secret.expose().len()));
         }
     }
 
     /// Returns `text` with secrets masked and control characters removed.
     pub(crate) fn mask(&self, text: &str) -> String {
         let mut text = strip_control_chars(text);
-        for secret in &self.secrets {
-            if text.contains(secret.expose()) {
-                text = text.replace(secret.expose(), MASK);
-            }
+        let mut found: Vec<Secret> =
+            self.control_node.iter().flat_map(|node| node.vault_values_in(&text)).collect();
+        found.retain(|secret| secret.expose().len() >= LENGTH_MIN);
+        found.extend(self.secrets.iter().filter(|secret| text.contains(secret.expose())).cloned());
+        // One secret may contain another.
+        found.sort_by_key(|secret| std::cmp::Reverse(secret.expose().len()));
+        for secret in &found {
+            text = text.replace(secret.expose(), MASK);
         }
         text
     }

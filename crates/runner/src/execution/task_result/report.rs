@@ -35,6 +35,9 @@ impl Run<'_> {
         for FinishedItem { item, outcome } in finished {
             let no_log = item.task_keywords.no_log;
             let hidden = || Some(HIDDEN.to_owned());
+            if no_log {
+                self.context.hide_lookup_warnings();
+            }
             self.report_fields(step, item, outcome);
             self.context.emit_result(TaskResult {
                 host: host.clone(),
