@@ -46,10 +46,30 @@ fn own_variables_do_not_reach_the_network_settings() {
 }
 
 #[test]
+fn render_names_the_fact_that_it_lacks() {
+    let computed = "{{ ansible_facts[(nic | default('eth1'))]['ipv4']['address'] }}";
+    for (template, name) in
+        [("{{ ansible_eth1.ipv4.address }}", "ansible_eth1"), (computed, computed)]
+    {
+        let inventory = format!(
+            "{K3S}    ip: \"{template}\"\n    flags: --node-ip {{{{ ip }}}}\n    \
+             extra_server_args: '{{{{ flags }}}}'\n"
+        );
+        let expected = format!("on server1, `ip` cannot be evaluated: `{name}` is undefined");
+        Project::new(&[("inventory.yaml", inventory.as_str())]).run(
+            "render config",
+            5,
+            &[&expected],
+        );
+    }
+}
+
+#[test]
 fn init_writes_a_valid_inventory_and_keeps_an_existing_one() {
     let project = Project::new(&[]);
     project.run("init", 5, &["--servers"]);
     project.run("init --servers a --k3s-version latest", 5, &["nothing was written"]);
+    project.run("init --servers 192.0.2.300", 5, &["`192.0.2.300` is not a valid IP address"]);
     let init = "init --servers 192.0.2.11 --agents 007=ops@[2001:db8::1]:2222 --name 0123";
     project.run(init, 0, &["Wrote inventory.yaml", "k3sup-rs up"]);
     project.run("init --servers other", 5, &["already exists", "--force"]);

@@ -168,9 +168,14 @@ fn host(text: &str, role: Role, default_name: String) -> Result<OutlineHost, Fai
     let (address, port) = address_and_port(endpoint).ok_or_else(|| {
         Failure::new(ExitCode::BadInput, format!("`{text}` is not [NAME=][USER@]ADDRESS[:PORT]"))
     })?;
+    let is_ip = address.parse::<IpAddr>().is_ok();
+    if !is_ip && address.contains('.') && address.chars().all(|c| c.is_ascii_digit() || c == '.') {
+        let message = format!("`{address}` is not a valid IP address");
+        return Err(Failure::new(ExitCode::BadInput, message));
+    }
     let name = match name {
         Some(name) => name.to_owned(),
-        None if address.parse::<IpAddr>().is_ok() => default_name,
+        None if is_ip => default_name,
         None => address.to_ascii_lowercase(),
     };
     let variables = [

@@ -189,7 +189,20 @@ impl Normalizer<'_> {
                 self.problems.warnings.push(unknown_key(input, key, &mark, &REGISTRIES_KEYS));
             }
         }
-        input.value.clone()
+        self.registry_field("", input)
+    }
+
+    /// Returns a part of `registries.yaml`, in which every scalar but one is text.
+    fn registry_field(&self, key: &str, input: &Input<'_>) -> Json {
+        let field = |(key, _, value): (&str, SourcePosition, Input<'_>)| {
+            (key.to_owned(), self.registry_field(key, &value))
+        };
+        match input.value {
+            value if self.is_template(input) || key == "insecure_skip_verify" => value.clone(),
+            Json::Object(_) => Json::Object(input.entries().into_iter().map(field).collect()),
+            Json::String(url) if key == "endpoint" => vec![url.as_str()].into(),
+            other => input.spelling().map_or_else(|| other.clone(), Json::from),
+        }
     }
 }
 

@@ -256,8 +256,11 @@ impl HostChecker<'_> {
                 later.iter().chain(&missing).copied().filter(|name| *name != "hostvars");
             let candidates = alternatives(candidates);
             let is_named = error.message.contains('`') || candidates.is_empty();
-            let reason =
-                if is_named { error.message } else { format!("{candidates} is undefined") };
+            let reason = match self.nested_cause(&error.message) {
+                Some(cause) => cause,
+                None if is_named => error.message,
+                None => format!("{candidates} is undefined"),
+            };
             let host = self.vars.host().unwrap_or_default();
             let diagnostic = finding(&format!("on {host}, {reason}"));
             problems.invalid.push(if self.has_facts {
@@ -266,6 +269,19 @@ impl HostChecker<'_> {
                 diagnostic
             });
         }
+    }
+
+    /// Returns the cause in the engine's `message`, if it lies in the template of another variable.
+    fn nested_cause(&self, message: &str) -> Option<String> {
+        let (_, nested) = message.rsplit_once("in variable `")?;
+        let (name, cause) = nested.trim_end_matches(')').split_once("`: ")?;
+        Some(match self.vars.get(name) {
+            // The engine abbreviates a computed key, as in `ansible_facts[interface]`.
+            Some(Var::Template(Json::String(template))) if cause.contains("...") => {
+                format!("`{name}` cannot be evaluated: `{}` is undefined", template.trim())
+            }
+            _ => format!("`{name}` cannot be evaluated: {cause}"),
+        })
     }
 }
 

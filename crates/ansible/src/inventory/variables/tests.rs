@@ -66,6 +66,20 @@ fn values_are_understood_as_people_write_them() {
         ("k3s_channel: 1.30", "k3s_channel", json!("v1.30")),
         ("k3s_env: [A=b=c]", "k3s_env", json!({"A": "b=c"})),
         ("k3s_env: {UMASK: 0022}", "k3s_env", json!({"UMASK": "0022"})),
+        (
+            "k3s_registries: {configs: {a: {auth: {username: no, password: 0123}, \
+             tls: {insecure_skip_verify: yes}}}}",
+            "k3s_registries.configs.a",
+            json!({
+                "auth": {"username": "no", "password": "0123"},
+                "tls": {"insecure_skip_verify": true},
+            }),
+        ),
+        (
+            "urls: [b]\nk3s_registries: {mirrors: {a: {endpoint: a}, b: {endpoint: '{{ urls }}'}}}",
+            "k3s_registries.mirrors",
+            json!({"a": {"endpoint": ["a"]}, "b": {"endpoint": ["b"]}}),
+        ),
         ("snapshot: {retention: '8', name: }", "snapshot", json!({"retention": 8})),
         ("loadbalancer_ports: 6443, 80", "hostvars.l1.loadbalancer_ports", json!([6443, 80])),
         (
