@@ -480,9 +480,14 @@ impl InventoryLoader {
                 && !file.starts_with('.')
             {
                 let name = path.file_stem().unwrap_or_default().to_string_lossy();
+                // The implicit localhost reads its file without being in the inventory.
+                if kind == "host" && name == "localhost" {
+                    continue;
+                }
                 let mark = SourcePosition::new(path.display().to_string(), 1, 1);
                 let message = format!("there is no {kind} `{name}` for these variables");
-                self.warnings.push(mark.finding(message));
+                let hint = format!("they apply only if a playbook adds this {kind}");
+                self.warnings.push(mark.finding(message).hint(hint));
             }
         }
         collected

@@ -439,6 +439,7 @@ fn files_of_all_forms_are_read() {
     write(root, "group_vars/all", "z: 3");
     write(root, "group_vars/.hidden.yml", "a: [");
     write(root, "host_vars/s2.example.yml", "y: 5");
+    write(root, "host_vars/localhost.yml", "y: 6");
     write(root, "group_vars/servrs.yml", "a: 1");
     write(root, "group_vars/agents.yml", "b: 1");
     write(root, "group_vars/agents.yaml", "b: 2");
@@ -461,6 +462,7 @@ fn files_of_all_forms_are_read() {
     let warnings = report(&inventory.warnings);
     assert!(warnings.contains("there is no group `servrs` for these variables"), "{warnings}");
     assert!(warnings.contains("agents.yaml:1:1: this file is ignored"), "{warnings}");
+    assert!(!warnings.contains("`localhost`"), "{warnings}");
 
     write(root, "hosts.yml", "servers: {hosts: {s1: , s1: }}");
     write(root, "group_vars/all", "z: [");
