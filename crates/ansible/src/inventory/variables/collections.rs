@@ -132,6 +132,8 @@ impl Normalizer<'_> {
                 for (key, mark, value) in item.entries() {
                     add(self, key, mark, &value);
                 }
+            } else if item.value.is_object() {
+                self.reject(&item, "has several keys: write each item as `name=value`");
             } else {
                 self.expected(&item, "a mapping or a list of `name=value`");
             }

@@ -156,7 +156,7 @@ impl Normalizer<'_> {
 
     fn warn_about_components(&mut self, input: &Input<'_>) {
         for text in as_list(input.value).iter().map(scalar_text) {
-            for name in text.split(',').filter(|name| !COMPONENTS.contains(name)) {
+            for name in text.split(',').map(str::trim).filter(|name| !COMPONENTS.contains(name)) {
                 if let Some(suggestion) = did_you_mean(name, COMPONENTS) {
                     let message = format!("`{}`: K3s has no component `{name}`", input.path);
                     let hint = format!("did you mean `{suggestion}`?");

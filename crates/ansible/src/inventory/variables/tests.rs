@@ -101,7 +101,8 @@ fn values_are_understood_as_people_write_them() {
 #[test]
 fn settings_that_k3s_reads_correctly_are_not_changed() {
     let config = json!({
-        "disable": "traefik,servicelb", "debug": "true", "selinux": 1, "https-listen-port": "7443",
+        "disable": "traefik,servicelb, coredns", "debug": "true", "selinux": 1,
+        "https-listen-port": "7443",
         "write-kubeconfig-mode": 644, "node-label": "a=b,c=d", "tls-san": [], "node-ip": "",
         "kubelet-arg": ["--v=2", "eviction-hard=memory.available<1Gi"], "flannel-backend": ["none"],
         "cluster-cidr": "10.42.0.0/16,fd00::/56", "setting-of-a-newer-k3s": 1.5, "pause-image": null,
@@ -177,6 +178,7 @@ fn variables_without_effect_cause_warnings() {
         (k3s("service_environment: {A: b}"), "it needs `distribution: embedded`"),
         (k3s("extra_server_args: --server https://a"), "`server` is ignored"),
         (k3s("ntp_servers: [{name: a}]"), "`ntp_servers` must be a single word"),
+        (k3s("sysctl: [{name: a, value: 1}]"), "`sysctl`: the value has several keys"),
         ("servers: {hosts: {s1: {distrubution: k3s}}}".to_owned(), "did you mean `distribution`?"),
         ("servers: {hosts: {s1: {k3s_version: x}}}".to_owned(), "it needs `distribution: k3s`"),
         (
