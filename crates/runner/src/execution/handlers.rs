@@ -175,7 +175,8 @@ impl Run<'_> {
                     ));
                     if !self.context.library.parse_settings().allows_missing_handlers {
                         let hint = "add a handler with this `name` or `listen` topic to the play";
-                        return Err(Failure::new(ExitCode::BadInput, message).hint(hint));
+                        // Not `BadInput`, which promises that nothing was changed.
+                        return Err(Failure::new(ExitCode::Error, message).hint(hint));
                     }
                     self.context.warn(message);
                 }

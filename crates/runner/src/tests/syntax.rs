@@ -431,5 +431,6 @@ fn an_unknown_handler_ends_the_run_when_it_is_notified() {
     let mut stage = TestCluster::new(1, 0);
     let failure = block_on(run_on(&mut stage, playbook)).unwrap_err();
     assert!(failure.message.contains("play.yml:5:7: the requested handler 'restart wbe'"));
+    assert_eq!(failure.code, ExitCode::Error);
     assert_eq!(stage.results().map(|result| &result.task).collect::<Vec<_>>(), ["a"]);
 }
