@@ -234,3 +234,27 @@ fn encrypted_variables_and_no_log_stay_out_of_the_output() {
     assert!(text.contains("a lookup has a warning"), "{text}");
     assert!(!text.contains("hidden-"), "{text}");
 }
+
+#[test]
+fn lookups_with_side_effects_run_only_when_their_task_does() {
+    let lab = lab();
+    let dir = lab.dir.path();
+    let playbook = r#"
+- hosts: web1
+  gather_facts: false
+  tasks:
+    - {command: 'true', register: result}
+    - debug: {msg: "{{ lookup('pipe', 'echo once >> calls') }}"}
+    - when: result.rc != 0
+      block:
+        - debug: {msg: "{{ lookup('pipe', 'echo skipped >> calls', errors='ignore') }}"}
+        - debug: {msg: "{{ lookup('password', 'generated') }}"}
+        - debug: {msg: "{{ lookup('file', 'absent', errors='warn') }}"}
+"#;
+    fs::write(dir.join("lookups.yml"), playbook).unwrap();
+    let output = lab.run(["play", "lookups.yml", "-i", lab.inventory_path()]);
+    let text = shown(&output);
+    assert!(output.status.success() && !text.contains("lookup failed"), "{text}");
+    assert_eq!(fs::read_to_string(dir.join("calls")).unwrap(), "once\n");
+    assert!(!dir.join("generated").exists());
+}

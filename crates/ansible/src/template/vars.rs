@@ -100,6 +100,7 @@ pub struct Vars {
     hosts: Option<Arc<HostVars>>,
     others: Option<Arc<dyn OtherHosts>>,
     outside: Option<Arc<dyn LookupContext>>,
+    is_speculative: bool,
 }
 
 impl Vars {
@@ -140,7 +141,8 @@ impl Vars {
         let prebuilt = self.hosts.as_ref()?.get(name).cloned();
         let vars = prebuilt.or_else(|| self.others.as_ref()?.vars(name))?;
         let outside = vars.outside.or_else(|| self.outside.clone());
-        Some(Self { hosts: self.hosts.clone(), others: self.others.clone(), outside, ..vars })
+        let (hosts, others) = (self.hosts.clone(), self.others.clone());
+        Some(Self { hosts, others, outside, is_speculative: self.is_speculative, ..vars })
     }
 
     /// Returns the sorted host names in `hostvars`.
@@ -158,6 +160,18 @@ impl Vars {
     /// Returns the templates' access to the control node.
     pub fn outside(&self) -> Option<&Arc<dyn LookupContext>> {
         self.outside.as_ref()
+    }
+
+    /// Marks the variables as those of a task that is evaluated ahead of its turn and may never
+    /// run. Lookups with side effects then fail, and `errors='warn'` does not warn.
+    pub fn speculative(mut self) -> Self {
+        self.is_speculative = true;
+        self
+    }
+
+    /// Returns whether [`Self::speculative`] has marked the variables.
+    pub(super) fn is_speculative(&self) -> bool {
+        self.is_speculative
     }
 
     /// Adds `layer` with the highest precedence.

@@ -106,11 +106,11 @@ impl Run<'_> {
             return Vec::new();
         }
         let engine = &self.context.engine;
-        let vars = scope.step(host, step, &VarLayer::new(), VarLayer::new());
+        let vars = scope.step(host, step, &VarLayer::new(), VarLayer::new()).speculative();
         let Ok(iterations) = loop_iterations(&self.context, step, &vars) else { return Vec::new() };
         let mut reads = Vec::new();
         for iteration in iterations {
-            let vars = scope.step(host, step, &VarLayer::new(), iteration.vars);
+            let vars = scope.step(host, step, &VarLayer::new(), iteration.vars).speculative();
             if matches!(plan::conditions(engine, &step.inherited.when, &vars), Ok(Some(_))) {
                 continue;
             }

@@ -101,6 +101,9 @@ static LOOKUPS: [Lookup; 26] = [
     lookup("vars", external::vars, Trusted, &["default"]),
 ];
 
+/// The built-in lookups that run a command, send a request or write a file.
+const WITH_SIDE_EFFECTS: [&str; 4] = ["lines", "password", "pipe", "url"];
+
 fn find(name: &str) -> Option<&'static Lookup> {
     let prefixes = ["ansible.builtin.", "ansible.legacy.", "community.general."];
     let short_name = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
@@ -159,7 +162,7 @@ fn call_lookup(
             Err(error)
         }
         Err(error) => {
-            if errors == "warn" {
+            if errors == "warn" && !scope.vars.is_speculative() {
                 let reason = scope.state.explain(&error);
                 lookup_context()?.warn(format!("the `{name}` lookup failed: {reason}"));
             }
@@ -187,7 +190,13 @@ fn run(
     named: Vec<(String, Value)>,
     loop_module: Option<&str>,
 ) -> Result<Result<Vec<Value>, Error>, Error> {
-    let Some(lookup) = find(name) else { return run_plugin(scope, name, &terms, named) };
+    let lookup = find(name);
+    if scope.vars.is_speculative()
+        && lookup.is_none_or(|lookup| WITH_SIDE_EFFECTS.contains(&lookup.name))
+    {
+        return Err(invalid(format!("the `{name}` lookup runs only when its task does")));
+    }
+    let Some(lookup) = lookup else { return run_plugin(scope, name, &terms, named) };
     let mut size = Size::default();
     terms.iter().try_for_each(|term| size.add_value(term))?;
     let mut options = LookupOptions::new(lookup.name, lookup.options);
