@@ -91,6 +91,7 @@ pub struct Cli {
 
 /// The commands.
 #[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "one value exists, and the variants are public")]
 pub enum Command {
     /// Write a new, commented inventory
     Init(Box<authoring::init::Args>),

@@ -80,7 +80,7 @@ impl Run<'_> {
             else {
                 continue;
             };
-            let vars = scope.task(host, &Map::new(), BTreeMap::new());
+            let vars = scope.host(host);
             if !manages_firewall(engine, &vars) {
                 continue;
             }

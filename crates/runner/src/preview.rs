@@ -137,7 +137,7 @@ impl Run<'_> {
     }
 
     fn preview_vars(&self, host: &HostRun, more: BTreeMap<String, Var>) -> Vars {
-        self.scope(&PlayVars::default()).task(host, &Map::new(), more)
+        self.scope(&PlayVars::default()).host(host).with(more)
     }
 
     /// Gives every host assumed facts, with `manager` as its service manager.

@@ -166,6 +166,7 @@ impl<'a> Audit<'a> {
 }
 
 /// Prints the counts per status, and fails if any audit found a problem.
+#[expect(clippy::print_stdout, reason = "the documentation quotes the counts")]
 pub(super) fn assert_complete(audits: &[Audit<'_>]) {
     for audit in audits {
         let mut counts = BTreeMap::<Status, usize>::new();

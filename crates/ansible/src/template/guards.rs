@@ -273,7 +273,7 @@ impl<'a, 's> Rewriter<'a, 's> {
 
     fn operation(&mut self, operation: &ast::Spanned<ast::BinOp<'_>>) {
         self.expressions([&operation.left, &operation.right]);
-        let Some((symbol, filter)) = filter_name(&operation.op) else { return };
+        let Some((symbol, filter)) = filter_name(operation.op) else { return };
         // A filter binds more tightly than the arithmetic operators that are not rewritten.
         let mut close = "";
         if let Expr::BinOp(left) = &operation.left

@@ -96,7 +96,7 @@ impl Overrides {
                 "line_statement_prefix" => overrides.line_statement_prefix = prefix(),
                 "line_comment_prefix" => overrides.line_comment_prefix = prefix(),
                 "keep_trailing_newline" => {
-                    overrides.keep_trailing_newline = parse_flag(name, value)?
+                    overrides.keep_trailing_newline = parse_flag(name, value)?;
                 }
                 _ => overrides.syntax.set(name, value)?,
             }

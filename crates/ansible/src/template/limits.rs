@@ -136,7 +136,7 @@ impl Size {
             }
             ValueKind::Map if !is_lazy(value) => {
                 let depth = descend(depth)?;
-                let pairs = value.as_object().and_then(|mapping| mapping.try_iter_pairs());
+                let pairs = value.as_object().and_then(minijinja::value::DynObject::try_iter_pairs);
                 pairs.into_iter().flatten().try_for_each(|(key, item)| {
                     self.add_nested(&key, depth)?;
                     self.add_nested(&item, depth)

@@ -23,7 +23,7 @@ pub(super) const STORED: &str = "_stored";
 pub(super) const SLICE: &str = "_slice";
 
 /// Returns the symbol of an operator and the filter that replaces it, if there is one.
-pub(super) fn filter_name(operator: &BinOpKind) -> Option<(&'static str, &'static str)> {
+pub(super) fn filter_name(operator: BinOpKind) -> Option<(&'static str, &'static str)> {
     Some(match operator {
         BinOpKind::Add => ("+", "_add"),
         BinOpKind::Sub => ("-", "_subtract"),

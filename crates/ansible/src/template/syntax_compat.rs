@@ -42,7 +42,7 @@ pub(super) fn without_line_comments(text: &str, syntax: &SyntaxConfig) -> Option
             line.match_indices(prefix).filter_map(|(at, _)| line.get(..at)).find(is_outside_tags);
         match code {
             Some(code) => {
-                out.extend([code.trim_end(), if line.ends_with('\n') { "\n" } else { "" }])
+                out.extend([code.trim_end(), if line.ends_with('\n') { "\n" } else { "" }]);
             }
             None => out.push_str(line),
         }

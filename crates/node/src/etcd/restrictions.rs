@@ -98,7 +98,7 @@ fn cipher_suites(
     Ok(Some(offered.filter(|suite| suite.tls13().is_some() || is_listed(suite)).collect()))
 }
 
-/// Returns whether Go calls `suite` by `name`. The ChaCha20 suites have a shorter name too.
+/// Returns whether Go calls `suite` by `name`. The `ChaCha20` suites have a shorter name too.
 fn has_name(suite: SupportedCipherSuite, name: &str) -> bool {
     suite.suite().as_str().is_some_and(|full| {
         full == name || (name.ends_with("_POLY1305") && full.strip_suffix("_SHA256") == Some(name))

@@ -83,7 +83,7 @@ impl RunState for Run<'_> {
     fn hosts_with_vars(&self) -> Vec<(RunHost<'_>, Vars)> {
         let no_play = PlayVars::default();
         let scope = self.scope(&no_play);
-        let vars = |host| scope.task(host, &Map::new(), BTreeMap::new());
+        let vars = |host| scope.host(host);
         self.hosts.iter().map(|host| (self.run_host(host), vars(host))).collect()
     }
 

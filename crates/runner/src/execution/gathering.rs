@@ -50,7 +50,7 @@ impl Run<'_> {
         let hosts = hosts.filter(|(host_index, _)| host_indices.contains(host_index));
         let tasks = hosts.map(async |(host_index, host)| {
             let gathers = gathered.contains(&host_index);
-            let vars = scope.task(host, &Map::new(), VarLayer::new());
+            let vars = scope.host(host);
             let observed = async {
                 if !host.run_files.has_paths() {
                     host.gather(context, host.observing_user().as_deref()).await?;
@@ -93,7 +93,7 @@ impl Run<'_> {
             }
             let when = &play.inherited.when;
             let is_skipped = !when.is_empty() && {
-                let vars = scope.task(host, &Map::new(), VarLayer::new());
+                let vars = scope.host(host);
                 matches!(plan::conditions(&self.context.engine, when, &vars), Ok(Some(_)))
             };
             if is_skipped { &mut gathering.skipped } else { &mut gathering.gathered }

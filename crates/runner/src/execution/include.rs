@@ -165,9 +165,12 @@ impl Run<'_> {
     }
 }
 
+/// The arguments and the loop variables of one inclusion.
+type Inclusion = (Map<String, Json>, VarLayer);
+
 /// Ends the items of `jobs`. Returns the arguments and loop variables of those that include
 /// something, and whether any has failed.
-fn take_includes(step: &TaskStep, jobs: &mut [Job]) -> (Vec<(Map<String, Json>, VarLayer)>, bool) {
+fn take_includes(step: &TaskStep, jobs: &mut [Job]) -> (Vec<Inclusion>, bool) {
     let (mut includes, mut has_failed) = (Vec::new(), false);
     for item in jobs.iter_mut().flat_map(|job| &mut job.items) {
         let outcome = match &item.stage {
@@ -189,7 +192,7 @@ fn take_includes(step: &TaskStep, jobs: &mut [Job]) -> (Vec<(Map<String, Json>, 
                 }
             }
             ItemStage::Ended(outcome) => (**outcome).clone(),
-            _ => continue,
+            ItemStage::Planned(..) => continue,
         };
         has_failed |= outcome.status == Status::Failed;
         item.stage = ItemStage::Ended(Box::new(outcome));

@@ -30,7 +30,7 @@ impl Run<'_> {
         let scope = self.scope(vars);
         for &host_index in host_indices {
             let Some(host) = self.hosts.get_mut(host_index) else { continue };
-            let vars = scope.task(host, &serde_json::Map::new(), VarLayer::new());
+            let vars = scope.host(host);
             host.try_log_in(&self.context.engine, &play.inherited, &vars);
         }
     }

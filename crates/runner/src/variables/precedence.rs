@@ -68,7 +68,8 @@ impl VarScope<'_> {
             };
             match level {
                 Level::RoleDefaults => {
-                    [&play.defaults, &task.defaults].into_iter().for_each(|it| push(it))
+                    push(&play.defaults);
+                    push(&task.defaults);
                 }
                 Level::InventoryAndFacts => host_vars.into_iter().for_each(|it| vars.push_all(it)),
                 Level::PlayVars => push(std::slice::from_ref(&play.vars)),

@@ -127,14 +127,8 @@ impl PlayVars {
 
 impl VarScope<'_> {
     /// Returns the variables for an evaluation on `host` that is not a playbook task.
-    pub(crate) fn task(
-        &self,
-        host: &HostRun,
-        task: &Map<String, Json>,
-        item: BTreeMap<String, Var>,
-    ) -> Vars {
-        let layers = TaskVarLayers { own: vec![Arc::new(layer(task))], ..TaskVarLayers::default() };
-        self.layered(Some(host), &layers, &item)
+    pub(crate) fn host(&self, host: &HostRun) -> Vars {
+        self.layered(Some(host), &TaskVarLayers::default(), &VarLayer::new())
     }
 
     /// Returns the variables that do not depend on a host.

@@ -48,7 +48,7 @@ impl Run<'_> {
             let scope = self.scope(vars);
             let mut files = Vec::new();
             for host in &hosts {
-                let host_vars = scope.task(host, &serde_json::Map::new(), VarLayer::new());
+                let host_vars = scope.host(host);
                 let file =
                     self.load_first(play, alternatives, &host_vars, &mut loaded, &mut warnings);
                 files.push(file?);

@@ -150,7 +150,7 @@ impl Normalizer<'_> {
             match keys.iter().find(|known| known.name == key) {
                 Some(_) if value.value.is_null() => {}
                 Some(known) => {
-                    drop(record.insert(key.to_owned(), self.normalize(known.form, &value)))
+                    drop(record.insert(key.to_owned(), self.normalize(known.form, &value)));
                 }
                 None => {
                     let names: Vec<&str> = keys.iter().map(|known| known.name).collect();

@@ -50,7 +50,6 @@ impl Normalizer<'_> {
             {
                 input.items().iter().map(|item| self.normalize(form, item)).collect()
             }
-            Form::Boolean => self.boolean(input),
             Form::Integer(min, max) => self.integer(min, max, input),
             Form::Seconds => self.seconds(input),
             Form::Text(syntax) => self.text(syntax, input),
@@ -61,7 +60,7 @@ impl Normalizer<'_> {
             Form::Mapping(keys) => self.or_parsed(input, |this, input| this.mapping(keys, input)),
             Form::Record(keys) => self.or_parsed(input, |this, input| this.record(keys, input)),
             Form::OptionalRecord(keys) if input.value.is_object() => self.record(keys, input),
-            Form::OptionalRecord(_) => self.boolean(input),
+            Form::Boolean | Form::OptionalRecord(_) => self.boolean(input),
             Form::PerArchitecture(form) => self.per_architecture(*form, input),
             Form::KubeletConfig => self.yaml_mapping(input, Self::kubelet_config),
             Form::Registries => {

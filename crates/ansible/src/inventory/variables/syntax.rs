@@ -93,7 +93,6 @@ impl Syntax {
         let is_k3s = distribution == Distribution::K3s;
         let normal = match self {
             Self::Any | Self::Line => unchanged(true),
-            Self::Word => unchanged(is_word),
             Self::Url => unchanged(is_word && text.contains("://")),
             Self::UrlPath => unchanged(is_word && text.starts_with('/')),
             Self::Sha256 => unchanged(text.len() == 64 && hex::decode(text).is_ok()),
@@ -137,7 +136,7 @@ impl Syntax {
             Self::K3sChannel if k3s_version(text).is_ok_and(|version| version.is_some()) => {
                 return Err("is a release, not a channel: set `k3s_version` instead".to_owned());
             }
-            Self::K3sChannel => unchanged(is_word),
+            Self::Word | Self::K3sChannel => unchanged(is_word),
         };
         normal.ok_or_else(|| format!("is not {}", self.noun()))
     }

@@ -149,7 +149,7 @@ fn plan_command(input: &ModuleInput, host_state: &HostState) -> Result<ModulePla
     let cmd = argv.clone().into();
     let expand = args.expand_argument_vars.unwrap_or(true);
     let spec = CommandSpec { argv, expand, ..CommandSpec::default() };
-    let mut plan = plan(input, host_state, args, CommandInvocation { cmd, spec })?;
+    let mut plan = plan(input, host_state, args, CommandInvocation { spec, cmd })?;
     plan.warn_unused(input, &["executable"], "it is no longer supported by `command`; use `shell`");
     Ok(plan)
 }

@@ -137,7 +137,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         _ => return Err(PlanError::failed("src (or content) is required")),
     };
     let mode_new = if secret && !input.ones_own { 0o600 } else { 0o644 };
-    plan_file(input, host_state, &args, &dest, src.map(file_name), content, mode_new)
+    plan_file(input, host_state, &args, &dest, src.map(file_name), &content, mode_new)
 }
 
 /// Plans the copy of the directory `src` into `dest`.
@@ -177,7 +177,7 @@ fn plan_file(
     args: &Args,
     dest: &str,
     name: Option<&str>,
-    content: DesiredContent,
+    content: &DesiredContent,
     mode_new: u32,
 ) -> Result<ModulePlan, PlanError> {
     let mut attributes = Attributes::from_input(input)?;
@@ -279,7 +279,7 @@ fn plan_remote_copy(
         (_, Some(sha256)) => {
             let input = ModuleInput { local_mode: Some(facts.mode), ..input.clone() };
             let content = DesiredContent::CopyOf { path, sha256 };
-            plan_file(&input, host_state, args, dest, Some(file_name(&src)), content, facts.mode)
+            plan_file(&input, host_state, args, dest, Some(file_name(&src)), &content, facts.mode)
         }
         (PathKind::File, None) => Err(PlanError::failed(format!("Source {src} not readable"))),
         _ => Err(PlanError::failed(format!("Cannot copy invalid source '{src}': not a file"))),

@@ -260,10 +260,10 @@ impl AptPlan<'_> {
                 self.run(&["install"], &names, "a newer version of the packages may be available");
             }
             State::BuildDep => {
-                self.run(&["build-dep"], &names, "build dependencies may be missing")
+                self.run(&["build-dep"], &names, "build dependencies may be missing");
             }
             State::Fixed => {
-                self.run(&["--fix-broken", "install"], &names, "dependencies may be broken")
+                self.run(&["--fix-broken", "install"], &names, "dependencies may be broken");
             }
             State::Absent => {
                 names.retain(|name| {

@@ -55,7 +55,7 @@ impl TaskParser<'_> {
             match &*entry.key {
                 "loop_var" => result.variable = self.diagnostics.name_or_template(entry),
                 "index_var" => {
-                    result.index_variable = Some(self.diagnostics.name_or_template(entry))
+                    result.index_variable = Some(self.diagnostics.name_or_template(entry));
                 }
                 "label" => {
                     self.diagnostics.check_templates(&entry.value);
@@ -72,7 +72,7 @@ impl TaskParser<'_> {
                     result.extended_if = Some(setting);
                 }
                 "extended_allitems" => {
-                    result.extended_allitems = Some(self.diagnostics.flag(entry))
+                    result.extended_allitems = Some(self.diagnostics.flag(entry));
                 }
                 "pause" => result.pause = Some(self.diagnostics.seconds(entry)),
                 "break_when" => result.break_when = self.diagnostics.expressions(entry),

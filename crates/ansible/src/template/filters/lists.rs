@@ -49,7 +49,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         }
         let repeat = count(args, "repeat")?.unwrap_or(1);
         limits::check_items(lists.len().saturating_mul(repeat))?;
-        product(&Vec::from_iter(lists.iter().cycle().take(lists.len() * repeat)))
+        product(&lists.iter().cycle().take(lists.len() * repeat).collect::<Vec<_>>())
     });
     add_filter(env, "permutations", |list, args| {
         let items = items_of(list)?;

@@ -118,13 +118,13 @@ fn with_name(error: Error, name: &str) -> Error {
 /// `map('default')` can handle it.
 fn map(
     state: &mut State<'_, '_>,
-    list: Value,
+    list: &Value,
     rest: Rest<Value>,
     named: Kwargs,
 ) -> Result<Value, Error> {
     let by_attribute = rest.is_empty() && named.has("attribute");
     let mut args = FilterArgs::new(rest.0, named);
-    let items = items_or_empty(&list)?.into_iter();
+    let items = items_or_empty(list)?.into_iter();
     if by_attribute {
         let path = args.required_text("attribute")?;
         let default = args.next("default")?.filter(|default| !default.is_none());

@@ -13,7 +13,7 @@ use crate::template::scope::lookup_context;
 pub(super) fn env(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
     let context = lookup_context()?;
     let value = |term: &Value| {
-        let name = match Vec::from_iter(string_of(term)?.split_whitespace()).as_slice() {
+        let name = match string_of(term)?.split_whitespace().collect::<Vec<_>>().as_slice() {
             [name] => *name,
             _ => {
                 return Err(invalid(

@@ -61,18 +61,18 @@ impl StoredPassword {
     }
 
     /// Hashes the password, first choosing the salt and the version of bcrypt if it has none yet.
-    fn hash(&mut self, scheme: PasswordScheme, ident: Option<String>) -> Result<String, Error> {
-        if ident.is_some() && self.ident.is_some() && ident != self.ident {
+    fn hash(&mut self, scheme: PasswordScheme, ident: Option<&str>) -> Result<String, Error> {
+        if ident.is_some() && self.ident.is_some() && ident != self.ident.as_deref() {
             return Err(invalid(
                 "the `ident` of the `password` lookup does not match the stored one",
             ));
         }
         let is_bcrypt = scheme == PasswordScheme::Bcrypt;
         if is_bcrypt {
-            self.ident = self.ident.take().or(ident.clone()).or_else(|| Some("2b".to_owned()));
+            self.ident = self.ident.take().or_else(|| Some(ident.unwrap_or("2b").to_owned()));
         }
         let salt = self.salt.take().map_or_else(|| scheme.random_salt(None), Ok)?;
-        let ident = if is_bcrypt { self.ident.as_deref() } else { ident.as_deref() };
+        let ident = if is_bcrypt { self.ident.as_deref() } else { ident };
         scheme.hash(&self.plain, HashOptions { salt: self.salt.insert(salt), rounds: None, ident })
     }
 }
@@ -91,7 +91,9 @@ fn load_or_create(path: &str, options: &LookupOptions) -> Result<String, Error> 
         None => StoredPassword { plain: generate(options)?, salt: None, ident: None },
     };
     let result = match options.text("encrypt")?.filter(|name| !name.is_empty()) {
-        Some(name) => password.hash(PasswordScheme::from_name(&name)?, options.text("ident")?)?,
+        Some(name) => {
+            password.hash(PasswordScheme::from_name(&name)?, options.text("ident")?.as_deref())?
+        }
         None => password.plain.clone(),
     };
     if let Some(file) = file.filter(|_| stored.as_ref() != Some(&password)) {

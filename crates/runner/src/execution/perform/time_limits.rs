@@ -74,10 +74,12 @@ pub(super) fn record_job(
     if !keywords.is_detached {
         return outcome;
     }
-    let mut finished = ModulePlan::default();
-    finished.changed = Some(outcome.changed());
-    finished.failed = outcome.message.take().filter(|_| outcome.status == Status::Failed);
-    finished.result = std::mem::replace(&mut outcome.result, Map::from_iter(job_fields(false)));
+    let finished = ModulePlan {
+        changed: Some(outcome.changed()),
+        failed: outcome.message.take().filter(|_| outcome.status == Status::Failed),
+        result: std::mem::replace(&mut outcome.result, Map::from_iter(job_fields(false))),
+        ..ModulePlan::default()
+    };
     host.finished_jobs.insert(id, finished);
     ItemOutcome { status: Status::Changed, hint: None, ..outcome }
 }
