@@ -10,7 +10,7 @@ use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::FirewallNeeds;
 use k3sup_rs_distribution::settings::configured_address;
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 
 use super::Run;
 use crate::distribution::provisioner;

@@ -20,7 +20,6 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_ssh::{RemoteError, Session};
-use serde_json::Map;
 
 use crate::event::{Event, EventSink};
 use crate::files::library::Library;

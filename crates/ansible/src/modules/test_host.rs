@@ -105,7 +105,7 @@ impl TestHost {
             Read::Service { .. } => ReadResult::Service(self.service.clone()),
             Read::Packages { .. } => ReadResult::Packages(PackageFacts {
                 manager: self.package_manager.map(str::to_owned),
-                installed: Default::default(),
+                installed: Vec::new(),
             }),
             // The server's certificate is self-signed.
             Read::Http(request) => ReadResult::Http(HostHttpResponse {

@@ -3,8 +3,6 @@
 //! A run is `past_fence` if it may proceed on servers that have a fence, the marker file of an
 //! unfinished restore.
 
-use std::collections::BTreeMap;
-
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
@@ -12,7 +10,6 @@ use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{Provisioner, RunHost, RunState};
-use serde_json::Map;
 
 use crate::Run;
 use crate::hosts::host::HostRun;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::program::{TaskStep, TaskVarLayers};
-use k3sup_rs_ansible::playbook::{PlaybookRole, VarLayer, layer};
+use k3sup_rs_ansible::playbook::{PlaybookRole, VarLayer};
 use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::hosts::host::HostRun;

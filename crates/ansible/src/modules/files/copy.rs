@@ -214,7 +214,7 @@ fn plan_file(
         validate: parse_validate_command(args.validate.as_deref())?,
     };
     let mut plan = content::plan(input, host_state, wanted)?;
-    set_checksums(input, host_state, &mut plan, args, &content)?;
+    set_checksums(input, host_state, &mut plan, args, content)?;
     if dest.ends_with('/') && !is_directory {
         plan.changes.insert(0, directory.make_directory(trimmed));
     }
