@@ -4,6 +4,7 @@ use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::checks::RequiredPort;
 use k3sup_rs_cluster::k3s::diagnose::{diagnose, log_excerpt};
+use k3sup_rs_cluster::k3s::log::SEARCHED_LINES;
 use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{
@@ -12,9 +13,6 @@ use k3sup_rs_distribution::{
 
 use crate::prepare::ReleasePlanner;
 use crate::{config_check, files, network, node};
-
-/// The number of log lines that are searched. K3s logs the cause of a failure long before it exits.
-const SEARCHED_LOG_LINES: u32 = 20_000;
 
 /// The number of log lines that are shown.
 const SHOWN_LOG_LINES: usize = 8;
@@ -73,7 +71,7 @@ impl Provisioner for K3sProvisioner {
     }
 
     fn log_lines(&self) -> u32 {
-        SEARCHED_LOG_LINES
+        SEARCHED_LINES
     }
 
     fn explain_log(&self, service: &str, log: &str) -> Option<String> {
