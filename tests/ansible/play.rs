@@ -219,11 +219,15 @@ fn encrypted_variables_and_no_log_stay_out_of_the_output() {
   tasks:
     - include_vars: second.yml
     - debug: {msg: 'values {{ first_value }} {{ second_value }}'}
-    - {command: 'ls {{ first_value }} {{ second_value }}', ignore_errors: true}
+    - {command: 'ls {{ first_value }} {{ second_value }} {{ users[0].key }}', ignore_errors: true}
     - {debug: {msg: \"{{ lookup('file', 'hidden-name', errors='warn') }}\"}, no_log: true}
 ";
     fs::write(dir.join("secrets.yml"), playbook).unwrap();
-    fs::write(dir.join("first.yml"), seal("first_value: hidden-one\n")).unwrap();
+    fs::write(
+        dir.join("first.yml"),
+        seal("first_value: hidden-one\nusers: [{key: hidden-three}]\n"),
+    )
+    .unwrap();
     fs::write(dir.join("second.yml"), seal("second_value: hidden-two\n")).unwrap();
     fs::write(dir.join("key"), "key\n").unwrap();
     let inventory = lab.inventory_path();
@@ -233,6 +237,20 @@ fn encrypted_variables_and_no_log_stay_out_of_the_output() {
     assert!(text.contains("values ******** ********"), "{text}");
     assert!(text.contains("a lookup has a warning"), "{text}");
     assert!(!text.contains("hidden-"), "{text}");
+}
+
+#[test]
+fn bad_input_after_a_change_does_not_claim_that_nothing_changed() {
+    let lab = lab();
+    for (changed, code) in [(false, 5), (true, 1)] {
+        let playbook = format!(
+            "- hosts: web1\n  tasks: [{{command: 'true', changed_when: {changed}}}]\n\
+             - hosts: web1\n  vars_files: ['{{{{ inventory_hostname }}}}.yml']\n  tasks: [ping: {{}}]\n"
+        );
+        fs::write(lab.dir.path().join("late.yml"), playbook).unwrap();
+        let output = lab.run(["play", "late.yml", "-i", lab.inventory_path(), "--yes"]);
+        assert_eq!(output.status.code(), Some(code), "{}", shown(&output));
+    }
 }
 
 #[test]

@@ -212,7 +212,14 @@ async fn run(mut job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, F
     if let Some(cache) = &mut fact_cache {
         run.load_facts(cache);
     }
-    let result = run.run_playbook(&playbook, &starts).await;
+    let mut result = run.run_playbook(&playbook, &starts).await;
+    // `BadInput` promises that nothing was changed.
+    if let Err(failure @ Failure { code: ExitCode::BadInput, .. }) = &mut result
+        && run.changed
+        && !run.context.options.check
+    {
+        failure.code = ExitCode::Error;
+    }
     if let Some(cache) = &fact_cache {
         run.save_facts(cache);
     }

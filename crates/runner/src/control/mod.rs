@@ -74,9 +74,17 @@ impl ControlMachine {
 fn vault_values(plain: &str) -> Vec<Secret> {
     let file = SourceFile { text: plain.to_owned(), ..SourceFile::default() };
     let vars = read_vars(&file).unwrap_or_default();
-    let values = vars.values().filter_map(Json::as_str).chain([plain]);
+    let (mut values, mut pending) = (vec![plain], vars.values().collect::<Vec<_>>());
+    while let Some(value) = pending.pop() {
+        match value {
+            Json::String(text) => values.push(text),
+            Json::Array(items) => pending.extend(items),
+            Json::Object(entries) => pending.extend(entries.values()),
+            _ => {}
+        }
+    }
     // Commands and lookups drop the line break at the end of a value.
-    values.map(|value| Secret::new(value.trim_end())).collect()
+    values.into_iter().map(|value| Secret::new(value.trim_end())).collect()
 }
 
 impl LookupContext for ControlMachine {
