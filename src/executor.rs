@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+// Calling the library `k3sup_rs` would link its exception tables, which are several MiB.
 fn main() -> ExitCode {
-    ExitCode::from(k3sup_rs::cli::executor())
+    ExitCode::from(k3sup_rs_executor::standalone_main())
 }

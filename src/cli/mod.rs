@@ -233,19 +233,7 @@ fn parse(arguments: &[std::ffi::OsString]) -> Result<clap::ArgMatches, clap::Err
 
 /// Runs the `k3sup-rs-executor` command line and returns its exit code.
 pub fn executor() -> u8 {
-    /// The executor that k3sup-rs copies to hosts and runs there. For internal use only.
-    #[derive(Parser)]
-    enum Executor {
-        /// Serve requests on standard input and output
-        Host(host::Args),
-    }
-    // Keeps the protocol fingerprint, a hash of the protocol's sources, from being optimized out of
-    // the binary.
-    std::hint::black_box(&k3sup_rs_cluster::protocol::PROTOCOL_FINGERPRINT);
-    match Executor::try_parse() {
-        Ok(Executor::Host(args)) => report_result(host::run_without_node(args)),
-        Err(error) => report_usage_error(&error),
-    }
+    k3sup_rs_executor::standalone_main()
 }
 
 /// Prints the failure, if any, and returns the exit code.
@@ -343,12 +331,10 @@ where
         .enable_all()
         .on_thread_park(k3sup_rs_allocator::release_when_idle)
         .build()
-        .map_err(|error| runtime_failure(&error))?
+        .map_err(|error| {
+            Failure::new(ExitCode::Error, format!("cannot start the async runtime: {error}"))
+        })?
         .block_on(future)
-}
-
-fn runtime_failure(error: &std::io::Error) -> Failure {
-    Failure::new(ExitCode::Error, format!("cannot start the async runtime: {error}"))
 }
 
 #[cfg(test)]

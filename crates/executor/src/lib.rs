@@ -21,8 +21,10 @@ mod packages;
 pub mod ports;
 mod serve;
 mod services;
+mod stdio;
 mod users;
 
-pub use node_admin::{NoNode, NodeAdmin};
+pub use node_admin::NodeAdmin;
 pub use serve::{Host, blocking, serve};
+pub use stdio::{serve_stdio, standalone_main};
 pub use users::user_name;

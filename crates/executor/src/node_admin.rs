@@ -34,7 +34,7 @@ pub trait NodeAdmin: Sync {
 /// Refuses every instruction about a node. The control node does not send any to the small
 /// executor that uses this.
 #[derive(Debug)]
-pub struct NoNode;
+pub(crate) struct NoNode;
 
 impl NoNode {
     fn refuse<'a, T: Send + 'a>() -> BoxFuture<'a, HostResult<T>> {
