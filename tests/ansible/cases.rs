@@ -11,15 +11,6 @@ use crate::support::{BINARY, prerequisites};
 /// Names of cases that are known to fail, one per line. The list may only shrink.
 const KNOWN_FAILURES: &str = include_str!("../cases/known-failures.txt");
 
-/// Returns `PATH` with ansible-core in front, whose libraries Python modules import.
-fn path() -> std::ffi::OsString {
-    let ansible = prerequisites::in_target("ansible/bin");
-    prerequisites::file(ansible.join("ansible-playbook"));
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let all = std::iter::once(ansible).chain(std::env::split_paths(&path));
-    std::env::join_paths(all).unwrap()
-}
-
 /// Runs `program` and asserts that it succeeds.
 fn run_checked(program: &str, arguments: &[&str]) {
     assert!(Command::new(program).args(arguments).status().unwrap().success(), "{program} fails");
@@ -35,8 +26,11 @@ fn playbooks_and_inventories_match_ansible() {
     // Some cases depend on file modes, which in a checkout depend on the umask.
     run_checked("chmod", &["-R", "u=rwX,go=rX", all]);
     let script: PathBuf = copy.path().join("run");
-    let output =
-        Command::new(&script).env("PATH", path()).args(["--product", BINARY]).output().unwrap();
+    let output = Command::new(&script)
+        .env("PATH", prerequisites::path_with_ansible())
+        .args(["--product", BINARY])
+        .output()
+        .unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
     let last = stdout.lines().last().unwrap_or_default();

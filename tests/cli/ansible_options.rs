@@ -186,7 +186,9 @@ fn python_modules_use_the_configured_interpreter() {
     let module = "#!/usr/bin/python\nfrom ansible.module_utils.basic import AnsibleModule\n\
                   AnsibleModule({}).exit_json()\n";
     project.write("library/mine.py", module);
-    project.run("play play.yml", 2, &["/missing/python"]);
+    let path = crate::support::prerequisites::path_with_ansible();
+    let path = shell_words::quote(path.to_str().unwrap());
+    project.run(&format!("PATH={path} play play.yml"), 2, &["/missing/python"]);
 }
 
 #[test]

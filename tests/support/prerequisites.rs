@@ -60,3 +60,12 @@ pub fn disposable_machine() {
     );
     root();
 }
+
+/// Returns `PATH` with ansible-core in front, whose libraries Python modules import.
+pub fn path_with_ansible() -> std::ffi::OsString {
+    let ansible = in_target("ansible/bin");
+    file(ansible.join("ansible-playbook"));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let all = std::iter::once(ansible).chain(std::env::split_paths(&path));
+    std::env::join_paths(all).unwrap()
+}

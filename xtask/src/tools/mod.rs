@@ -165,6 +165,8 @@ fn patroni(sh: &Shell) -> Result<PathBuf> {
 /// The audit reads the documentation of collections. They are installed apart, so that the other
 /// tests show what works with ansible-core alone.
 fn ansible(sh: &Shell) -> Result<PathBuf> {
+    // Some cases run these on the host.
+    apt::provide(sh, &[("unzip", "unzip"), ("file", "file"), ("lsattr", "e2fsprogs")])?;
     let bin = python::venv(sh, &target_dir(sh, "ansible")?, &[ANSIBLE_CORE])?;
     let collections = target_dir(sh, "ansible-collections")?;
     if !collections.join("ansible_collections").exists() {
