@@ -268,6 +268,10 @@ fn lookups_with_side_effects_run_only_when_their_task_does() {
         - debug: {msg: "{{ lookup('pipe', 'echo skipped >> calls', errors='ignore') }}"}
         - debug: {msg: "{{ lookup('password', 'generated') }}"}
         - debug: {msg: "{{ lookup('file', 'absent', errors='warn') }}"}
+- hosts: localhost
+  tasks:
+    - set_fact: {password: "{{ lookup('password', playbook_dir ~ '/written') }}"}
+    - {stat: {path: "{{ playbook_dir }}/written"}, register: file, failed_when: not file.stat.exists}
 "#;
     fs::write(dir.join("lookups.yml"), playbook).unwrap();
     let output = lab.run(["play", "lookups.yml", "-i", lab.inventory_path()]);

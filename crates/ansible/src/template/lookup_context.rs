@@ -106,6 +106,11 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
         Vec::new()
     }
 
+    /// Returns whether a lookup has written a file or run a command since the last call.
+    fn take_side_effects(&self) -> bool {
+        false
+    }
+
     /// Returns the value and the origin of the Ansible setting `name`, or `None` if it is unknown.
     fn setting(&self, name: &str) -> Result<Option<(Json, String)>, String> {
         Err(format!("cannot read `{name}`: this template has no access to Ansible's settings"))

@@ -11,6 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use chrono::{DateTime, FixedOffset, Local, Utc};
 use k3sup_rs_ansible::config::Config;
@@ -40,6 +41,8 @@ pub struct ControlMachine {
     vault_values: Mutex<Vec<Secret>>,
     config: OnceLock<Result<Config, String>>,
     warnings: Mutex<Warnings>,
+    /// Whether a lookup may have changed files since the run last asked.
+    has_side_effects: AtomicBool,
 }
 
 /// The distinct warnings of lookups, and how many of them have been reported.
@@ -62,6 +65,7 @@ impl ControlMachine {
             vault_values: Mutex::default(),
             config: OnceLock::new(),
             warnings: Mutex::default(),
+            has_side_effects: AtomicBool::new(false),
         }
     }
 
@@ -128,6 +132,10 @@ impl LookupContext for ControlMachine {
     fn take_warnings(&self) -> Vec<String> {
         let Warnings { messages, reported } = &mut *self.warnings.lock();
         messages.iter().skip(std::mem::replace(reported, messages.len())).cloned().collect()
+    }
+
+    fn take_side_effects(&self) -> bool {
+        self.has_side_effects.swap(false, Ordering::Relaxed)
     }
 
     fn setting(&self, name: &str) -> Result<Option<(Json, String)>, String> {
@@ -202,6 +210,7 @@ impl LookupContext for ControlMachine {
     }
 
     fn write(&self, path: &Path, text: &str) -> Result<(), String> {
+        self.has_side_effects.store(true, Ordering::Relaxed);
         let path = self.resolve_path(path);
         let describe_error = |error: std::io::Error| format!("{}: {error}", path.display());
         if let Some(directory) = path.parent() {
@@ -224,6 +233,7 @@ impl LookupContext for ControlMachine {
     }
 
     fn run(&self, command: &str) -> Result<String, String> {
+        self.has_side_effects.store(true, Ordering::Relaxed);
         let output = Command::new("/bin/sh")
             .args(["-c", command])
             .current_dir(&self.directory)

@@ -29,6 +29,11 @@ impl HostRun {
 impl Run<'_> {
     /// Invalidates the observations of hosts that `step` may have changed indirectly.
     pub(crate) fn invalidate_other_hosts(&mut self, step: &TaskStep) {
+        if self.context.control_node.as_ref().is_some_and(|node| node.take_side_effects()) {
+            let hosts = self.hosts.iter_mut();
+            let local = hosts.filter(|host| is_local_host(&host.fleet.connection_vars()));
+            local.for_each(HostRun::invalidate_files);
+        }
         let mut changes_by_machine: HashMap<Option<String>, Vec<(usize, Vec<Change>)>> =
             HashMap::new();
         let mut may_affect_any_host = matches!(step.task.module.name, "pause" | "wait_for");
