@@ -164,6 +164,7 @@ const IN_A_CONTAINER: &str = r#"
 
 #[test]
 fn a_new_container_gets_the_small_executor_until_it_needs_the_full_binary() {
+    let _local_host = support::reserve_local_host();
     let lab = Lab::new(0, 0);
     let at = |name: &str| lab.dir.path().join(name);
     fs::write(at("hosts.ini"), "box ansible_connection=docker ansible_user=app\n").unwrap();
@@ -255,6 +256,7 @@ fn bad_input_after_a_change_does_not_claim_that_nothing_changed() {
 
 #[test]
 fn lookups_with_side_effects_run_only_when_their_task_does() {
+    let _local_host = support::reserve_local_host();
     let lab = lab();
     let dir = lab.dir.path();
     let playbook = r#"

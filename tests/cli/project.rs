@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::support::{BINARY, shown};
+use crate::support::{BINARY, reserve_local_host, shown};
 
 /// A working directory that is also the home directory.
 pub(super) struct Project(tempfile::TempDir);
@@ -33,6 +33,7 @@ impl Project {
     pub(super) fn run(&self, line: &str, code: i32, expected: &[&str]) -> String {
         let words = shell_words::split(line).unwrap();
         let variables: Vec<_> = words.iter().map_while(|word| word.split_once('=')).collect();
+        let _local_host = reserve_local_host();
         let output = Command::new(BINARY)
             .args(&words[variables.len()..])
             .current_dir(self.0.path())

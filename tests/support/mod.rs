@@ -47,6 +47,15 @@ pub const BINARY: &str = match option_env!("K3SUP_TEST_PROGRAM") {
     None => env!("CARGO_BIN_EXE_k3sup-rs"),
 };
 
+/// Waits until no other test runs a play on this machine itself, and excludes others until the
+/// result is dropped. All plays that root runs on a machine share one operator lock.
+pub fn reserve_local_host() -> std::fs::File {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("local-host.lock");
+    let file = std::fs::File::create(path).expect("a lock file");
+    file.lock().expect("the lock");
+    file
+}
+
 /// A lab with its own state directories and loopback subnet, removed when dropped.
 pub struct Lab {
     /// The directory for all files of the test.

@@ -264,6 +264,7 @@ fn the_command_line_follows_the_configuration() {
 async fn a_run_continues_after_a_dropped_connection() {
     let sshd = Sshd::start("");
     prerequisites::disposable_machine();
+    let _local_host = crate::support::reserve_local_host();
     let (port, cut) = start_proxy(sshd.port).await;
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name);

@@ -300,6 +300,7 @@ const NO_ROOT: &str = r#"
 #[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
 fn plays_log_in_and_work_as_the_users_that_they_name() {
     prerequisites::program("sudo");
+    let _local_host = crate::support::reserve_local_host();
     let (sshd, second, first) = (Sshd::start(""), TestUser::new(), TestUser::new());
     first.set_sudo_rules("WHO ALL=(ALL) NOPASSWD: ALL");
     let lab = crate::support::Lab::new(0, 0);
