@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::k3s::installed::K3sInstallation;
 use crate::profile::Profile;
-use crate::protocol::Facts;
+use crate::protocol::{Facts, KubernetesApi};
 
 /// The distribution to provision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +119,14 @@ impl Layout {
         self
     }
 
+    /// Returns the path of the administrator's kubeconfig on a server of `distribution`.
+    pub fn admin_kubeconfig(&self, distribution: Distribution) -> String {
+        match distribution {
+            Distribution::Embedded => format!("{}/kubernetes/admin.kubeconfig", self.data_dir),
+            Distribution::K3s => format!("{}/k3s.yaml", self.config_dir),
+        }
+    }
+
     /// Returns the parameters for querying the K3s node `name` with the credentials on its own
     /// disk.
     pub fn k3s_node(&self, role: Role, name: &str) -> K3sNode {
@@ -127,7 +135,7 @@ impl Layout {
             binary: self.binary.clone(),
             data_dir: self.data_dir.clone(),
             kubeconfig: if is_server {
-                format!("{}/k3s.yaml", self.config_dir)
+                self.admin_kubeconfig(Distribution::K3s)
             } else {
                 format!("{}/agent/kubelet.kubeconfig", self.data_dir)
             },
@@ -168,6 +176,13 @@ pub struct K3sNode {
     pub has_kubelet: bool,
     /// The components that the node runs, if it is a server.
     pub duties: ServerComponents,
+}
+
+impl K3sNode {
+    /// Returns the node's access to the Kubernetes API.
+    pub fn api(&self) -> KubernetesApi {
+        KubernetesApi { kubeconfig: self.kubeconfig.clone(), k3s: Some(self.binary.clone()) }
+    }
 }
 
 /// The components that a K3s server runs: both, unless the cluster has dedicated servers for each.

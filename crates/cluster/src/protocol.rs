@@ -9,6 +9,7 @@ mod answers;
 pub mod error;
 mod files;
 mod http;
+mod kubernetes;
 mod machine;
 mod mark;
 mod measure;
@@ -23,6 +24,11 @@ pub use answers::{
 use bytes::Bytes;
 pub use files::PathDetails;
 pub use http::{DownloadTarget, HostHttpResponse, HttpRequest};
+pub use kubernetes::{
+    API_WAIT_MS, ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb,
+    DrainOptions, KubernetesApi, Maintenance, MaintenancePlan, Manifest, NodeMetadata,
+    ObjectChange, ObjectChangeKind,
+};
 pub use machine::{MachineFacts, Mount, Nic, NicAddress};
 pub use mark::{PROTOCOL_FINGERPRINT, has_protocol_fingerprint};
 pub use measure::{
@@ -32,7 +38,7 @@ pub use measure::{
 pub use parts::{FileContent, LockHolder, PackageAction, SecretText, ServiceAction};
 pub use pods::{POD_PROBES_AT_ONCE, PodProbe};
 use serde::{Deserialize, Serialize};
-pub use store::{StoreEndpoint, StoreMaintenance, StoreStatus};
+pub use store::{StoreEndpoint, StoreMaintenance, StorePage, StoreStatus};
 
 use crate::layout::K3sNode;
 
@@ -40,7 +46,7 @@ use crate::layout::K3sNode;
 pub const COMMAND: [&str; 2] = ["host", "--marker"];
 
 /// Version of this protocol; the executor refuses any other.
-pub const PROTOCOL_VERSION: u32 = 6;
+pub const PROTOCOL_VERSION: u32 = 7;
 
 /// One message to the executor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -304,6 +310,23 @@ pub enum Read {
         path: String,
         /// Follow a final symbolic link.
         follow: bool,
+    },
+    /// A question to the Kubernetes API: [`ReadResult::Kubernetes`], unless the query names another
+    /// result.
+    Kubernetes {
+        /// The host's access to the API.
+        api: KubernetesApi,
+        /// The question.
+        query: ApiQuery,
+    },
+    /// The next keys of the host's member of the store, with their values: [`ReadResult::StorePage`].
+    StorePage {
+        /// The member.
+        endpoint: StoreEndpoint,
+        /// The first key.
+        start: Bytes,
+        /// The revision; 0 is the newest one.
+        revision: i64,
     },
 }
 
@@ -596,4 +619,11 @@ pub enum Change {
     /// Apply this [`Change::PutFile`], and overwrite the file in place if it cannot be replaced: it
     /// is a mount point, or its directory is not writable. Readers may then see a partial file.
     PutFileOrOverwrite(Box<Change>),
+    /// Change objects through the Kubernetes API: [`ChangeResult::Kubernetes`].
+    Kubernetes {
+        /// The host's access to the API.
+        api: KubernetesApi,
+        /// The change.
+        action: ApiAction,
+    },
 }

@@ -80,6 +80,23 @@ pub struct ClusterView {
     /// The snapshot status of each server that reported one.
     #[serde(default)]
     pub snapshots: Vec<ServerSnapshotStatus>,
+    /// The Kubernetes components of the responding node, if it is a built-in node that runs any.
+    pub kubernetes: Option<KubernetesView>,
+}
+
+/// The Kubernetes components of one built-in node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct KubernetesView {
+    /// The version of the components; empty until the node has read it.
+    pub version: String,
+    /// The first component that is not healthy, and why.
+    pub problem: Option<String>,
+    /// The network of the pods; empty on an agent.
+    pub cluster_cidr: String,
+    /// The network of the Services; empty on an agent.
+    pub service_cidr: String,
 }
 
 /// A member of the store.

@@ -31,6 +31,9 @@ pub const PEER_PORT: u16 = 2380;
 /// The agent's local load balancer: K3s's `--lb-server-port`.
 pub const AGENT_LB_PORT: u16 = 6444;
 
+/// The port of kube-apiserver itself, behind a built-in server's supervisor.
+pub const API_SERVER_PORT: u16 = 6444;
+
 /// The kubelet on a K3s node.
 pub const KUBELET_PORT: u16 = 10250;
 

@@ -106,6 +106,8 @@ impl Host {
             | Read::K3sStoreHash { .. }
             | Read::StoreHash { .. }
             | Read::K3sTokenHash { .. }
+            | Read::Kubernetes { .. }
+            | Read::StorePage { .. }
             | Read::K3sSandboxFailures { .. } => node.read(read).await,
             Read::Measure(what) => measure(what, self, node).await.map(ReadResult::Measured),
             Read::Glob { pattern } => blocking(move || files::glob(&pattern))
@@ -198,6 +200,7 @@ impl Host {
             | Change::HandOverK3s { .. }
             | Change::RotateK3sToken { .. }
             | Change::ProbeK3sPods { .. }
+            | Change::Kubernetes { .. }
             | Change::MakeK3sAuthorities { .. }
             | Change::MaintainStore { .. }
             | Change::SaveK3sSnapshot { .. }

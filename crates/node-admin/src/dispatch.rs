@@ -6,10 +6,12 @@ use k3sup_rs_builtin::host as builtin;
 use k3sup_rs_cluster::k3s::log::relevant_lines;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, HostError, MeasureRequest, MeasureResult, Read, ReadResult, ServiceAction,
+    ApiError, Change, ChangeResult, HostError, KubernetesApi, MeasureRequest, MeasureResult, Read,
+    ReadResult, ServiceAction,
 };
 use k3sup_rs_executor::{Host, NodeAdmin, blocking};
 use k3sup_rs_k3s::host as k3s;
+use k3sup_rs_kube::{Client, LocalTransport};
 
 use crate::measure::{certificates, metrics};
 use crate::{maintenance, profile, snapshots};
@@ -86,8 +88,22 @@ async fn read(read: Read) -> HostResult<ReadResult> {
         Read::K3sSandboxFailures { node } => {
             Ok(ReadResult::Names(k3s::pods::sandbox_failures(&node).await))
         }
+        Read::Kubernetes { api, query } => k3sup_rs_kube::answer(&kubernetes_client(&api), query)
+            .await
+            .map_err(|error| api_error(&error)),
+        Read::StorePage { endpoint, start, revision } => {
+            maintenance::page(&endpoint, start, revision).await.map(ReadResult::StorePage)
+        }
         _ => Err(misrouted_error()),
     }
+}
+
+fn kubernetes_client(api: &KubernetesApi) -> Client {
+    Client::new(LocalTransport::open(api))
+}
+
+fn api_error(error: &ApiError) -> HostError {
+    HostError::other(error.to_string())
 }
 
 async fn measure(host: &Host, request: MeasureRequest) -> HostResult<MeasureResult> {
@@ -148,6 +164,10 @@ async fn apply(host: &Host, change: Change) -> HostResult<ChangeResult> {
         }
         Change::DeleteK3sSnapshot { node, name } => {
             k3s::snapshots::delete(host.lab_root(), &node, &name).await?;
+        }
+        Change::Kubernetes { api, action } => {
+            let answer = k3sup_rs_kube::perform(&kubernetes_client(&api), action).await;
+            return answer.map(ChangeResult::Kubernetes).map_err(|error| api_error(&error));
         }
         _ => return Err(misrouted_error()),
     }

@@ -3,10 +3,11 @@
 use std::error::Error as _;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use k3sup_rs_cluster::checks::counters;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    HostError, MetricsSource, StoreEndpoint, StoreMaintenance, StoreStatus,
+    HostError, MetricsSource, StoreEndpoint, StoreMaintenance, StorePage, StoreStatus,
 };
 use k3sup_rs_core::limits::CLIENT_PORT;
 use k3sup_rs_store::rpc::client::{Client, connect};
@@ -27,6 +28,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for one attempt at compaction or defragmentation.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// The number of keys that are requested for one page.
+const PAGE_KEYS: i64 = 500;
+
+/// The size after which a page ends, in bytes. It keeps a page of large values within one frame.
+const PAGE_BYTES: usize = 16 * 1024 * 1024;
 
 /// The lifetime of the lease that tests whether writes succeed.
 const PROBE_LEASE_S: i64 = 5;
@@ -63,6 +70,36 @@ pub(crate) async fn status(endpoint: &StoreEndpoint) -> HostResult<StoreStatus> 
         is_corrupt: has_alarm("CORRUPT"),
         voters,
     })
+}
+
+/// Handles [`k3sup_rs_cluster::protocol::Read::StorePage`].
+pub(crate) async fn page(
+    endpoint: &StoreEndpoint,
+    start: Bytes,
+    revision: i64,
+) -> HostResult<StorePage> {
+    // An end of one zero byte selects all following keys.
+    let (key, range_end) = (start, Bytes::from_static(&[0]));
+    let request =
+        pb::RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..Default::default() };
+    let query = |mut client: Client| {
+        let request = request.clone();
+        async move { Ok(client.kv.range(request).await?.into_inner()) }
+    };
+    let response = retry(endpoint, "read the store's keys", REQUEST_TIMEOUT, query).await?;
+    let revision =
+        if revision == 0 { response.header.unwrap_or_default().revision } else { revision };
+    let mut page = StorePage { revision, pairs: Vec::new(), has_more: response.more };
+    let mut bytes = 0;
+    for pair in response.kvs {
+        if bytes > PAGE_BYTES {
+            page.has_more = true;
+            break;
+        }
+        bytes += pair.key.len() + pair.value.len();
+        page.pairs.push((pair.key, pair.value));
+    }
+    Ok(page)
 }
 
 /// Returns the quota of an etcd before 3.6, whose status lacks it.

@@ -397,7 +397,7 @@ fn read_timeout(read: &Read) -> Duration {
         | Read::Ready { timeout_ms, .. }
         | Read::K3sReady { timeout_ms, .. }
         | Read::Idle { timeout_ms } => Duration::from_millis(*timeout_ms),
-        Read::Snapshot { .. } => STORE_TIMEOUT,
+        Read::Snapshot { .. } | Read::Kubernetes { .. } | Read::StorePage { .. } => STORE_TIMEOUT,
         _ => Duration::ZERO,
     }
 }
@@ -417,6 +417,7 @@ fn change_timeout(change: &Change) -> Duration {
             let rounds = targets.len().div_ceil(k3sup_rs_cluster::protocol::POD_PROBES_AT_ONCE);
             Duration::from_millis(timeout_ms.saturating_mul(rounds as u64))
         }
+        Change::Kubernetes { action, .. } => Duration::from_millis(action.wait_ms()),
         // The package lists may have to be updated between two attempts.
         Change::Packages { .. } => Duration::from_millis(3 * PACKAGES_TIMEOUT_MS),
         _ => Duration::ZERO,

@@ -31,6 +31,9 @@ pub fn affects(change: &Change, read: &Read) -> bool {
         Change::Service { .. } => is_volatile(read) || reads_files(read),
         Change::ReloadUnits => matches!(read, Read::Service { .. }),
         Change::ProbeK3sPods { .. } => matches!(read, Read::K3sSandboxFailures { .. }),
+        Change::Kubernetes { .. } => {
+            matches!(read, Read::Kubernetes { .. } | Read::K3sCluster { .. } | Read::Command(_))
+        }
         Change::MakeK3sAuthorities { .. }
         | Change::SaveK3sSnapshot { .. }
         | Change::DeleteK3sSnapshot { .. } => reads_files(read),
@@ -49,6 +52,7 @@ pub fn affects(change: &Change, read: &Read) -> bool {
                 | Read::Ready { .. }
                 | Read::K3sCluster { .. }
                 | Read::K3sReady { .. }
+                | Read::Kubernetes { .. }
                 | Read::Command(_)
         ),
     }
@@ -71,6 +75,7 @@ pub fn is_volatile(read: &Read) -> bool {
             | Read::K3sReady { .. }
             | Read::K3sSandboxFailures { .. }
             | Read::K3sTokenHash { .. }
+            | Read::Kubernetes { .. }
             | Read::Command(_)
     )
 }
@@ -103,6 +108,7 @@ pub fn is_cheap(read: &Read) -> bool {
             | Read::Glob { .. }
             | Read::Http(_)
             | Read::K3sSandboxFailures { .. }
+            | Read::Kubernetes { .. }
             | Read::TcpText { .. }
             | Read::Tree { .. }
     )

@@ -1,6 +1,6 @@
 //! Human-readable descriptions of changes, without secrets.
 
-use k3sup_rs_cluster::protocol::{Change, FileContent, PackageAction};
+use k3sup_rs_cluster::protocol::{ApiAction, Change, FileContent, PackageAction};
 
 /// Describes `change` as a verb phrase that can follow "would".
 pub fn describe(change: &Change) -> String {
@@ -50,11 +50,30 @@ pub fn describe(change: &Change) -> String {
         Change::HandOver { .. } | Change::HandOverK3s { .. } => "transfer leadership".to_owned(),
         Change::RotateK3sToken { .. } => "rotate the cluster token".to_owned(),
         Change::ProbeK3sPods { targets, .. } => format!("start a pod on {}", targets.join(", ")),
+        Change::Kubernetes { action, .. } => describe_api_action(action),
         Change::MakeK3sAuthorities { path, .. } => format!("generate new CAs in {path}"),
         Change::SaveK3sSnapshot { base, .. } => format!("save the snapshot {base}"),
         Change::DeleteK3sSnapshot { name, .. } => format!("delete the local snapshot {name}"),
         Change::MaintainStore { .. } => "free space in the store".to_owned(),
         Change::Lock { path, .. } => format!("take the lock {path}"),
         Change::Unlock { path, .. } => format!("release the lock {path}"),
+    }
+}
+
+fn describe_api_action(action: &ApiAction) -> String {
+    match action {
+        ApiAction::Send(request) => format!("write {}", request.path),
+        ApiAction::StartMaintenance(maintenance) if maintenance.drain.is_some() => {
+            format!("drain the node {}", maintenance.node)
+        }
+        ApiAction::StartMaintenance(maintenance) => {
+            format!("record the ready pods of the node {}", maintenance.node)
+        }
+        ApiAction::FinishMaintenance { node, .. } => format!("return the node {node} to service"),
+        ApiAction::SetNodeMetadata(_) => "set the labels and taints of nodes".to_owned(),
+        ApiAction::ApplyManifests { .. } => "apply the manifests".to_owned(),
+        ApiAction::Delete(path) => format!("delete {path}"),
+        ApiAction::ProbePods { nodes, .. } => format!("start a pod on {}", nodes.join(", ")),
+        _ => "change Kubernetes objects".to_owned(),
     }
 }

@@ -57,6 +57,13 @@ checks! {
     Quota "quota" "a store at its quota raises the alarm NOSPACE and refuses all writes";
     Snapshots "snapshots" "when a quorum of disks is lost, only a snapshot can recover the cluster";
     Certificates "certificates" "when a certificate expires, clients that verify it can no longer connect to the node";
+    Kubernetes "kubernetes" "a node runs pods only while its Kubernetes components are healthy and it is schedulable";
+    Workloads "workloads" "Kubernetes takes five minutes to replace the pods of a dead node, and a Service without \
+         another pod is down until then";
+    Volumes "volumes" "a pod cannot move away from a volume that is on one node";
+    Dns "dns" "nearly every application resolves names, so an outage of the cluster's DNS affects all of them";
+    Endpoint "endpoint" "clients that know only one server lose the cluster with it";
+    PodNetwork "pod-network" "nodes are Ready even if their pods cannot reach each other";
 }
 
 impl Serialize for Check {

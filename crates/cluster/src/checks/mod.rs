@@ -21,6 +21,7 @@ mod snapshots;
 mod store;
 mod symptoms;
 mod text;
+pub mod workloads;
 
 pub use cluster_facts::{
     ClockOffset, ClusterFacts, HostObservation, PortObservation, ProbeObservation, SpaceObservation,

@@ -8,13 +8,27 @@ use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
 use crate::k3s::log::failure_message;
 use crate::layout::Role;
 
-/// Returns one finding for each reachable host that should run a node.
+/// Returns the findings for each reachable host that should run a node.
 pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     let has_node = |host: &&HostObservation| {
         matches!(host.role, Some(Role::Server | Role::Agent)) && host.lost.is_none()
     };
     let hosts = cluster.hosts.iter().filter(has_node);
-    hosts.map(|host| check_node(cluster, host, symptoms).for_host(&host.name)).collect()
+    let check_host = |host: &HostObservation| {
+        let findings = [Some(check_node(cluster, host, symptoms)), check_components(cluster, host)];
+        findings.map(|finding| finding.map(|finding| finding.for_host(&host.name)))
+    };
+    hosts.flat_map(check_host).flatten().collect()
+}
+
+/// Checks the Kubernetes components of a built-in node.
+fn check_components(cluster: &ClusterFacts, host: &HostObservation) -> Option<Finding> {
+    let kubernetes = host.view.as_ref()?.kubernetes.as_ref()?;
+    Some(match &kubernetes.problem {
+        None => Finding::passed(Check::Kubernetes, &kubernetes.version),
+        Some(problem) => Finding::failure(Check::Kubernetes, "unhealthy", problem)
+            .with_action(troubleshooting_action(cluster, host)),
+    })
 }
 
 fn check_node(cluster: &ClusterFacts, host: &HostObservation, symptoms: &Symptoms<'_>) -> Finding {

@@ -70,6 +70,10 @@ pub enum ReadResult {
     Http(HostHttpResponse),
     /// The result of [`Read::Details`]; `None` if the path does not exist.
     Details(Option<super::PathDetails>),
+    /// The result of [`super::Read::Kubernetes`].
+    Kubernetes(super::ApiAnswer),
+    /// The result of [`super::Read::StorePage`].
+    StorePage(super::StorePage),
 }
 
 /// Operating system, hardware, addresses and clock of a host.
@@ -292,6 +296,8 @@ pub enum ChangeResult {
     PodProbes(Vec<(String, super::PodProbe)>),
     /// The result of [`Change::Inspect`]; `None` if the path does not exist.
     Path(Option<Box<PathFacts>>),
+    /// The result of [`Change::Kubernetes`].
+    Kubernetes(super::ApiAnswer),
 }
 
 /// A snapshot that K3s has saved.

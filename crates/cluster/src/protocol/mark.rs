@@ -12,12 +12,13 @@ const _: fn(CertificateView) -> (String, String, String, u64) =
     };
 
 /// The sources that determine the message format.
-const SOURCES: [&[u8]; 16] = [
+const SOURCES: [&[u8]; 17] = [
     env!("CARGO_PKG_VERSION").as_bytes(),
     include_bytes!("../protocol.rs"),
     include_bytes!("answers.rs"),
     include_bytes!("files.rs"),
     include_bytes!("http.rs"),
+    include_bytes!("kubernetes.rs"),
     include_bytes!("machine.rs"),
     include_bytes!("mark.rs"),
     include_bytes!("measure.rs"),

@@ -54,3 +54,21 @@ pub struct StoreStatus {
     /// The IDs and names of the voting members; empty on a learner.
     pub voters: Vec<(u64, String)>,
 }
+
+/// Consecutive keys of a store.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorePage {
+    /// The revision at which the keys were read.
+    pub revision: i64,
+    /// The keys with their values.
+    pub pairs: Vec<(bytes::Bytes, bytes::Bytes)>,
+    /// Whether more keys follow.
+    pub has_more: bool,
+}
+
+impl std::fmt::Debug for StorePage {
+    /// Leaves out the values, which may be Secrets.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} keys at revision {}", self.pairs.len(), self.revision)
+    }
+}

@@ -19,7 +19,7 @@ impl Version {
     }
 
     /// Returns the major and minor version.
-    pub(super) const fn major_minor(self) -> (u64, u64) {
+    pub const fn major_minor(self) -> (u64, u64) {
         (self.0, self.1)
     }
 

@@ -73,6 +73,13 @@ impl CertificateInfo {
     }
 }
 
+/// Returns all organizations in the subject of a DER certificate, which Kubernetes reads as groups.
+pub fn organizations(der: &[u8]) -> Vec<String> {
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return Vec::new() };
+    let values = certificate.subject().iter_organization();
+    values.filter_map(|value| value.as_str().ok().map(str::to_owned)).collect()
+}
+
 /// Returns the DER encoding of the first certificate in a PEM string.
 pub fn first_der(pem: &str) -> Result<Vec<u8>, PkiError> {
     let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes())

@@ -9,6 +9,7 @@ use rustls::{CertificateError, Error, SupportedCipherSuite};
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
 use super::PkiError;
+use super::inspect::CertificateInfo;
 
 /// The restrictions of a server. The default restricts nothing.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -17,6 +18,8 @@ pub struct ServerPolicy {
     pub cipher_suites: Option<Vec<SupportedCipherSuite>>,
     /// A client certificate must be valid for one of these names, unless there are none.
     pub allowed_names: Vec<ServerName<'static>>,
+    /// A client certificate must have one of these organizations, unless there are none.
+    pub allowed_organizations: Vec<String>,
     /// The file with the revocation list. As in etcd, it is read for each connection, so that a
     /// revocation takes effect at once.
     pub revocation_list: Option<PathBuf>,
@@ -33,6 +36,12 @@ impl ServerPolicy {
             let is_valid_for = |name| rustls::client::verify_server_name(&parsed, name).is_ok();
             if !self.allowed_names.iter().any(is_valid_for) {
                 return Err(CertificateError::NotValidForName.into());
+            }
+        }
+        if let (Some(own), [_, ..]) = (chain.first(), self.allowed_organizations.as_slice()) {
+            let info = CertificateInfo::from_der(own).map_err(|_| CertificateError::BadEncoding)?;
+            if !self.allowed_organizations.contains(&info.organization) {
+                return Err(CertificateError::ApplicationVerificationFailure.into());
             }
         }
         let Some(path) = &self.revocation_list else { return Ok(()) };

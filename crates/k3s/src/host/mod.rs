@@ -5,7 +5,6 @@
 //! credentials that K3s stores there, and the store with the certificates of K3s's API server. No
 //! credentials are created and nothing is left behind.
 
-mod api;
 pub mod authorities;
 mod disk;
 pub mod pods;
@@ -22,15 +21,12 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 pub use disk::disk;
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{CommandSpec, HostError, ServiceAction};
+use k3sup_rs_cluster::protocol::{HostError, ServiceAction};
 use k3sup_rs_cluster::restore::LogEnd;
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_executor::commands;
+use k3sup_rs_kube::{Client, LocalTransport};
 use serde_json::Value as Json;
 pub use store::tls_files as store_tls_files;
-
-/// The timeout for one API request, in milliseconds. It allows for a slow process start.
-const REQUEST_TIMEOUT_MS: u64 = 30_000;
 
 /// The interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -165,56 +161,23 @@ async fn all_nodes(node: &K3sNode) -> Result<Vec<Json>, String> {
     }
 }
 
+/// Returns a client with the credentials of `node`.
+fn client(node: &K3sNode) -> Client {
+    Client::new(LocalTransport::open(&node.api()))
+}
+
 /// Sends a GET request to the API server on this host.
 async fn api_get(node: &K3sNode, path: &str) -> Result<Json, String> {
-    api::get(node, path).await
+    client(node).get(path).await.map_err(|error| error.to_string())
 }
 
-async fn kubectl(node: &K3sNode, args: &[&str]) -> Result<String, String> {
-    kubectl_with_input(node, args, None).await
-}
-
-async fn kubectl_with_input(
-    node: &K3sNode,
-    args: &[&str],
-    stdin: Option<bytes::Bytes>,
-) -> Result<String, String> {
-    for required_file in [&node.binary, &node.kubeconfig] {
-        if !std::path::Path::new(required_file).exists() {
-            return Err(format!("{required_file} does not exist"));
-        }
-    }
-    // Without `--cache-dir`, kubectl leaves its discovery cache in the home directory, even after a
-    // single call.
-    let base_argv = [
-        &node.binary,
-        "kubectl",
-        "--kubeconfig",
-        &node.kubeconfig,
-        "--request-timeout=10s",
-        "--cache-dir=/dev/null",
-    ];
-    let argv = base_argv.iter().chain(args).map(ToString::to_string).collect();
-    let spec =
-        CommandSpec { argv, stdin, timeout_ms: REQUEST_TIMEOUT_MS, ..CommandSpec::default() };
-    let output = commands::run(&spec).await.map_err(|error| error.message)?;
-    if output.status == 0 && !output.timed_out && !output.truncated {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    let stderr = stderr.trim().lines().next_back().unwrap_or_default();
-    Err(match (output.timed_out, output.truncated, stderr) {
-        (true, ..) => "the request to the API server timed out".to_owned(),
-        (_, true, _) => "the response from the API server is too large".to_owned(),
-        (.., "") => format!("kubectl exited with status {}", output.status),
-        (.., stderr) => stderr.to_owned(),
-    })
-}
-
-/// Retries an idempotent `kubectl` command until it succeeds. If the removed member was the leader,
-/// the API is unavailable until a new leader is elected.
-async fn kubectl_with_retry(node: &K3sNode, args: &[&str]) -> Result<(), String> {
-    poll_until(REMOVAL_TIME, || async { kubectl(node, args).await.map(|_| true) }).await.map(drop)
+/// Deletes the object at `path`, with retries. If the removed member was the leader, the API is
+/// unavailable until a new leader is elected.
+async fn delete_with_retry(node: &K3sNode, path: &str) -> Result<(), String> {
+    let delete = || async {
+        client(node).delete(path).await.map(|()| true).map_err(|error| error.to_string())
+    };
+    poll_until(REMOVAL_TIME, delete).await.map(drop)
 }
 
 /// Removes the named member and its node. K3s removes a member when its node is deleted. A missing
@@ -228,13 +191,11 @@ pub async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
         return remove_from_store(node, member).await.map_err(to_host_error);
     };
     // A K3s finalizer holds the node until its member is removed.
-    let delete = ["delete", "node", name, "--ignore-not-found", "--wait=false"];
-    kubectl_with_retry(node, &delete).await.map_err(to_host_error)?;
+    delete_with_retry(node, &format!("/api/v1/nodes/{name}")).await.map_err(to_host_error)?;
     // Newer K3s releases delete this secret with the node. A reinstalled node has a different
     // password.
-    let secret = format!("{name}.node-password.k3s");
-    let delete_secret = ["-n", "kube-system", "delete", "secret", &secret, "--ignore-not-found"];
-    kubectl_with_retry(node, &delete_secret).await.map_err(to_host_error)?;
+    let secret = format!("/api/v1/namespaces/kube-system/secrets/{name}.node-password.k3s");
+    delete_with_retry(node, &secret).await.map_err(to_host_error)?;
     let removal =
         poll_until(REMOVAL_TIME, || async { Ok(find_member_id(node, member).await?.is_none()) });
     if !removal.await.map_err(to_host_error)? {

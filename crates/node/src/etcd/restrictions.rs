@@ -51,6 +51,7 @@ pub(super) fn policy(
     let policy = ServerPolicy {
         cipher_suites: cipher_suites(values, tls.versions)?,
         allowed_names: values.list(&names_flag).into_iter().map(parse).collect::<Result<_, _>>()?,
+        allowed_organizations: Vec::new(),
         revocation_list: values.path(&list_flag),
     };
     if !policy.allowed_names.is_empty() && !tls.allowed_cn.is_empty() {

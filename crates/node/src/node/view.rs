@@ -49,6 +49,7 @@ pub(crate) async fn without_nodes(context: &ServerContext) -> ClusterView {
         certificates: context.keys.tree().views(),
         alarms: alarms.collect(),
         snapshots,
+        kubernetes: None,
     }
 }
 

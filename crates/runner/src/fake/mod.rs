@@ -8,6 +8,7 @@
     reason = "in a test fake, simplicity matters more than speed"
 )]
 
+mod kubernetes;
 mod node;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -187,6 +188,7 @@ impl FakeWorld {
             }
             Read::K3sDisk { .. } => ReadResult::Disk(None),
             Read::K3sSandboxFailures { .. } => ReadResult::Names(None),
+            Read::Kubernetes { query, .. } => kubernetes::answer(query),
             Read::K3sCluster { .. } => ReadResult::Cluster(None),
             Read::K3sReady { .. } => ReadResult::Ready(Err("the fakes run no K3s".to_owned())),
             Read::Disk { .. } => ReadResult::Disk(host.disk.as_ref().and_then(FakeDisk::view)),
@@ -216,6 +218,9 @@ impl FakeWorld {
                 ReadResult::Names(Some(names.collect()))
             }
             Read::Details { .. } => ReadResult::Details(None),
+            Read::StorePage { .. } => {
+                ReadResult::StorePage(k3sup_rs_cluster::protocol::StorePage::default())
+            }
             Read::Tree { .. } => ReadResult::Tree(None),
             Read::K3sTokenHash { .. } | Read::Digest { .. } => ReadResult::Text(String::new()),
             Read::TcpText { .. } => ReadResult::File(None),
@@ -300,6 +305,7 @@ impl FakeWorld {
             | Change::SaveK3sSnapshot { .. }
             | Change::DeleteK3sSnapshot { .. }
             | Change::ProbeK3sPods { .. }
+            | Change::Kubernetes { .. }
             | Change::MaintainStore { .. }
             | Change::RotateK3sToken { .. }
             | Change::MakeK3sAuthorities { .. }

@@ -10,9 +10,9 @@ use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::wire::WireSecret;
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 
-use crate::host::kubectl_with_input;
+use crate::host::api_get;
 
 const CONFIG_SECRET: &str = "etcd-s3-config-secret";
 const ENDPOINT_CA: &str = "etcd-s3-endpoint-ca";
@@ -103,12 +103,10 @@ fn is_s3_setting(name: &str) -> bool {
 async fn object(node: &K3sNode, kind: &str, name: &str) -> Result<Json, String> {
     let describe_error =
         |reason: String| format!("cannot read the S3 settings in the {kind} {name}: {reason}");
-    let metadata = json!({ "name": name, "namespace": "kube-system" });
-    let manifest = json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata }).to_string();
-    let get = ["get", "--filename=-", "--output=json"];
-    let text =
-        kubectl_with_input(node, &get, Some(manifest.into())).await.map_err(describe_error)?;
-    serde_json::from_str(&text).map_err(|error| describe_error(error.to_string()))
+    let (resource, name) = (kind.to_lowercase(), k3sup_rs_kube::escape(name));
+    api_get(node, &format!("/api/v1/namespaces/kube-system/{resource}s/{name}"))
+        .await
+        .map_err(describe_error)
 }
 
 fn entries<'a>(object: &'a Json, field: &str) -> impl Iterator<Item = (&'a str, &'a str)> {

@@ -1,0 +1,226 @@
+//! Checks whether applications survive the loss of a node, and whether their network works.
+
+use super::finding::{Check, Finding};
+
+/// The number of objects that a finding names.
+const NAMES_MAX: usize = 10;
+
+/// The state of a cluster's workloads.
+#[derive(Clone, Debug, Default)]
+pub struct WorkloadFacts {
+    /// All Kubernetes nodes.
+    pub nodes: Vec<NodeLoss>,
+    /// The nodes with a ready pod of the cluster's DNS, if it has a Service.
+    pub dns_nodes: Option<Vec<String>>,
+    /// The results of the network test, if it ran.
+    pub network: Vec<NetworkResult>,
+}
+
+/// The effect of losing one node. Objects are named `namespace/name`.
+#[derive(Clone, Debug, Default)]
+pub struct NodeLoss {
+    /// The node's name.
+    pub node: String,
+    /// The reason that the node is not Ready.
+    pub problem: Option<String>,
+    /// Whether the node is cordoned.
+    pub is_cordoned: bool,
+    /// The Services whose ready pods are all on this node.
+    pub services: Vec<String>,
+    /// The claims whose volumes only this node can use.
+    pub claims: Vec<String>,
+    /// The pods that no controller would recreate.
+    pub unmanaged_pods: Vec<String>,
+}
+
+/// The result of the network test on one node.
+#[derive(Clone, Debug, Default)]
+pub struct NetworkResult {
+    /// The node's name.
+    pub node: String,
+    /// The reason that the test did not run.
+    pub problem: Option<String>,
+    /// The nodes whose pods did not respond.
+    pub unreachable: Vec<String>,
+    /// The nodes whose pods sent a small response, but not a large one.
+    pub stalled: Vec<String>,
+    /// Whether the cluster's DNS resolved a Service.
+    pub resolves_names: bool,
+}
+
+/// Returns the findings about the workloads. A finding's host is the name of a Kubernetes node.
+pub fn check(facts: &WorkloadFacts) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for node in &facts.nodes {
+        let mut found = Vec::from_iter(check_scheduling(node));
+        // That everything depends on the only node is no news.
+        if facts.nodes.len() > 1 {
+            found.extend([check_services(node), check_volumes(node)]);
+        }
+        findings.extend(found.into_iter().map(|finding| finding.for_host(&node.node)));
+    }
+    findings.extend(facts.dns_nodes.as_deref().map(|nodes| check_dns(nodes, facts.nodes.len())));
+    let has_dns = facts.dns_nodes.is_some();
+    findings.extend(
+        facts.network.iter().map(|result| check_network(result, has_dns).for_host(&result.node)),
+    );
+    findings
+}
+
+/// Returns the finding for workloads that could not be read.
+pub fn unreadable(check: Check, reason: &str) -> Finding {
+    Finding::unknown(check, format!("the Kubernetes API cannot be queried: {reason}"))
+}
+
+/// Checks the address in the kubeconfig. `server` is the only server that it leads to, if any.
+pub fn check_endpoint(url: &str, server: Option<&str>) -> Finding {
+    let Some(server) = server else { return Finding::passed(Check::Endpoint, url) };
+    let message = format!(
+        "the kubeconfig points at {server} ({url}); if that server dies, kubectl fails although the cluster runs"
+    );
+    Finding::warning(Check::Endpoint, url, message)
+        .with_action("add a load balancer, or set `api_endpoint` to a name for all servers; see docs/guide/loadbalancers.md")
+}
+
+fn check_scheduling(node: &NodeLoss) -> Option<Finding> {
+    let describe = format!("to inspect: kubectl describe node {}", node.node);
+    if let Some(problem) = &node.problem {
+        let message = format!("Kubernetes reports the node as not Ready: {problem}");
+        return Some(
+            Finding::failure(Check::Kubernetes, "not ready", message).with_action(describe),
+        );
+    }
+    node.is_cordoned.then(|| {
+        Finding::warning(
+            Check::Kubernetes,
+            "cordoned",
+            "the node is cordoned, so it cannot take over the pods of another",
+        )
+        .with_action(format!("if its maintenance is over: kubectl uncordon {}", node.node))
+    })
+}
+
+fn check_services(node: &NodeLoss) -> Finding {
+    let mut effects = Vec::new();
+    if !node.services.is_empty() {
+        effects
+            .push(format!("these Services lose their last ready pod: {}", names(&node.services)));
+    }
+    if !node.unmanaged_pods.is_empty() {
+        effects
+            .push(format!("no controller recreates these pods: {}", names(&node.unmanaged_pods)));
+    }
+    if effects.is_empty() {
+        return Finding::passed(Check::Workloads, "redundant");
+    }
+    let value = format!("{} at risk", node.services.len() + node.unmanaged_pods.len());
+    Finding::warning(Check::Workloads, value, format!("if this node dies, {}", effects.join("; ")))
+        .with_action("run two or more replicas, and spread them with `topologySpreadConstraints` or `podAntiAffinity`")
+}
+
+fn check_volumes(node: &NodeLoss) -> Finding {
+    if node.claims.is_empty() {
+        return Finding::passed(Check::Volumes, "none");
+    }
+    let message = format!(
+        "if this node dies, the pods of these claims cannot start elsewhere, because the volumes are on it: {}",
+        names(&node.claims)
+    );
+    Finding::warning(Check::Volumes, format!("{} local", node.claims.len()), message).with_action(
+        "back up their contents, which no snapshot of the cluster has, or use replicated storage",
+    )
+}
+
+fn check_dns(dns_nodes: &[String], node_count: usize) -> Finding {
+    match dns_nodes {
+        [] if node_count > 0 => {
+            Finding::failure(Check::Dns, "down", "the cluster's DNS has no ready pod")
+                .with_action("to inspect: kubectl -n kube-system describe pods -l k8s-app=kube-dns")
+        }
+        [only] if node_count > 1 => {
+            let message = format!(
+                "CoreDNS runs only on {only}; if that node dies, no pod resolves names until it is rescheduled"
+            );
+            Finding::warning(Check::Dns, "1 node", message)
+                .with_action("to fix: kubectl -n kube-system scale deployment coredns --replicas=2")
+        }
+        nodes => Finding::passed(Check::Dns, format!("{} nodes", nodes.len())),
+    }
+}
+
+fn check_network(result: &NetworkResult, has_dns: bool) -> Finding {
+    if let Some(problem) = &result.problem {
+        return Finding::warning(
+            Check::PodNetwork,
+            "untested",
+            format!("the pod of the network test did not run: {problem}"),
+        );
+    }
+    if !result.unreachable.is_empty() {
+        let message = format!("its pods cannot reach the pods on {}", names(&result.unreachable));
+        return Finding::failure(Check::PodNetwork, "unreachable", message)
+            .with_action("check that firewalls pass the pod network and its overlay's UDP port, and the nodes' routes");
+    }
+    if !result.stalled.is_empty() {
+        let message = format!(
+            "small responses arrive from the pods on {}, but large ones stall",
+            names(&result.stalled)
+        );
+        return Finding::failure(Check::PodNetwork, "mtu", message)
+            .with_action("lower the MTU of the nodes' interfaces to that of the path between them, and restart the nodes");
+    }
+    if has_dns && !result.resolves_names {
+        return Finding::failure(
+            Check::PodNetwork,
+            "no dns",
+            "its pods cannot resolve the names of Services",
+        )
+        .with_action(
+            "check kube-proxy on this node, and: kubectl -n kube-system logs -l k8s-app=kube-dns",
+        );
+    }
+    Finding::passed(Check::PodNetwork, "connected")
+}
+
+fn names(all: &[String]) -> String {
+    match all.split_at_checked(NAMES_MAX) {
+        Some((shown, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", shown.join(", "), rest.len())
+        }
+        _ => all.join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checks::Severity;
+
+    fn problems(facts: &WorkloadFacts) -> Vec<(Check, Option<String>)> {
+        let findings =
+            check(facts).into_iter().filter(|finding| finding.severity >= Severity::Warning);
+        findings.map(|finding| (finding.check, finding.host)).collect()
+    }
+
+    #[test]
+    fn single_points_of_failure_matter_only_with_several_nodes() {
+        let node = |name: &str| NodeLoss { node: name.to_owned(), ..NodeLoss::default() };
+        let busy = NodeLoss {
+            services: vec!["shop/web".into()],
+            claims: vec!["shop/db".into()],
+            ..node("a")
+        };
+        let mut facts = WorkloadFacts {
+            nodes: vec![busy],
+            dns_nodes: Some(vec!["a".into()]),
+            network: Vec::new(),
+        };
+        assert_eq!(problems(&facts), []);
+        facts.nodes.push(node("b"));
+        let a = Some("a".to_owned());
+        assert_eq!(
+            problems(&facts),
+            [(Check::Workloads, a.clone()), (Check::Volumes, a), (Check::Dns, None)]
+        );
+    }
+}

@@ -1,0 +1,279 @@
+//! Instructions that a server carries out through its Kubernetes API.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::PodProbe;
+
+/// The means by which the executor on a server reaches the Kubernetes API.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KubernetesApi {
+    /// The path of a kubeconfig on the server.
+    pub kubeconfig: String,
+    /// The K3s binary. Its `kubectl` sends the request if the kubeconfig cannot be used directly.
+    pub k3s: Option<String>,
+}
+
+/// The text of a request or response. It may be a Secret, so `Debug` shows only its length.
+#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ApiBody(pub String);
+
+impl fmt::Debug for ApiBody {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "({} bytes)", self.0.len())
+    }
+}
+
+/// The verb of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ApiVerb {
+    /// Reads an object, a list or a text.
+    Get,
+    /// Creates an object in a collection.
+    Create,
+    /// Replaces an object.
+    Update,
+    /// Applies an object with server-side apply.
+    Apply,
+    /// Deletes an object or a collection.
+    Delete,
+}
+
+/// One HTTP request to the API.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ApiRequest {
+    /// The verb.
+    pub verb: ApiVerb,
+    /// The path and the query.
+    pub path: String,
+    /// The object as JSON.
+    pub body: Option<ApiBody>,
+}
+
+/// The failure of a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApiError {
+    /// The API server's reason, such as `NotFound`, or `None` if it did not respond.
+    pub reason: Option<String>,
+    /// The description.
+    pub message: String,
+}
+
+impl ApiError {
+    /// Creates an error that does not come from the API server.
+    pub fn other(message: impl Into<String>) -> Self {
+        Self { reason: None, message: message.into() }
+    }
+
+    /// Returns whether the API server rejected the request for `reason`.
+    pub fn is(&self, reason: &str) -> bool {
+        self.reason.as_deref() == Some(reason)
+    }
+}
+
+impl fmt::Display for ApiError {
+    /// Uses kubectl's wording.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.reason {
+            Some(reason) => write!(f, "Error from server ({reason}): {}", self.message),
+            None => f.write_str(&self.message),
+        }
+    }
+}
+
+impl std::error::Error for ApiError {}
+
+/// A question that changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ApiQuery {
+    /// The response to a GET request for a path: [`ApiAnswer::Response`].
+    Get(String),
+    /// The effect of [`ApiAction::StartMaintenance`]: [`ApiAnswer::Maintenance`].
+    Maintenance(Maintenance),
+    /// Whether [`ApiAction::FinishMaintenance`] is due on a node: [`ApiAnswer::Flag`].
+    InMaintenance(String),
+    /// The effect of [`ApiAction::SetNodeMetadata`]: [`ApiAnswer::Changes`].
+    NodeMetadata(Vec<NodeMetadata>),
+    /// Whether these nodes are Ready: [`super::ReadResult::Ready`].
+    NodesReady(Vec<String>),
+    /// The effect of [`ApiAction::ApplyManifests`]: [`ApiAnswer::Changes`].
+    Manifests(Vec<Manifest>),
+    /// The nodes that fail to create the sandbox of a pending pod: [`super::ReadResult::Names`].
+    SandboxFailures,
+}
+
+/// A change to the cluster's objects.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ApiAction {
+    /// Sends one request: [`ApiAnswer::Response`].
+    Send(ApiRequest),
+    /// Records the ready pods of a node's workloads, and drains the node if that is requested.
+    StartMaintenance(Maintenance),
+    /// Undoes the cordon of a drain, and waits until the recorded pods are ready again.
+    FinishMaintenance {
+        /// The node's name.
+        node: String,
+        /// Whether to uncordon the node even if no drain has recorded the cordon.
+        uncordon: bool,
+        /// The timeout in milliseconds, of which 0 drops the record. `None` keeps the record for
+        /// the next drain to wait on.
+        timeout_ms: Option<u64>,
+    },
+    /// Sets the labels and taints that the inventory owns.
+    SetNodeMetadata(Vec<NodeMetadata>),
+    /// Applies the objects, and deletes those that an earlier call created and this one lacks.
+    ApplyManifests {
+        /// All objects of the inventory.
+        manifests: Vec<Manifest>,
+        /// How long to retry an object that the cluster cannot accept yet, in milliseconds. `None`
+        /// leaves such objects out, and deletes nothing.
+        timeout_ms: Option<u64>,
+    },
+    /// Deletes the object or collection at a path, and waits until an object is gone.
+    Delete(String),
+    /// Creates a pod on each node, waits for its sandbox and deletes it: [`ApiAnswer::PodProbes`].
+    ProbePods {
+        /// The nodes' names.
+        nodes: Vec<String>,
+        /// The timeout for each pod, in milliseconds.
+        timeout_ms: u64,
+    },
+}
+
+impl ApiAction {
+    /// Returns the longest time that the action waits, in milliseconds.
+    pub fn wait_ms(&self) -> u64 {
+        match self {
+            Self::StartMaintenance(Maintenance { drain: Some(drain), .. }) => {
+                drain.timeout_ms + drain.ready_timeout_ms + 2 * API_WAIT_MS
+            }
+            Self::FinishMaintenance { timeout_ms, .. }
+            | Self::ApplyManifests { timeout_ms, .. } => {
+                timeout_ms.unwrap_or_default() + 2 * API_WAIT_MS
+            }
+            Self::ProbePods { nodes, timeout_ms } => {
+                timeout_ms.saturating_mul(nodes.len().div_ceil(super::POD_PROBES_AT_ONCE) as u64)
+            }
+            _ => 2 * API_WAIT_MS,
+        }
+    }
+}
+
+/// The time that an action waits for the API server or its controllers to fail over, in
+/// milliseconds.
+pub const API_WAIT_MS: u64 = 90_000;
+
+/// The result of a query or an action.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ApiAnswer {
+    /// The action is complete.
+    Done,
+    /// The API server's response.
+    Response(Result<ApiBody, ApiError>),
+    /// A yes or a no.
+    Flag(bool),
+    /// The effect of starting maintenance.
+    Maintenance(MaintenancePlan),
+    /// The objects that differ from the inventory.
+    Changes(Vec<ObjectChange>),
+    /// Each node's name and outcome.
+    PodProbes(Vec<(String, PodProbe)>),
+}
+
+/// A disruption of one node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Maintenance {
+    /// The node's name.
+    pub node: String,
+    /// The drain, unless the node keeps its pods.
+    pub drain: Option<DrainOptions>,
+}
+
+/// The options of a drain.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DrainOptions {
+    /// The timeout of the evictions, in milliseconds; 0 means none that a run would reach.
+    pub timeout_ms: u64,
+    /// How long to wait for the pods that earlier drains evicted, in milliseconds.
+    pub ready_timeout_ms: u64,
+    /// A label selector for the pods to evict; empty selects all.
+    pub selector: String,
+    /// Whether to evict pods that no controller would recreate.
+    pub force: bool,
+    /// Overrides the pods' own grace periods, in seconds.
+    pub grace_period: Option<u64>,
+    /// Whether the node leaves the cluster, so that the drain itself waits for the new pods.
+    pub is_final: bool,
+}
+
+/// The effect of starting maintenance on a node. Objects are named `namespace/name`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MaintenancePlan {
+    /// Whether there is anything to record or to cordon.
+    pub is_due: bool,
+    /// The pods to evict.
+    pub evictions: Vec<String>,
+    /// Those of them that no controller would recreate.
+    pub unmanaged: Vec<String>,
+    /// Descriptions of the disruption budgets that allow none of these evictions now.
+    pub blocking_budgets: Vec<String>,
+    /// Other facts that the operator should know.
+    pub warnings: Vec<String>,
+}
+
+/// The labels and taints that the inventory gives a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NodeMetadata {
+    /// The node's name.
+    pub name: String,
+    /// The labels.
+    pub labels: BTreeMap<String, String>,
+    /// The taints, as `key=value:effect` or `key:effect`.
+    pub taints: Vec<String>,
+}
+
+/// One object of the inventory's manifests.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The place of its definition, as `file:line:column`.
+    pub origin: String,
+    /// The object as JSON.
+    pub object: ApiBody,
+    /// Whether it was rendered from a secret, and so must not be shown.
+    pub is_secret: bool,
+}
+
+/// The difference between an object and the inventory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectChange {
+    /// The object, as `Kind namespace/name`.
+    pub object: String,
+    /// What a run does about it.
+    pub kind: ObjectChangeKind,
+    /// The object as YAML before the change, with secrets masked.
+    pub before: Option<String>,
+    /// The object as YAML after the change, with secrets masked.
+    pub after: Option<String>,
+}
+
+/// The kind of an [`ObjectChange`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObjectChangeKind {
+    /// The object is created.
+    Create,
+    /// The object is changed.
+    Update,
+    /// The object is deleted.
+    Delete,
+    /// The object is as the inventory says, and only its ownership is recorded.
+    Record,
+    /// The object has left the inventory, but is not deleted, for this reason.
+    Keep(String),
+    /// The API server rejects the object, for this reason.
+    Invalid(String),
+}

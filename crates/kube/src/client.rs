@@ -1,0 +1,156 @@
+//! Typed requests on top of a transport.
+
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use k3sup_rs_cluster::protocol::{API_WAIT_MS, ApiBody, ApiError, ApiRequest, ApiVerb};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value as Json;
+
+/// The interval at which objects are polled.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The time that the API server or its controllers get to fail over.
+pub(crate) const FAILOVER_TIME: Duration = Duration::from_millis(API_WAIT_MS);
+
+/// The number of objects per page of a list.
+const PAGE_SIZE: usize = 200;
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+
+/// Escapes a path segment or the value of a query parameter.
+pub fn escape(text: &str) -> String {
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+/// Delivers requests to an API server.
+pub trait Transport: Send + Sync {
+    /// Returns the body of a successful response.
+    fn send(&self, request: ApiRequest) -> BoxFuture<'_, Result<ApiBody, ApiError>>;
+}
+
+/// A client of the Kubernetes API.
+pub struct Client(Box<dyn Transport>);
+
+#[derive(Deserialize)]
+struct Page<T> {
+    #[serde(default)]
+    metadata: PageMetadata,
+    items: Option<Vec<T>>,
+}
+
+#[derive(Default, Deserialize)]
+struct PageMetadata {
+    #[serde(default, rename = "continue")]
+    next: String,
+}
+
+impl Client {
+    /// Creates a client that uses `transport`.
+    pub fn new(transport: impl Transport + 'static) -> Self {
+        Self(Box::new(transport))
+    }
+
+    pub(crate) async fn send(&self, request: ApiRequest) -> Result<ApiBody, ApiError> {
+        self.0.send(request).await
+    }
+
+    /// Returns the response at `path` as text.
+    pub async fn text(&self, path: &str) -> Result<String, ApiError> {
+        let request = ApiRequest { verb: ApiVerb::Get, path: path.to_owned(), body: None };
+        Ok(self.send(request).await?.0)
+    }
+
+    /// Returns the object at `path`.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
+        parse(path, &self.text(path).await?)
+    }
+
+    /// Returns the object at `path`, or `None` if there is none.
+    pub async fn find<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, ApiError> {
+        match self.get(path).await {
+            Err(error) if error.is("NotFound") => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
+    /// Returns all objects of the collection at `path`, which may have a query.
+    pub async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, ApiError> {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let first_page = format!("{path}{separator}limit={PAGE_SIZE}");
+        let (mut objects, mut path) = (Vec::new(), first_page.clone());
+        loop {
+            let page: Page<T> = self.get(&path).await?;
+            objects.extend(page.items.unwrap_or_default());
+            if page.metadata.next.is_empty() {
+                return Ok(objects);
+            }
+            path = format!("{first_page}&continue={}", escape(&page.metadata.next));
+        }
+    }
+
+    /// Sends `object` with `verb`, and returns the response.
+    pub async fn write(&self, verb: ApiVerb, path: &str, object: &Json) -> Result<Json, ApiError> {
+        let body = Some(ApiBody(object.to_string()));
+        parse(path, &self.send(ApiRequest { verb, path: path.to_owned(), body }).await?.0)
+    }
+
+    /// Deletes the object or collection at `path`. A missing object is not an error.
+    pub async fn delete(&self, path: &str) -> Result<(), ApiError> {
+        let request = ApiRequest { verb: ApiVerb::Delete, path: path.to_owned(), body: None };
+        match self.send(request).await {
+            Err(error) if !error.is("NotFound") => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Changes the object at `path` with `edit`, starting over if someone else changes it first or
+    /// the API is briefly unavailable. A missing object is not an error.
+    pub(crate) async fn update(
+        &self,
+        path: &str,
+        edit: impl Fn(&mut Json) + Sync,
+    ) -> Result<(), ApiError> {
+        retry(|| async {
+            let Some(current) = self.find::<Json>(path).await? else { return Ok(()) };
+            let mut edited = current.clone();
+            edit(&mut edited);
+            if edited == current {
+                return Ok(());
+            }
+            self.write(ApiVerb::Update, path, &edited).await.map(drop)
+        })
+        .await
+    }
+}
+
+/// Returns whether the same request may succeed later.
+pub(crate) fn is_transient(error: &ApiError) -> bool {
+    let reasons = ["Conflict", "InternalError", "ServerTimeout", "ServiceUnavailable", "Timeout"];
+    error.reason.as_deref().is_none_or(|reason| reasons.contains(&reason))
+}
+
+/// Repeats an idempotent `attempt` while it fails with a transient error, as it does during the
+/// election that follows the restart of a server.
+pub(crate) async fn retry<T, F>(attempt: impl Fn() -> F) -> Result<T, ApiError>
+where
+    F: Future<Output = Result<T, ApiError>>,
+{
+    let deadline = Instant::now() + FAILOVER_TIME;
+    loop {
+        match attempt().await {
+            Err(error) if is_transient(&error) && Instant::now() < deadline => {}
+            other => return other,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn parse<T: DeserializeOwned>(path: &str, text: &str) -> Result<T, ApiError> {
+    // The parser's message may quote a Secret.
+    serde_json::from_str(text).map_err(|error| {
+        ApiError::other(format!("invalid response to {path} at column {}", error.column()))
+    })
+}

@@ -1,0 +1,147 @@
+//! Finds the paths at which an API server serves each kind.
+
+use std::collections::BTreeMap;
+
+use k3sup_rs_cluster::protocol::ApiError;
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+
+use crate::{Client, escape};
+
+/// The identity of an object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ObjectName {
+    /// The group and version.
+    pub api_version: String,
+    /// The kind.
+    pub kind: String,
+    /// The namespace; empty if the object names none.
+    pub namespace: String,
+    /// The name.
+    pub name: String,
+}
+
+impl ObjectName {
+    /// Reads the identity of `object`. Missing parts are empty.
+    pub fn of(object: &Json) -> Self {
+        let text =
+            |path: &str| object.pointer(path).and_then(Json::as_str).unwrap_or_default().to_owned();
+        Self {
+            api_version: text("/apiVersion"),
+            kind: text("/kind"),
+            namespace: text("/metadata/namespace"),
+            name: text("/metadata/name"),
+        }
+    }
+
+    /// Returns the API group, which is empty for the core group.
+    pub fn group(&self) -> &str {
+        self.api_version.split_once('/').map_or("", |(group, _)| group)
+    }
+
+    /// Returns whether both name one object, in whichever version.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        (self.group(), &self.kind, &self.name, self.effective_namespace())
+            == (other.group(), &other.kind, &other.name, other.effective_namespace())
+    }
+
+    fn effective_namespace(&self) -> &str {
+        if self.namespace.is_empty() { "default" } else { &self.namespace }
+    }
+}
+
+impl std::fmt::Display for ObjectName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.namespace.as_str() {
+            "" => write!(f, "{} {}", self.kind, self.name),
+            namespace => write!(f, "{} {namespace}/{}", self.kind, self.name),
+        }
+    }
+}
+
+/// A kind that the API server serves.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Resource {
+    /// The plural name in paths.
+    pub name: String,
+    /// The kind.
+    pub kind: String,
+    /// Whether its objects are in namespaces.
+    pub namespaced: bool,
+    /// The verbs that it supports.
+    pub verbs: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct ResourceList {
+    resources: Vec<Resource>,
+}
+
+/// Returns the path below which `api_version` is served.
+pub fn version_path(api_version: &str) -> String {
+    match api_version.split_once('/') {
+        Some((group, version)) => format!("/apis/{}/{}", escape(group), escape(version)),
+        None => format!("/api/{}", escape(api_version)),
+    }
+}
+
+/// Asks an API server about each API version once.
+pub struct Discovery<'a> {
+    client: &'a Client,
+    versions: BTreeMap<String, Vec<Resource>>,
+}
+
+impl<'a> Discovery<'a> {
+    /// Creates an empty cache.
+    pub fn new(client: &'a Client) -> Self {
+        Self { client, versions: BTreeMap::new() }
+    }
+
+    /// Returns the resources of `api_version`, without subresources. One that is not served has none.
+    pub async fn resources(&mut self, api_version: &str) -> Result<&[Resource], ApiError> {
+        if !self.versions.contains_key(api_version) {
+            let list = self.client.find::<ResourceList>(&version_path(api_version)).await?;
+            let mut resources = list.map(|list| list.resources).unwrap_or_default();
+            resources.retain(|resource| !resource.name.contains('/'));
+            self.versions.insert(api_version.to_owned(), resources);
+        }
+        Ok(self.versions.get(api_version).map_or(&[], Vec::as_slice))
+    }
+
+    /// Returns the path of the collection that holds `object`, or `None` if its kind is not served.
+    pub async fn collection_path(
+        &mut self,
+        object: &ObjectName,
+    ) -> Result<Option<String>, ApiError> {
+        let resources = self.resources(&object.api_version).await?;
+        Ok(resources.iter().find(|resource| resource.kind == object.kind).map(|resource| {
+            let version = version_path(&object.api_version);
+            if resource.namespaced {
+                format!(
+                    "{version}/namespaces/{}/{}",
+                    escape(object.effective_namespace()),
+                    resource.name
+                )
+            } else {
+                format!("{version}/{}", resource.name)
+            }
+        }))
+    }
+
+    /// Returns the path of `object`, or `None` if its kind is not served.
+    pub async fn path(&mut self, object: &ObjectName) -> Result<Option<String>, ApiError> {
+        let collection = self.collection_path(object).await?;
+        Ok(collection.map(|collection| format!("{collection}/{}", escape(&object.name))))
+    }
+
+    /// Returns the preferred version of each API group.
+    pub async fn preferred_versions(&self) -> Result<Vec<String>, ApiError> {
+        let list: Json = self.client.get("/apis").await?;
+        let groups = list.get("groups").and_then(Json::as_array).into_iter().flatten();
+        let versions =
+            groups.filter_map(|group| group.pointer("/preferredVersion/groupVersion")?.as_str());
+        Ok(std::iter::once("v1").chain(versions).map(str::to_owned).collect())
+    }
+}

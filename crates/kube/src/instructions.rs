@@ -1,0 +1,92 @@
+//! Carries out the executor's Kubernetes instructions.
+
+use std::time::{Duration, Instant};
+
+use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ReadResult};
+use serde_json::Value as Json;
+
+use crate::client::{FAILOVER_TIME, POLL_INTERVAL, retry};
+use crate::objects::Node;
+use crate::{Client, maintenance, manifests, node_metadata, pod_probe};
+
+/// Answers a query.
+pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiError> {
+    let answer = match query {
+        ApiQuery::Get(path) => ApiAnswer::Response(client.text(&path).await.map(ApiBody)),
+        ApiQuery::Maintenance(request) => {
+            ApiAnswer::Maintenance(maintenance::plan(client, &request).await?)
+        }
+        ApiQuery::InMaintenance(node) => {
+            ApiAnswer::Flag(maintenance::is_unfinished(client, &node).await?)
+        }
+        ApiQuery::NodeMetadata(nodes) => {
+            ApiAnswer::Changes(node_metadata::plan(client, &nodes).await?)
+        }
+        ApiQuery::Manifests(objects) => {
+            ApiAnswer::Changes(manifests::plan(client, &objects).await?)
+        }
+        ApiQuery::NodesReady(names) => {
+            return Ok(ReadResult::Ready(check_ready(client, &names).await));
+        }
+        ApiQuery::SandboxFailures => {
+            return Ok(ReadResult::Names(pod_probe::sandbox_failures(client).await));
+        }
+        _ => return Err(unknown_instruction()),
+    };
+    Ok(ReadResult::Kubernetes(answer))
+}
+
+/// Performs an action.
+pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, ApiError> {
+    match action {
+        ApiAction::Send(request) => return Ok(ApiAnswer::Response(client.send(request).await)),
+        ApiAction::ProbePods { nodes, timeout_ms } => {
+            return Ok(ApiAnswer::PodProbes(pod_probe::probe(client, nodes, timeout_ms).await));
+        }
+        ApiAction::StartMaintenance(request) => maintenance::start(client, &request).await?,
+        ApiAction::FinishMaintenance { node, uncordon, timeout_ms } => {
+            maintenance::finish(client, &node, uncordon, timeout_ms.map(Duration::from_millis))
+                .await?;
+        }
+        ApiAction::SetNodeMetadata(nodes) => node_metadata::apply(client, &nodes).await?,
+        ApiAction::ApplyManifests { manifests, timeout_ms } => {
+            manifests::apply(client, &manifests, timeout_ms.map(Duration::from_millis)).await?;
+        }
+        ApiAction::Delete(path) => delete(client, &path).await?,
+        _ => return Err(unknown_instruction()),
+    }
+    Ok(ApiAnswer::Done)
+}
+
+fn unknown_instruction() -> ApiError {
+    ApiError::other("internal error: the Kubernetes instruction is not implemented")
+}
+
+async fn check_ready(client: &Client, names: &[String]) -> Result<(), String> {
+    let nodes: Vec<Node> = client.list("/api/v1/nodes").await.map_err(|error| error.to_string())?;
+    for name in names {
+        let node = nodes.iter().find(|node| node.metadata.name == *name);
+        if let Some(problem) = node.map_or(Some("it has not registered"), Node::problem) {
+            return Err(format!("{name} is not Ready: {problem}"));
+        }
+    }
+    Ok(())
+}
+
+/// Waits for the deletion, because a finalizer would otherwise delete a node that has rejoined.
+async fn delete(client: &Client, path: &str) -> Result<(), ApiError> {
+    retry(|| client.delete(path)).await?;
+    let deadline = Instant::now() + FAILOVER_TIME;
+    loop {
+        let object = retry(|| client.find::<Json>(path)).await?;
+        if object.is_none_or(|object| object.pointer("/metadata/deletionTimestamp").is_none()) {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            return Err(ApiError::other(format!(
+                "{path} is still being deleted: see its finalizers"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,22 @@
+//! The Kubernetes API, as k3sup-rs uses it on K3s and on the built-in node.
+//!
+//! A [`Client`] sends requests through a [`Transport`]. On a host that is [`LocalTransport`], and
+//! the control node sends its requests through the executor of a server. Each module computes its
+//! decisions from [`objects`] in pure functions, next to the requests that carry them out.
+
+mod client;
+pub mod discovery;
+mod instructions;
+mod local;
+mod maintenance;
+pub mod manifests;
+pub mod network_test;
+mod node_metadata;
+pub mod objects;
+pub mod outages;
+pub mod pod_probe;
+pub mod removed_apis;
+
+pub use client::{Client, Transport, escape};
+pub use instructions::{answer, perform};
+pub use local::LocalTransport;

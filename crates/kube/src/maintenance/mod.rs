@@ -1,0 +1,164 @@
+//! Takes a node out of service and returns it, without taking down the applications on it.
+//!
+//! Starting maintenance writes a [`Record`] into an annotation of the Node: whether the cordon is
+//! ours, and how many ready pods each affected workload had. Finishing undoes that cordon, and
+//! waits until the workloads have as many ready pods again. The record outlives a killed run, so
+//! the next run finishes the maintenance, and no further node is drained before that.
+
+mod drain;
+mod planning;
+mod recovery;
+
+use std::time::Duration;
+
+use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value as Json, json};
+
+use self::planning::Surroundings;
+use self::recovery::Workload;
+use crate::Client;
+use crate::client::retry;
+use crate::node_metadata::{node_path, set_annotation};
+use crate::objects::Node;
+
+const ANNOTATION: &str = "k3sup-rs/maintenance";
+
+/// The time for which a restarted kubelet may still report its pods as ready before it probes them
+/// again. Until Kubernetes 1.35, it marks them as not ready in between.
+const KUBELET_SETTLING_TIME: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Record {
+    /// Whether the cordon is that of a drain, and not the operator's.
+    cordoned: bool,
+    /// Whether the pods stay on the node.
+    keeps_pods: bool,
+    workloads: Vec<Workload>,
+}
+
+impl Record {
+    fn of(node: &Node) -> Option<Self> {
+        serde_json::from_str(node.metadata.annotations.get(ANNOTATION)?).ok()
+    }
+
+    fn in_json(node: &Json) -> Option<Self> {
+        Self::of(&Node::deserialize(node).ok()?)
+    }
+
+    fn store(&self, node: &mut Json) {
+        let is_needed = self.cordoned || !self.workloads.is_empty();
+        set_annotation(node, ANNOTATION, is_needed.then(|| json!(self).to_string()));
+    }
+}
+
+/// Returns what [`start`] would do.
+pub(crate) async fn plan(
+    client: &Client,
+    request: &Maintenance,
+) -> Result<MaintenancePlan, ApiError> {
+    let surroundings = if request.drain.is_some() {
+        retry(|| Surroundings::read(client, request)).await?
+    } else {
+        // A restart may be what repairs the API.
+        match Surroundings::read(client, request).await {
+            Ok(surroundings) => surroundings,
+            Err(error) => {
+                let warnings = vec![format!("cannot watch the pods of {}: {error}", request.node)];
+                return Ok(MaintenancePlan { warnings, ..MaintenancePlan::default() });
+            }
+        }
+    };
+    Ok(surroundings.plan(request))
+}
+
+/// Records the node's workloads, and drains it if that is requested. A failed drain is undone.
+pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), ApiError> {
+    let mut surroundings = retry(|| Surroundings::read(client, request)).await?;
+    let drain = request.drain.as_ref().filter(|_| surroundings.obstacle(&request.node).is_none());
+    if let Some(options) = drain {
+        let timeout = Duration::from_millis(options.ready_timeout_ms);
+        let others = surroundings.nodes.iter().filter(|node| node.metadata.name != request.node);
+        // A node that is still cordoned is being maintained at the same time.
+        let unfinished =
+            others.filter(|node| Record::of(node).is_some_and(|record| !record.cordoned));
+        let unfinished: Vec<String> = unfinished.map(|node| node.metadata.name.clone()).collect();
+        for node in &unfinished {
+            finish(client, node, false, Some(timeout)).await?;
+        }
+        if !unfinished.is_empty() {
+            surroundings = retry(|| Surroundings::read(client, request)).await?;
+        }
+    }
+    let workloads = surroundings.workloads();
+    let path = node_path(&request.node);
+    let record = |node: &mut Json| {
+        let mut record = Record::in_json(node).unwrap_or_default();
+        let is_new = |new: &&Workload| record.workloads.iter().all(|old| old.uid != new.uid);
+        let added: Vec<Workload> = workloads.iter().filter(is_new).cloned().collect();
+        record.workloads.extend(added);
+        record.keeps_pods = drain.is_none();
+        if drain.is_some() && node.pointer("/spec/unschedulable") != Some(&Json::Bool(true)) {
+            record.cordoned = true;
+            set_cordon(node, true);
+        }
+        record.store(node);
+    };
+    client.update(&path, record).await?;
+    let Some(options) = drain else { return Ok(()) };
+    let Err(error) = drain::evict_all(client, &request.node, options, &workloads).await else {
+        return Ok(());
+    };
+    let outcome = match finish(client, &request.node, false, None).await {
+        Ok(()) => "the node keeps its other pods, and its cordon was undone".to_owned(),
+        Err(error) => format!("its cordon could not be undone: {error}"),
+    };
+    Err(ApiError::other(format!("cannot drain {}: {error}; {outcome}", request.node)))
+}
+
+/// Returns whether the node has a record.
+pub(crate) async fn is_unfinished(client: &Client, node: &str) -> Result<bool, ApiError> {
+    let path = node_path(node);
+    let node = retry(|| client.find::<Node>(&path)).await?;
+    Ok(node.as_ref().and_then(Record::of).is_some())
+}
+
+/// Undoes the cordon. With a `timeout`, also waits for the workloads and drops the record.
+pub(crate) async fn finish(
+    client: &Client,
+    node: &str,
+    uncordon: bool,
+    timeout: Option<Duration>,
+) -> Result<(), ApiError> {
+    let path = node_path(node);
+    let undo_cordon = |node: &mut Json| {
+        let mut record = Record::in_json(node).unwrap_or_default();
+        if std::mem::take(&mut record.cordoned) || uncordon {
+            set_cordon(node, false);
+        }
+        record.store(node);
+    };
+    client.update(&path, undo_cordon).await?;
+    let Some(timeout) = timeout else { return Ok(()) };
+    let current = retry(|| client.find::<Node>(&path)).await?;
+    if let Some(record) = current.as_ref().and_then(Record::of).filter(|_| !timeout.is_zero()) {
+        if record.keeps_pods {
+            tokio::time::sleep(KUBELET_SETTLING_TIME).await;
+        }
+        recovery::wait(client, &record.workloads, timeout, false).await.map_err(|missing| {
+            ApiError::other(format!(
+                "the workloads of {node} have not recovered after {} s: {missing}. Repair them and run the \
+                 command again, or continue without them with `-e drain_ready_timeout=0`",
+                timeout.as_secs()
+            ))
+        })?;
+    }
+    client.update(&path, |node| Record::default().store(node)).await
+}
+
+fn set_cordon(node: &mut Json, is_cordoned: bool) {
+    if let Some(spec) = node.get_mut("spec").and_then(Json::as_object_mut) {
+        spec.insert("unschedulable".to_owned(), is_cordoned.into());
+    }
+}

@@ -1,0 +1,215 @@
+//! Determines which pods a disruption of a node affects, and what would block a drain.
+
+use std::collections::BTreeSet;
+
+use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
+
+use super::recovery::Workload;
+use crate::objects::{DisruptionBudget, Node, Pod};
+use crate::{Client, escape};
+
+/// The objects that bear on the maintenance of one node.
+pub(super) struct Surroundings {
+    pub(super) nodes: Vec<Node>,
+    /// The pods that a drain evicts.
+    pods: Vec<Pod>,
+    /// All pods in their namespaces.
+    neighbours: Vec<Pod>,
+    budgets: Vec<DisruptionBudget>,
+}
+
+/// Returns the pods on `node` that match `selector` and can run elsewhere.
+pub(super) async fn movable_pods(
+    client: &Client,
+    node: &str,
+    selector: &str,
+) -> Result<Vec<Pod>, ApiError> {
+    let (node, selector) = (escape(node), escape(selector));
+    let path =
+        format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}&labelSelector={selector}");
+    let mut pods: Vec<Pod> = client.list(&path).await?;
+    pods.retain(|pod| !pod.belongs_to_node() && !pod.has_finished());
+    Ok(pods)
+}
+
+/// Returns all pods in `namespaces`.
+pub(super) async fn pods_in(
+    client: &Client,
+    namespaces: BTreeSet<&str>,
+) -> Result<Vec<Pod>, ApiError> {
+    let mut pods = Vec::new();
+    for namespace in namespaces {
+        pods.extend(client.list(&format!("/api/v1/namespaces/{}/pods", escape(namespace))).await?);
+    }
+    Ok(pods)
+}
+
+impl Surroundings {
+    pub(super) async fn read(client: &Client, request: &Maintenance) -> Result<Self, ApiError> {
+        let selector = request.drain.as_ref().map_or("", |drain| &drain.selector);
+        let pods = movable_pods(client, &request.node, selector).await?;
+        let namespaces = pods.iter().map(|pod| pod.metadata.namespace.as_str()).collect();
+        let neighbours = pods_in(client, namespaces).await?;
+        let (mut nodes, mut budgets) = (Vec::new(), Vec::new());
+        if request.drain.is_some() {
+            nodes = client.list("/api/v1/nodes").await?;
+            budgets = disruption_budgets(client).await?;
+        }
+        Ok(Self { nodes, pods, neighbours, budgets })
+    }
+
+    /// Returns the reason that draining `name` would achieve nothing.
+    pub(super) fn obstacle(&self, name: &str) -> Option<&'static str> {
+        match self.nodes.iter().find(|node| node.metadata.name == name) {
+            None => Some("it is not a Kubernetes node"),
+            Some(_) if self.nodes.len() == 1 => Some("it is the only node"),
+            Some(node) => node.problem().map(|_| "it is not Ready, so its pods cannot be stopped"),
+        }
+    }
+
+    /// Returns the replicated workloads that have a ready pod on the node.
+    pub(super) fn workloads(&self) -> Vec<Workload> {
+        let mut workloads: Vec<Workload> = Vec::new();
+        for pod in self.pods.iter().filter(|pod| pod.is_ready()) {
+            let workload = Workload::of(pod, &self.neighbours);
+            workloads.extend(workload.filter(|new| workloads.iter().all(|old| old.uid != new.uid)));
+        }
+        workloads
+    }
+
+    pub(super) fn plan(&self, request: &Maintenance) -> MaintenancePlan {
+        let (node, workloads) = (&request.node, self.workloads());
+        let mut plan =
+            MaintenancePlan { is_due: !workloads.is_empty(), ..MaintenancePlan::default() };
+        if request.drain.is_none() {
+            return plan;
+        }
+        if let Some(obstacle) = self.obstacle(node) {
+            plan.warnings.extend(
+                (!self.pods.is_empty()).then(|| format!("{node} is not drained: {obstacle}")),
+            );
+            return plan;
+        }
+        plan.is_due = true;
+        for pod in &self.pods {
+            plan.evictions.push(pod.metadata.qualified_name());
+            if pod.metadata.controller().is_none() {
+                plan.unmanaged.push(pod.metadata.qualified_name());
+            }
+        }
+        plan.blocking_budgets = blocking_budgets(&self.budgets, &self.pods);
+        let single = workloads.iter().filter(|workload| workload.ready == 1);
+        let single: Vec<&str> = single.map(|workload| workload.name.as_str()).collect();
+        if !single.is_empty() {
+            plan.warnings.push(format!(
+                "draining {node} interrupts the workloads that have no other ready pod: {}",
+                single.join(", ")
+            ));
+        }
+        plan
+    }
+}
+
+pub(super) async fn disruption_budgets(client: &Client) -> Result<Vec<DisruptionBudget>, ApiError> {
+    match client.list("/apis/policy/v1/poddisruptionbudgets").await {
+        // Kubernetes 1.20 and earlier.
+        Err(error) if error.is("NotFound") => {
+            client.list("/apis/policy/v1beta1/poddisruptionbudgets").await
+        }
+        other => other,
+    }
+}
+
+/// Describes the budgets because of which the API server refuses to evict any of `pods`.
+pub(super) fn blocking_budgets(budgets: &[DisruptionBudget], pods: &[Pod]) -> Vec<String> {
+    let mut descriptions = BTreeSet::new();
+    for pod in pods
+        .iter()
+        .filter(|pod| pod.status.phase == "Running" && pod.metadata.deletion_timestamp.is_none())
+    {
+        let covering: Vec<&DisruptionBudget> =
+            budgets.iter().filter(|budget| budget.covers(pod)).collect();
+        match covering.as_slice() {
+            [] => {}
+            [budget] => {
+                let status = &budget.status;
+                // A pod that is not ready may leave as long as the budget is met without it.
+                let is_met = status.current_healthy >= status.desired_healthy;
+                if status.disruptions_allowed <= 0 && (pod.is_ready() || !is_met) {
+                    descriptions.insert(format!(
+                        "the PodDisruptionBudget {} allows no disruption ({} pods are healthy, and it needs {})",
+                        budget.metadata.qualified_name(),
+                        status.current_healthy,
+                        status.desired_healthy,
+                    ));
+                }
+            }
+            several => {
+                let names: Vec<String> =
+                    several.iter().map(|budget| budget.metadata.qualified_name()).collect();
+                descriptions.insert(format!(
+                    "the PodDisruptionBudgets {} cover the same pod, which Kubernetes then refuses to evict",
+                    names.join(" and ")
+                ));
+            }
+        }
+    }
+    descriptions.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use k3sup_rs_cluster::protocol::DrainOptions;
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::samples::{node, parse, pod};
+
+    fn budget(name: &str, app: &str, allowed: i64) -> DisruptionBudget {
+        parse(json!({
+            "metadata": { "name": name, "namespace": "shop" },
+            "spec": { "selector": { "matchExpressions": [{ "key": "app", "operator": "In", "values": [app] }] } },
+            "status": { "disruptionsAllowed": allowed, "currentHealthy": 2, "desiredHealthy": 2 - allowed },
+        }))
+    }
+
+    fn plan(nodes: &[&str], budgets: Vec<DisruptionBudget>) -> MaintenancePlan {
+        let pods = vec![
+            pod("web-1", "a", Some("ReplicaSet")),
+            pod("db-0", "a", Some("StatefulSet")),
+            pod("debug", "a", None),
+        ];
+        let neighbours = [pods.clone(), vec![pod("web-2", "b", Some("ReplicaSet"))]].concat();
+        let nodes = nodes.iter().map(|name| node(name)).collect();
+        let request = Maintenance { node: "a".to_owned(), drain: Some(DrainOptions::default()) };
+        Surroundings { nodes, pods, neighbours, budgets }.plan(&request)
+    }
+
+    #[test]
+    fn a_plan_names_what_blocks_a_drain_and_what_it_interrupts() {
+        let plan = plan(&["a", "b"], vec![budget("web", "web", 0), budget("other", "other", 0)]);
+        assert_eq!(plan.evictions, ["shop/web-1", "shop/db-0", "shop/debug"]);
+        assert_eq!(plan.unmanaged, ["shop/debug"]);
+        assert_eq!(
+            plan.blocking_budgets,
+            [
+                "the PodDisruptionBudget shop/web allows no disruption (2 pods are healthy, and it needs 2)"
+            ]
+        );
+        assert!(plan.warnings[0].ends_with("no other ready pod: StatefulSet shop/db"), "{plan:?}");
+    }
+
+    #[test]
+    fn overlapping_budgets_block_even_if_each_allows_a_disruption() {
+        assert!(plan(&["a", "b"], vec![budget("one", "web", 1)]).blocking_budgets.is_empty());
+        let plan = plan(&["a", "b"], vec![budget("one", "web", 1), budget("two", "web", 1)]);
+        assert!(plan.blocking_budgets[0].contains("shop/one and shop/two"), "{plan:?}");
+    }
+
+    #[test]
+    fn the_only_node_is_not_drained_but_its_workloads_are_recorded() {
+        let plan = plan(&["a"], vec![budget("web", "web", 0)]);
+        assert!(plan.is_due && plan.evictions.is_empty() && plan.blocking_budgets.is_empty());
+        assert_eq!(plan.warnings, ["a is not drained: it is the only node"]);
+    }
+}

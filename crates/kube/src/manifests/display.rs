@@ -1,0 +1,94 @@
+//! Prepares objects for comparison and for diffs.
+
+use k3sup_rs_core::secret::MASK;
+use serde_json::Value as Json;
+
+/// The metadata that the API server maintains.
+const SERVER_METADATA: [&str; 6] =
+    ["creationTimestamp", "generation", "managedFields", "resourceVersion", "selfLink", "uid"];
+
+/// The annotation in which `kubectl apply` keeps a copy of the object, including a Secret's values.
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// Returns `object` without its status and the metadata that the API server maintains.
+pub(super) fn comparable(object: &Json) -> Json {
+    let mut object = object.clone();
+    if let Some(fields) = object.as_object_mut() {
+        fields.shift_remove("status");
+    }
+    if let Some(metadata) = object.get_mut("metadata").and_then(Json::as_object_mut) {
+        metadata.retain(|key, _| !SERVER_METADATA.contains(&key.as_str()));
+    }
+    object
+}
+
+/// Masks the values of `object` if it is a Secret. Those that differ from the same key in `earlier`
+/// are marked as changed.
+pub fn mask_secret(object: &mut Json, earlier: Option<&Json>) {
+    if object.get("kind").is_none_or(|kind| kind != "Secret") {
+        return;
+    }
+    for (key, value) in object.get_mut("data").and_then(Json::as_object_mut).into_iter().flatten() {
+        let old = earlier.and_then(|earlier| earlier.get("data")?.get(key));
+        let is_changed = old.is_some_and(|old| old != value);
+        *value = if is_changed { format!("{MASK} (changed)") } else { MASK.to_owned() }.into();
+    }
+    if let Some(copy) =
+        object.pointer_mut("/metadata/annotations").and_then(|all| all.get_mut(LAST_APPLIED))
+    {
+        *copy = MASK.into();
+    }
+}
+
+/// Returns `object` as YAML with sorted keys, as kubectl prints it.
+pub fn to_yaml(object: &Json) -> String {
+    let mut object = object.clone();
+    object.sort_all_objects();
+    k3sup_rs_core::yaml::to_text(&object).unwrap_or_else(|reason| format!("({reason})\n"))
+}
+
+/// Returns both sides of a diff. An object that `is_secret` is masked as a whole.
+pub(super) fn sides(
+    before: Option<&Json>,
+    after: Option<&Json>,
+    is_secret: bool,
+) -> (Option<String>, Option<String>) {
+    let show = |object: &Json, earlier: Option<&Json>| {
+        if is_secret {
+            return if earlier.is_some() {
+                format!("{MASK} (changed)\n")
+            } else {
+                format!("{MASK}\n")
+            };
+        }
+        let mut object = comparable(object);
+        mask_secret(&mut object, earlier);
+        to_yaml(&object)
+    };
+    (before.map(|object| show(object, None)), after.map(|object| show(object, before)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_diff_shows_which_keys_of_a_secret_change_but_no_value() {
+        let secret = |password: &str| {
+            json!({
+                "kind": "Secret",
+                "metadata": { "name": "db", "uid": "1", "annotations": { LAST_APPLIED: password } },
+                "data": { "user": "c2hvcA==", "password": password },
+            })
+        };
+        let (before, after) = sides(Some(&secret("b2xk")), Some(&secret("bmV3")), false);
+        let text = before.unwrap() + &after.unwrap();
+        assert!(
+            ["b2xk", "bmV3", "c2hvcA", "uid"].iter().all(|hidden| !text.contains(hidden)),
+            "{text}"
+        );
+        assert_eq!(text.matches("(changed)").count(), 1, "{text}");
+    }
+}

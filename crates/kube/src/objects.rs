@@ -1,0 +1,302 @@
+//! The fields of Kubernetes objects that k3sup-rs reads. All others are ignored.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+/// The labels or annotations of an object.
+pub type Labels = BTreeMap<String, String>;
+
+/// An object with its `spec` and `status`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Object<Spec: Default, Status: Default> {
+    /// The metadata.
+    pub metadata: Metadata,
+    /// The desired state.
+    pub spec: Spec,
+    /// The observed state.
+    pub status: Status,
+}
+
+/// A Node.
+pub type Node = Object<NodeSpec, NodeStatus>;
+pub(crate) type Pod = Object<PodSpec, PodStatus>;
+pub(crate) type Service = Object<ServiceSpec, Unread>;
+pub(crate) type DisruptionBudget = Object<BudgetSpec, BudgetStatus>;
+pub(crate) type PersistentVolume = Object<VolumeSpec, Unread>;
+
+/// A part of an object that is not read.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(crate) struct Unread {}
+
+/// The metadata of an object.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Metadata {
+    /// The name.
+    pub name: String,
+    /// The version of the object, from which a watch can resume.
+    pub resource_version: String,
+    pub(crate) namespace: String,
+    pub(crate) uid: String,
+    pub(crate) labels: Labels,
+    pub(crate) annotations: Labels,
+    pub(crate) owner_references: Vec<OwnerReference>,
+    pub(crate) deletion_timestamp: Option<String>,
+}
+
+impl Metadata {
+    /// Returns `namespace/name`.
+    pub(crate) fn qualified_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Returns the owner that manages the object.
+    pub(crate) fn controller(&self) -> Option<&OwnerReference> {
+        self.owner_references.iter().find(|owner| owner.controller)
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct OwnerReference {
+    pub(crate) api_version: String,
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    pub(crate) controller: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Condition {
+    #[serde(rename = "type")]
+    kind: String,
+    status: String,
+    reason: String,
+    pub(crate) message: String,
+}
+
+fn condition<'a>(conditions: &'a [Condition], kind: &str) -> Option<&'a Condition> {
+    conditions.iter().find(|condition| condition.kind == kind)
+}
+
+/// The `spec` of a Node.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct NodeSpec {
+    /// The network of the node's pods; empty until it is assigned.
+    #[serde(rename = "podCIDR")]
+    pub pod_cidr: String,
+    pub(crate) unschedulable: bool,
+}
+
+/// The `status` of a Node.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct NodeStatus {
+    conditions: Vec<Condition>,
+    addresses: Vec<NodeAddress>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct NodeAddress {
+    #[serde(rename = "type")]
+    kind: String,
+    address: String,
+}
+
+impl Node {
+    /// Returns the reason that the node is not Ready.
+    pub(crate) fn problem(&self) -> Option<&str> {
+        match condition(&self.status.conditions, "Ready") {
+            Some(ready) if ready.status == "True" => None,
+            Some(ready) => Some(&ready.message),
+            None => Some("its kubelet has not reported yet"),
+        }
+    }
+
+    /// Returns the node's first internal address.
+    pub fn internal_ip(&self) -> Option<&str> {
+        let internal = self.status.addresses.iter().find(|address| address.kind == "InternalIP");
+        internal.map(|address| address.address.as_str())
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PodSpec {
+    pub(crate) node_name: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct PodStatus {
+    pub(crate) phase: String,
+    conditions: Vec<Condition>,
+}
+
+impl Pod {
+    /// Returns whether Services send traffic to the pod.
+    pub(crate) fn is_ready(&self) -> bool {
+        let ready = condition(&self.status.conditions, "Ready");
+        self.metadata.deletion_timestamp.is_none()
+            && ready.is_some_and(|ready| ready.status == "True")
+    }
+
+    pub(crate) fn has_finished(&self) -> bool {
+        matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+    }
+
+    /// Returns the scheduler's explanation if it has found no node for the pod.
+    pub(crate) fn scheduling_problem(&self) -> Option<&str> {
+        let scheduled = condition(&self.status.conditions, "PodScheduled")?;
+        (scheduled.reason == "Unschedulable").then_some(&scheduled.message)
+    }
+
+    /// Returns whether the pod belongs to its node: a static pod, or that of a `DaemonSet`.
+    pub(crate) fn belongs_to_node(&self) -> bool {
+        self.metadata.annotations.contains_key("kubernetes.io/config.mirror")
+            || self.metadata.controller().is_some_and(|owner| owner.kind == "DaemonSet")
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ServiceSpec {
+    pub(crate) selector: Labels,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct BudgetSpec {
+    pub(crate) selector: Option<Selector>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct BudgetStatus {
+    pub(crate) disruptions_allowed: i64,
+    pub(crate) current_healthy: i64,
+    pub(crate) desired_healthy: i64,
+}
+
+impl DisruptionBudget {
+    pub(crate) fn covers(&self, pod: &Pod) -> bool {
+        let selector = self.spec.selector.as_ref();
+        self.metadata.namespace == pod.metadata.namespace
+            && selector.is_some_and(|selector| selector.matches(&pod.metadata.labels))
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct VolumeSpec {
+    pub(crate) claim_ref: Option<Metadata>,
+    pub(crate) node_affinity: VolumeAffinity,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct VolumeAffinity {
+    pub(crate) required: NodeSelector,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct NodeSelector {
+    /// A node must match one of these.
+    pub(crate) node_selector_terms: Vec<Selector>,
+}
+
+/// A label selector, or one term of a node selector.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Selector {
+    #[serde(rename = "matchLabels")]
+    labels: Labels,
+    #[serde(rename = "matchExpressions")]
+    expressions: Vec<Requirement>,
+    #[serde(rename = "matchFields")]
+    fields: Vec<Requirement>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct Requirement {
+    key: String,
+    operator: String,
+    values: Vec<String>,
+}
+
+impl Selector {
+    pub(crate) fn matches(&self, labels: &Labels) -> bool {
+        has_labels(labels, &self.labels)
+            && self.expressions.iter().all(|required| required.accepts(labels.get(&required.key)))
+    }
+
+    /// The only field that a node selector may use is the node's name.
+    pub(crate) fn matches_node(&self, node: &Node) -> bool {
+        self.matches(&node.metadata.labels)
+            && self.fields.iter().all(|required| required.accepts(Some(&node.metadata.name)))
+    }
+}
+
+impl Requirement {
+    fn accepts(&self, value: Option<&String>) -> bool {
+        let is_listed = value.is_some_and(|value| self.values.contains(value));
+        let number = |text: Option<&String>| text?.parse::<i64>().ok();
+        let numbers = number(value).zip(number(self.values.first()));
+        match self.operator.as_str() {
+            "In" => is_listed,
+            "NotIn" => !is_listed,
+            "Exists" => value.is_some(),
+            "DoesNotExist" => value.is_none(),
+            "Gt" => numbers.is_some_and(|(value, bound)| value > bound),
+            "Lt" => numbers.is_some_and(|(value, bound)| value < bound),
+            _ => false,
+        }
+    }
+}
+
+/// Returns whether `labels` has all of `required`.
+pub(crate) fn has_labels(labels: &Labels, required: &Labels) -> bool {
+    required.iter().all(|(key, value)| labels.get(key) == Some(value))
+}
+
+/// Builds objects for tests.
+#[cfg(test)]
+pub(crate) mod samples {
+    use serde_json::{Value as Json, json};
+
+    use super::{Node, Pod};
+
+    pub(crate) fn parse<T: serde::de::DeserializeOwned>(object: Json) -> T {
+        serde_json::from_value(object).unwrap()
+    }
+
+    pub(crate) fn node(name: &str) -> Node {
+        parse(json!({
+            "metadata": { "name": name, "labels": { "kubernetes.io/hostname": name } },
+            "status": { "conditions": [{ "type": "Ready", "status": "True" }] },
+        }))
+    }
+
+    /// Returns a ready pod named `APP-…`, whose controller is of the kind `owner`.
+    pub(crate) fn pod(name: &str, node: &str, owner: Option<&str>) -> Pod {
+        let app = name.split('-').next().unwrap();
+        let owner = owner.map(|kind| {
+            json!({ "apiVersion": "apps/v1", "kind": kind, "name": app, "uid": app, "controller": true })
+        });
+        parse(json!({
+            "metadata": {
+                "name": name, "namespace": "shop", "uid": name, "labels": { "app": app },
+                "ownerReferences": Vec::from_iter(owner),
+            },
+            "spec": { "nodeName": node },
+            "status": { "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] },
+        }))
+    }
+}

@@ -1,0 +1,127 @@
+//! Predicts what the loss of each node would interrupt.
+
+use std::collections::BTreeSet;
+
+use k3sup_rs_cluster::checks::workloads::{NodeLoss, WorkloadFacts};
+use k3sup_rs_cluster::protocol::ApiError;
+
+use crate::Client;
+use crate::objects::{Node, PersistentVolume, Pod, Service, has_labels};
+
+/// The Service of the cluster's DNS, as K3s, kubeadm and the built-in node name it.
+const DNS_SERVICE: &str = "kube-system/kube-dns";
+
+/// Reads the cluster's workloads, and returns what depends on each node.
+pub async fn survey(client: &Client) -> Result<WorkloadFacts, ApiError> {
+    let nodes = client.list("/api/v1/nodes").await?;
+    let pods = client.list("/api/v1/pods").await?;
+    let services = client.list("/api/v1/services").await?;
+    let volumes = client.list("/api/v1/persistentvolumes").await?;
+    Ok(analyze(&nodes, &pods, &services, &volumes))
+}
+
+fn analyze(
+    nodes: &[Node],
+    pods: &[Pod],
+    services: &[Service],
+    volumes: &[PersistentVolume],
+) -> WorkloadFacts {
+    let mut facts = WorkloadFacts::default();
+    let mut single_node_services = Vec::new();
+    for service in services.iter().filter(|service| !service.spec.selector.is_empty()) {
+        let serves = |pod: &&Pod| {
+            pod.metadata.namespace == service.metadata.namespace
+                && pod.is_ready()
+                && has_labels(&pod.metadata.labels, &service.spec.selector)
+        };
+        let hosts: BTreeSet<&str> =
+            pods.iter().filter(serves).map(|pod| pod.spec.node_name.as_str()).collect();
+        let name = service.metadata.qualified_name();
+        if name == DNS_SERVICE {
+            facts.dns_nodes = Some(hosts.into_iter().map(str::to_owned).collect());
+        } else if let (Some(node), 1) = (hosts.first(), hosts.len()) {
+            single_node_services.push((*node, name));
+        }
+    }
+    let tied_claims: Vec<(&str, String)> =
+        volumes.iter().filter_map(|volume| tied_claim(volume, nodes)).collect();
+    for node in nodes {
+        let name = node.metadata.name.as_str();
+        let on_node = |pairs: &[(&str, String)]| {
+            pairs.iter().filter(|(node, _)| *node == name).map(|(_, it)| it.clone()).collect()
+        };
+        let is_lost = |pod: &&Pod| {
+            pod.spec.node_name == name
+                && pod.metadata.controller().is_none()
+                && !pod.has_finished()
+                && !pod.belongs_to_node()
+        };
+        facts.nodes.push(NodeLoss {
+            node: name.to_owned(),
+            problem: node.problem().map(str::to_owned),
+            is_cordoned: node.spec.unschedulable,
+            services: on_node(&single_node_services),
+            claims: on_node(&tied_claims),
+            unmanaged_pods: pods
+                .iter()
+                .filter(is_lost)
+                .map(|pod| pod.metadata.qualified_name())
+                .collect(),
+        });
+    }
+    facts
+}
+
+/// Returns the only node from which a claimed volume can be used, and the claim.
+fn tied_claim<'a>(volume: &PersistentVolume, nodes: &'a [Node]) -> Option<(&'a str, String)> {
+    let terms = &volume.spec.node_affinity.required.node_selector_terms;
+    let mut matching = nodes.iter().filter(|node| terms.iter().any(|term| term.matches_node(node)));
+    let node = matching.next().filter(|_| matching.next().is_none())?;
+    Some((&node.metadata.name, volume.spec.claim_ref.as_ref()?.qualified_name()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::samples::{node, parse, pod};
+
+    #[test]
+    fn only_what_depends_on_one_node_is_listed() {
+        let service = |app: &str| {
+            parse(
+                json!({ "metadata": { "name": app, "namespace": "shop" }, "spec": { "selector": { "app": app } } }),
+            )
+        };
+        let volume = |claim: &str, hosts: &[&str]| {
+            let term = json!({ "matchExpressions": [{ "key": "kubernetes.io/hostname", "operator": "In", "values": hosts }] });
+            parse(json!({ "spec": {
+                "claimRef": { "namespace": "shop", "name": claim },
+                "nodeAffinity": { "required": { "nodeSelectorTerms": [term] } },
+            } }))
+        };
+        let replica = |name, node| pod(name, node, Some("ReplicaSet"));
+        let pods = [
+            replica("web-1", "a"),
+            replica("web-2", "b"),
+            replica("api-1", "a"),
+            replica("api-2", "a"),
+            pod("debug", "b", None),
+        ];
+        let services = [service("web"), service("api"), service("idle")];
+        let volumes = [volume("local", &["b"]), volume("shared", &["a", "b"])];
+        let facts = analyze(&[node("a"), node("b")], &pods, &services, &volumes);
+        let [a, b] = facts.nodes.as_slice() else { panic!("{facts:?}") };
+        assert_eq!(
+            (a.services.join(","), a.claims.len(), a.unmanaged_pods.len()),
+            ("shop/api".to_owned(), 0, 0)
+        );
+        assert!(
+            b.services.is_empty()
+                && b.claims == ["shop/local"]
+                && b.unmanaged_pods == ["shop/debug"],
+            "{b:?}"
+        );
+    }
+}
