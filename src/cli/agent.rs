@@ -7,7 +7,7 @@ use k3sup_rs_node::node::host;
 use sd_notify::NotifyState;
 
 use super::k3s::K3sOnly;
-use super::server::{NodeArgs, gather, single_flag};
+use super::server::{KubernetesFlags, NodeArgs, gather, single_flag};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -31,6 +31,9 @@ pub struct Args {
     pub lb_server_port: Option<String>,
 
     #[command(flatten)]
+    kubernetes: KubernetesFlags<false>,
+
+    #[command(flatten)]
     k3s: K3sOnly,
 }
 
@@ -39,6 +42,7 @@ impl Args {
     pub(crate) fn config(&self) -> Result<AgentConfig, Failure> {
         let mut flags = self.node.flag_values();
         flags.push(single_flag("lb-server-port", self.lb_server_port.as_deref()));
+        flags.extend(self.kubernetes.flag_values());
         let command_line = ConfigValues::from_command_line(flags);
         let (values, _) = gather(NodeCommand::Agent, command_line, self.node.config.as_deref())?;
         let registered = is_registered(&AgentConfig::data_dir(&values));

@@ -1,5 +1,7 @@
 //! `k3sup-rs server`: runs a server node.
 
+mod kubernetes_flags;
+
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -9,6 +11,7 @@ use k3sup_rs_node::node::server::Server;
 use k3sup_rs_node::node::{config, host, reset};
 use sd_notify::NotifyState;
 
+pub(super) use self::kubernetes_flags::KubernetesFlags;
 use super::k3s::K3sOnly;
 use super::snapshot_flags::SnapshotFlags;
 
@@ -81,6 +84,9 @@ pub struct Args {
     /// Snapshots and S3
     #[command(flatten)]
     pub snapshots: SnapshotFlags,
+
+    #[command(flatten)]
+    kubernetes: KubernetesFlags<true>,
 
     #[command(flatten)]
     k3s: K3sOnly,
@@ -188,6 +194,7 @@ impl Args {
             repeated_flag("etcd-arg", &self.etcd_arg),
         ]);
         flags.extend(self.snapshots.flag_values());
+        flags.extend(self.kubernetes.flag_values());
         flags
     }
 

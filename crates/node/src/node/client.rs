@@ -110,7 +110,7 @@ pub async fn metrics(data_dir: &Path, authority: &str) -> Result<Option<String>,
     client.check_status(response).map(|response| Some(response.text()))
 }
 
-/// Waits until the local node is ready. After `timeout`, returns the reason that it is not.
+/// Waits until the local node and its Kubernetes components are ready. After `timeout`, returns the reason that it is not.
 pub async fn wait_until_ready(
     data_dir: &Path,
     supervisor: &str,
@@ -119,7 +119,12 @@ pub async fn wait_until_ready(
     let deadline = Instant::now() + timeout;
     loop {
         let reason = match host_view(data_dir, supervisor).await {
-            Ok(Some(view)) if view.ready => return Ok(()),
+            Ok(Some(view)) if view.ready => {
+                match view.kubernetes.and_then(|kubernetes| kubernetes.problem) {
+                    Some(problem) => problem,
+                    None => return Ok(()),
+                }
+            }
             Ok(Some(view)) => view.not_ready_reason.unwrap_or_else(|| "no reason given".into()),
             Ok(None) => format!("no node responds at {supervisor}"),
             Err(error) => error.to_string(),

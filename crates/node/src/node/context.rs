@@ -15,6 +15,7 @@ use super::disk::StoreDisk;
 use super::http::Connector;
 use super::identity::NodeMemberIdentity;
 use super::keys::ServerKeys;
+use super::kubernetes::Kubernetes;
 use super::records::{SystemRecords, unix_now};
 use super::secrets::AuthThrottle;
 use super::snapshots::manager::SnapshotManager;
@@ -59,6 +60,8 @@ pub struct ServerContext {
     pub guard: AuthThrottle,
     /// The snapshot manager, if this server has one.
     pub snapshots: Option<Arc<SnapshotManager>>,
+    /// The Kubernetes components, if this server runs them.
+    pub(crate) kubernetes: Option<Arc<Kubernetes>>,
     last_seen: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -79,6 +82,7 @@ impl ServerContext {
             guard: AuthThrottle::default(),
             critical: Vec::new(),
             snapshots: None,
+            kubernetes: None,
             last_seen: Mutex::default(),
             identity,
             node_name,

@@ -9,13 +9,15 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use k3sup_rs_core::error::chain;
+use k3sup_rs_core::pki::policy::ServerPolicy;
 use k3sup_rs_core::pki::rollover::TrustedCas;
 use k3sup_rs_core::pki::tls::TrustRoots;
 use k3sup_rs_core::pki::token::ca_hash;
-use k3sup_rs_core::pki::tree::{Authorities, LeafCertificates, LeafIdentity};
+use k3sup_rs_core::pki::tree::{ADMIN_GROUP, Authorities, LeafCertificates, LeafIdentity};
 use k3sup_rs_core::pki::{PkiError, TlsDirectory, TlsDirectoryError, files, tls};
 use k3sup_rs_core::secret::Secret;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::bundle;
 use super::config::ServerConfig;
@@ -67,6 +69,10 @@ pub struct ServerKeys {
     trusted: ServerTrustRoots,
     /// Serializes changes.
     change_lock: Mutex<()>,
+    /// Counts the changes of the serving certificate and of the trusted CAs.
+    generation: watch::Sender<u64>,
+    /// The serving certificate and the CAs of the current generation.
+    published: Mutex<(String, TrustedCas)>,
 }
 
 impl ServerKeys {
@@ -103,6 +109,8 @@ impl ServerKeys {
             data,
             owner,
             change_lock: Mutex::new(()),
+            generation: watch::Sender::default(),
+            published: Mutex::default(),
         };
         keys.write_client_files(&leaves)?;
         Ok(keys)
@@ -123,7 +131,34 @@ impl ServerKeys {
         self.data.tree()
     }
 
-    /// Returns the TLS server configuration for the client API and the supervisor.
+    pub(super) fn data(&self) -> &DataDir {
+        &self.data
+    }
+
+    /// Returns a counter that advances when credentials derived from these keys become outdated.
+    pub(super) fn generation(&self) -> watch::Receiver<u64> {
+        self.generation.subscribe()
+    }
+
+    /// Returns the TLS server configuration for the client API. With Kubernetes, the client CA also
+    /// signs the certificates of kubelets and users, who must not bypass RBAC.
+    pub(super) fn store_tls(&self) -> Result<Arc<rustls::ServerConfig>, PkiError> {
+        let mut policy = ServerPolicy::default();
+        if self.config.node.kubernetes.is_some() {
+            policy.allowed_organizations = vec![ADMIN_GROUP.to_owned()];
+        }
+        let trust = Some((Arc::clone(&self.trusted.client), tls::ClientAuth::Required));
+        let certificate = Arc::clone(&self.presented.serving);
+        tls::server_with_policy(
+            rustls::DEFAULT_VERSIONS,
+            certificate,
+            trust,
+            &tls::ALPN_HTTP,
+            policy,
+        )
+    }
+
+    /// Returns the TLS server configuration for the supervisor.
     pub(super) fn server_tls(
         &self,
         auth: tls::ClientAuth,
@@ -285,8 +320,13 @@ impl ServerKeys {
 
     /// Writes the files for users and tools.
     fn write_client_files(&self, leaves: &LeafCertificates) -> Result<(), KeysError> {
-        let ca = &self.trusted_cas().server;
-        Ok(bundle::write(&self.config, &self.data, ca, leaves)?)
+        let trusted = self.trusted_cas();
+        bundle::write(&self.config, &self.data, &trusted.server, leaves)?;
+        let current = (leaves.serving.certificate.clone(), TrustedCas::clone(&trusted));
+        if std::mem::replace(&mut *self.published.lock(), current.clone()) != current {
+            self.generation.send_modify(|generation| *generation += 1);
+        }
+        Ok(())
     }
 }
 

@@ -10,6 +10,7 @@
 //! - [`context`], [`records`]: the state of a running server.
 //! - [`supervisor`]: the server's API and its authorization.
 //! - [`view`]: the cluster status.
+//! - [`kubernetes`]: the Kubernetes components, if the node runs any.
 //! - [`server`]: assembles and runs a server.
 //! - [`client`]: queries the local node from another process.
 //! - [`agent`], [`balancer`]: the agent and its load balancer.
@@ -32,6 +33,7 @@ pub mod http;
 pub mod identity;
 pub mod join;
 pub(crate) mod keys;
+pub mod kubernetes;
 #[doc(hidden)]
 pub use crate::compat::ports;
 pub mod records;

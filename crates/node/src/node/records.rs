@@ -45,6 +45,10 @@ pub struct ClusterSettingsRecord {
     /// The flags that all servers had to share at creation. Earlier releases check joining servers
     /// against them.
     pub critical: Vec<(String, String)>,
+    /// The keys of Kubernetes, encrypted with the secret. They are in this record so that both change
+    /// together. A release that lacks the field cannot replace a record that has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes_keys: Option<String>,
 }
 
 impl ClusterSettingsRecord {
@@ -58,6 +62,7 @@ impl ClusterSettingsRecord {
             server_secret: secrets::hash(secret)?,
             agent_secret: agent.transpose()?,
             critical: config.critical(),
+            kubernetes_keys: None,
         })
     }
 }

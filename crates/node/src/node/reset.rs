@@ -45,6 +45,9 @@ const FLAG: &str = "reset-flag";
 /// The replicated record of the clusters that this one superseded.
 const SUPERSEDES: &str = "cluster/supersedes";
 
+/// The least by which a reset raises the revision of a Kubernetes cluster, as etcd recommends.
+const REVISION_BUMP_MIN: i64 = 1_000_000_000;
+
 /// K3s's message at the end of a reset.
 pub const DONE: &str = "Managed etcd cluster membership has been reset, restart without \
     --cluster-reset flag now. Backup and delete ${datadir}/server/db on each peer etcd server and \
@@ -167,6 +170,11 @@ impl ClusterReset<'_> {
             client_urls: vec![self.config.url(CLIENT_PORT)],
         };
         let mut changes = changes(&loaded, &identity).map_err(|error| to_failure(&error))?;
+        let has_kubernetes =
+            settings.as_ref().is_some_and(|settings| settings.kubernetes_keys.is_some());
+        if has_kubernetes || self.config.node.kubernetes.is_some() {
+            changes.push(bump_revision(&loaded));
+        }
         if settings.is_none() {
             // A snapshot from etcd has no cluster settings, so create them as for a new cluster.
             let settings = ClusterSettingsRecord::for_new_cluster(self.config, &secret)
@@ -320,6 +328,16 @@ impl StagedDir<'_> {
         let text = serde_json::to_vec_pretty(identity).map_err(io::Error::other)?;
         files::write_private(&self.0.join("identity.json"), &text)
     }
+}
+
+/// Raises the revision above any that a client has seen, by setting it to the time in microseconds,
+/// and returns the command that compacts all earlier ones. Kubernetes clients then list their objects
+/// again, instead of keeping caches from before the reset.
+fn bump_revision(loaded: &LoadedState) -> Command {
+    let now = i64::try_from(unix_now().saturating_mul(1_000_000)).unwrap_or(0);
+    // The minimum covers a clock that is behind that of an earlier reset.
+    loaded.state.bump_revision((now - loaded.state.revision()).max(REVISION_BUMP_MIN));
+    Command::Compact { revision: loaded.state.revision() }
 }
 
 /// Returns the commands that adapt the state: the previous servers are removed, because each joins

@@ -35,6 +35,7 @@ use super::disk::{self, StoreDisk};
 use super::identity::{DataDir, MemberPhase, NodeMemberIdentity};
 use super::join::{join, member_name, random_id, token_password};
 use super::keys::ServerKeys;
+use super::kubernetes::Kubernetes;
 use super::records::{ClusterSettingsRecord, unix_now};
 use super::snapshots::manager::SnapshotManager;
 use super::snapshots::metrics::SnapshotMetrics;
@@ -127,11 +128,16 @@ impl Server {
         let mut context =
             context.map_err(|error| startup_failure(&error))?.with_snapshots(snapshot_manager);
         context.critical = config.critical();
+        context.kubernetes =
+            config.node.kubernetes.clone().map(|it| Kubernetes::new(it, keys.generation()));
         let context = Arc::new(context);
         let server =
             Self { context, data, stop: CancellationToken::new(), tasks: TaskTracker::new() };
         server.start_listeners(&config, metrics).await?;
         let settings = server.initial_settings(&config)?;
+        if let Some(kubernetes) = &server.context.kubernetes {
+            kubernetes.start_server(&config, &server.context);
+        }
         let stop = server.stop.clone();
         server.tasks.spawn(async move { stop.run_until_cancelled(keys.run_renewal()).await });
         let stop = server.stop.clone();
@@ -214,6 +220,10 @@ impl Server {
 
     /// Transfers leadership, finishes in-flight work and flushes everything to disk.
     pub async fn stop(self) {
+        // The API server needs the store to withdraw itself from the `kubernetes` Service.
+        if let Some(kubernetes) = &self.context.kubernetes {
+            kubernetes.stop().await;
+        }
         // A restore stops all servers that it has fenced.
         if fence::read(&self.data).is_ok_and(|fence| fence.is_some_and(|fence| fence.is_closed())) {
             self.context.consensus.all_stop();
@@ -266,11 +276,10 @@ impl Server {
         config: &ServerConfig,
         metrics: Arc<Metrics>,
     ) -> Result<(), Failure> {
-        let tls_config = |auth| self.context.keys.server_tls(auth);
+        let keys = &self.context.keys;
         let optional =
-            tls_config(tls::ClientAuth::Optional).map_err(|error| startup_failure(&error))?;
-        let required =
-            tls_config(tls::ClientAuth::Required).map_err(|error| startup_failure(&error))?;
+            keys.server_tls(tls::ClientAuth::Optional).map_err(|error| startup_failure(&error))?;
+        let required = keys.store_tls().map_err(|error| startup_failure(&error))?;
 
         let listeners = bind(&supervisor_addresses(config)).await?;
         let context = Arc::clone(&self.context);

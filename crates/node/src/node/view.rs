@@ -49,7 +49,7 @@ pub(crate) async fn without_nodes(context: &ServerContext) -> ClusterView {
         certificates: context.keys.tree().views(),
         alarms: alarms.collect(),
         snapshots,
-        kubernetes: None,
+        kubernetes: context.kubernetes.as_ref().map(|kubernetes| kubernetes.view(true)),
     }
 }
 

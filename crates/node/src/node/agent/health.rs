@@ -116,7 +116,7 @@ async fn rotate(State(shared): State<Arc<AgentState>>, headers: HeaderMap) -> Re
 
 /// Returns a server's view of the cluster, with this node's own readiness.
 async fn cluster_view(shared: &AgentState, query: StatusQuery) -> ClusterView {
-    let response = shared.request("GET", query.path()).await;
+    let response = shared.request("GET", query.path(), b"").await;
     let server_view = response.ok().filter(|response| response.status == 200);
     let server_view = server_view.and_then(|response| response.json::<ClusterView>().ok());
     let readiness = match &server_view {
@@ -136,6 +136,7 @@ async fn cluster_view(shared: &AgentState, query: StatusQuery) -> ClusterView {
         not_ready_reason: readiness.err(),
         ca_hash: split(&shared.ca.lock()).first().map(|ca| ca_hash(ca)).unwrap_or_default(),
         certificates: certificate.into_iter().collect(),
+        kubernetes: shared.kubernetes.as_ref().map(|kubernetes| kubernetes.view(false)),
         ..server_view.unwrap_or_default()
     }
 }

@@ -16,6 +16,7 @@ use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, CLIENT_PORT, SUPERVISOR_PORT};
 use k3sup_rs_core::pki::{KeyPairPem, tls};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -26,6 +27,7 @@ use super::config::AgentConfig;
 use super::context::HEARTBEAT_INTERVAL;
 use super::host;
 use super::http::{Connector, HttpError, SupervisorResponse};
+use super::kubernetes::{Kubernetes, WorkerAccess, WorkerRequest};
 use super::wire::SupervisorList;
 
 /// The timeout for a request to one server.
@@ -67,6 +69,9 @@ struct AgentState {
     /// The fingerprint of the servers' CAs at this agent's last registration.
     ca_fingerprint: Mutex<String>,
     last_heartbeat: Mutex<Option<Instant>>,
+    /// Counts the registrations after the first, each of which outdates the worker's credentials.
+    generation: watch::Sender<u64>,
+    kubernetes: Option<Arc<Kubernetes>>,
 }
 
 impl Agent {
@@ -102,7 +107,14 @@ impl Agent {
             Some(balancer) => balancer,
             None => start_balancer(&config, port, &pool, &probe_connector).await?,
         };
+        let generation = watch::Sender::default();
         let shared = Arc::new(AgentState {
+            kubernetes: config
+                .node
+                .kubernetes
+                .clone()
+                .map(|it| Kubernetes::new(it, generation.subscribe())),
+            generation,
             connector: Mutex::new(connector(&registration.ca, &registration.pair)?),
             last_heartbeat: Mutex::new(Some(Instant::now())),
             port,
@@ -114,6 +126,13 @@ impl Agent {
             config,
         });
         shared.update_servers(&registration.servers);
+        if let Some(kubernetes) = &shared.kubernetes {
+            let state = Arc::clone(&shared);
+            kubernetes.start_worker(
+                &shared.config.node,
+                Arc::new(move || Box::pin(Arc::clone(&state).worker_access())),
+            );
+        }
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let listener = health::bind(health_address(shared.config.bind_address)).await?;
         tasks.spawn(health::serve(listener, Arc::clone(&shared), stop.clone()));
@@ -130,6 +149,9 @@ impl Agent {
 
     /// Closes the ports and stops the agent.
     pub async fn stop(self) {
+        if let Some(kubernetes) = &self.shared.kubernetes {
+            kubernetes.stop().await;
+        }
         self.stop.cancel();
         self.balancer.stop().await;
         self.tasks.close();
@@ -139,12 +161,17 @@ impl Agent {
 
 impl AgentState {
     /// Sends a request to the servers in the balancer's order until one responds.
-    async fn request(&self, method: &str, path: &str) -> Result<SupervisorResponse, HttpError> {
+    async fn request(
+        &self,
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> Result<SupervisorResponse, HttpError> {
         let connector = self.connector.lock().clone();
         let mut last_error = HttpError::Broken("the agent knows no server address".to_owned());
         for host in self.pool.candidates() {
             let authority = authority(&host, self.port);
-            match connector.ask(&authority, method, path, None, b"").await {
+            match connector.ask(&authority, method, path, None, body).await {
                 Ok(response) if response.status < 500 => return Ok(response),
                 Ok(response) => {
                     last_error = HttpError::Broken(format!("{authority}: {}", response.text()));
@@ -217,11 +244,35 @@ impl AgentState {
         self.ca.lock().clone_from(&registration.ca);
         self.ca_fingerprint.lock().clone_from(&registration.servers.trust);
         self.update_servers(&registration.servers);
+        self.generation.send_modify(|generation| *generation += 1);
         Ok(())
     }
 
+    /// Obtains the certificates of the kubelet and kube-proxy from a server.
+    async fn worker_access(self: Arc<Self>) -> Result<WorkerAccess, String> {
+        let (request, key) = WorkerRequest::generate(&self.config.node)?;
+        let body = serde_json::to_vec(&request).map_err(|error| error.to_string())?;
+        let response = self
+            .request("POST", "/v1-k3sup/worker", &body)
+            .await
+            .map_err(|error| error.to_string())?;
+        if response.status != 200 {
+            return Err(format!(
+                "the server issues no kubelet certificate: {} {}",
+                response.status,
+                response.text()
+            ));
+        }
+        let balancer = SocketAddr::new(self.config.bind_address, self.config.lb_server_port);
+        Ok(WorkerAccess::of_agent(
+            balancer,
+            response.json().map_err(|error| error.to_string())?,
+            key,
+        ))
+    }
+
     async fn send_heartbeat(&self) -> Result<(), String> {
-        let response = self.request("POST", "/v1-k3sup/heartbeat").await;
+        let response = self.request("POST", "/v1-k3sup/heartbeat", b"").await;
         let response = response.map_err(|error| error.to_string())?;
         match response.status {
             200 => {

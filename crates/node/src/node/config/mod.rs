@@ -7,6 +7,7 @@
 
 pub mod etcd;
 pub mod file;
+mod kubernetes;
 mod parse;
 pub mod schema;
 mod snapshots;
@@ -22,8 +23,10 @@ use std::path::{Path, PathBuf};
 pub use etcd::EtcdArgs;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::limits::API_SERVER_PORT;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml;
+pub use kubernetes::{ClusterNetwork, KubernetesConfig};
 pub use parse::ServerUrl;
 pub use schema::NodeCommand;
 pub use snapshots::{S3Config, SnapshotConfig};
@@ -67,6 +70,8 @@ pub struct NodeConfig {
     pub debug: bool,
     /// Write the log to this file.
     pub log: Option<PathBuf>,
+    /// The settings of Kubernetes, if the node runs it.
+    pub kubernetes: Option<KubernetesConfig>,
 }
 
 impl NodeConfig {
@@ -243,6 +248,12 @@ impl ServerConfig {
             snapshots: SnapshotConfig::read(&mut reader),
             node,
         };
+        if config.node.kubernetes.is_some() && https_listen_port == API_SERVER_PORT {
+            reader.refuse(
+                "https-listen-port",
+                "is the port of kube-apiserver itself: choose another",
+            );
+        }
         if config.cluster_reset_restore_path.is_some() && !config.cluster_reset {
             reader.add_error(
                 "invalid flag use; --cluster-reset required with --cluster-reset-restore-path"

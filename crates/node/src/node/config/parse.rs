@@ -11,7 +11,7 @@ use k3sup_rs_core::secret::Secret;
 use super::etcd::EtcdArgs;
 use super::schema::FLAGS;
 use super::source::{ConfigValues, SourcedValue, split};
-use super::{ConfigError, NodeConfig};
+use super::{ConfigError, KubernetesConfig, NodeConfig};
 
 /// The valid taint effects.
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -83,14 +83,28 @@ impl<'a> ConfigValueReader<'a> {
         self.errors.push(message);
     }
 
+    /// Reports that the flag `name` has the problem `predicate`, if it is set.
+    pub(super) fn refuse(&mut self, name: &str, predicate: &str) {
+        if let Some(setting) = self.last_value(name) {
+            self.add_error_at(setting, &format!("--{name} {predicate}"));
+        }
+    }
+
     fn add_error_at(&mut self, setting: &SourcedValue, message: &str) {
         self.errors.push(format!("{}: {message}", setting.origin));
     }
 
     pub(super) fn node(&mut self) -> NodeConfig {
+        let (ips, kubernetes) = (self.node_ips(), KubernetesConfig::read(self));
+        if kubernetes.is_some() && ips.first().is_some_and(IpAddr::is_ipv6) {
+            self.add_error(
+                "Kubernetes on this node needs an IPv4 address as the first --node-ip".to_owned(),
+            );
+        }
         NodeConfig {
             name: self.node_name(),
-            ips: self.node_ips(),
+            ips,
+            kubernetes,
             labels: self.labels(),
             taints: self.taints(),
             data_dir: self.data_dir(),

@@ -15,6 +15,7 @@ use k3sup_rs_core::secret::Secret;
 use zeroize::Zeroizing;
 
 use super::super::context::ServerContext;
+use super::super::kubernetes::ClientIdentity;
 use super::super::secrets;
 use super::routes::SupervisorError;
 
@@ -25,6 +26,8 @@ pub(super) struct RequestOrigin {
     pub(super) source: IpAddr,
     /// The client certificate, verified by TLS.
     pub(super) certificate: Option<Arc<CertificateInfo>>,
+    /// The same certificate as Kubernetes reads it.
+    pub(super) identity: Option<Arc<ClientIdentity>>,
     /// The handle for keeping the connection open.
     pub(super) long_requests: LongRequests,
 }

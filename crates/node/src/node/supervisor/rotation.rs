@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::context::ServerContext;
 use super::super::keys::{CaRolloverStatus, KeysError};
+use super::super::kubernetes::ClusterKeys;
 use super::super::records::RecordError;
 use super::super::secrets;
 use super::super::wire::{WireAuthorities, WireSecret};
@@ -84,6 +85,10 @@ pub(super) async fn token(
     if let Some(server_secret) = hashed {
         let mut settings = current_settings.clone();
         settings.server_secret = server_secret;
+        let reseal =
+            |sealed: String| ClusterKeys::reseal(&sealed, context.keys.data(), &token.password);
+        settings.kubernetes_keys =
+            settings.kubernetes_keys.map(reseal).transpose().map_err(internal_error)?;
         context
             .records
             .replace_settings(&settings, &current_settings)

@@ -19,7 +19,7 @@ use super::super::snapshots::{self};
 use super::super::view;
 use super::super::wire::StatusQuery;
 use super::caller::{Caller, RequestOrigin, identify};
-use super::{join, nodes, rotation};
+use super::{join, kubernetes, nodes, rotation};
 
 /// Largest request body, in bytes.
 const BODY_BYTES_MAX: usize = 256 * 1024;
@@ -60,6 +60,7 @@ pub(super) fn router(context: Arc<ServerContext>) -> Router {
         .route("/v1-k3sup/join", post(join_server))
         .route("/v1-k3sup/register", post(register))
         .route("/v1-k3sup/heartbeat", post(heartbeat))
+        .route("/v1-k3sup/worker", post(worker))
         .route("/v1-k3sup/member-remove", post(member_remove))
         .route("/v1-k3sup/leader-hand-over", post(leader_hand_over))
         .route("/v1-k3sup/node-delete", post(node_delete))
@@ -73,7 +74,8 @@ pub(super) fn router(context: Arc<ServerContext>) -> Router {
         .route("/db/snapshot", post(snapshot))
         .layer(middleware::from_fn_with_state(Arc::clone(&context), authenticate))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
-    Router::new()
+    let kubernetes = context.kubernetes.clone();
+    let router = Router::new()
         .route("/cacerts", get(cacerts))
         .route("/ping", get(async || "pong"))
         .route("/livez", get(async || "ok"))
@@ -82,7 +84,11 @@ pub(super) fn router(context: Arc<ServerContext>) -> Router {
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn(limit_time))
         .merge(long_running)
-        .with_state(context)
+        .with_state(context);
+    match kubernetes {
+        Some(state) => router.layer(middleware::from_fn_with_state(state, kubernetes::forward)),
+        None => router,
+    }
 }
 
 async fn limit_time(request: Request, next: Next) -> Response {
@@ -207,6 +213,14 @@ async fn heartbeat(
     Extension(caller): Extension<Caller>,
 ) -> JsonResult<super::super::wire::SupervisorList> {
     nodes::heartbeat(&context, &caller).map(Json)
+}
+
+async fn worker(
+    State(context): ContextState,
+    Extension(caller): Extension<Caller>,
+    bytes: Bytes,
+) -> JsonResult<super::super::kubernetes::WorkerCertificates> {
+    kubernetes::issue_worker_certificates(&context, &caller, &parse_body(&bytes)?).await.map(Json)
 }
 
 async fn snapshot(

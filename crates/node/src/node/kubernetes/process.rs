@@ -1,0 +1,284 @@
+//! Supervises one component: starts it, forwards its log, checks its health and restarts it.
+
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::{Child, ChildStdout, Command};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::health::Health;
+use crate::node::http::Connector;
+
+/// Starts a program so that it is killed if the node dies, which closes the pipe on its standard
+/// input. The service manager cannot do that, because it must leave containers running. The node's
+/// own umask would make volumes unreadable to pods.
+const LAUNCHER: &str = r#"umask 022; exec 3<&0; (read -r _ <&3 || kill -KILL $$) >/dev/null 2>&1 & exec "$0" "$@" 3<&- </dev/null 2>&1"#;
+
+/// The node's own variables. Components would signal readiness in its place, or expose its secrets.
+const PRIVATE_VARIABLES: [&str; 3] = ["NOTIFY_SOCKET", "K3S_TOKEN", "K3S_AGENT_TOKEN"];
+
+const RESTART_DELAY: Duration = Duration::from_secs(2);
+
+/// The time that a component gets to exit by itself.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time to wait for the last lines of a component that has exited.
+const LOG_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The intervals between health checks while a component is not healthy, and while it is.
+const CHECK_INTERVALS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(3));
+
+/// The timeout of one health check.
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A program that the node keeps running.
+pub(super) struct Component {
+    pub(super) name: &'static str,
+    pub(super) program: PathBuf,
+    pub(super) arguments: Vec<String>,
+    pub(super) check: HealthCheck,
+    /// The component that must be healthy before this one starts.
+    pub(super) after: Option<&'static str>,
+}
+
+/// The way to tell whether a component is healthy.
+#[derive(Clone)]
+pub(super) enum HealthCheck {
+    /// A request succeeds.
+    Http { connector: Connector, authority: String, path: &'static str },
+    /// A Unix socket accepts connections.
+    Socket(PathBuf),
+    /// The process runs. The user has turned its health endpoint off.
+    Running,
+}
+
+impl HealthCheck {
+    pub(super) async fn run(&self) -> Result<(), String> {
+        match self {
+            Self::Http { connector, authority, path } => {
+                let response = connector
+                    .ask(authority, "GET", path, None, b"")
+                    .await
+                    .map_err(|error| error.to_string())?;
+                if response.status == 200 {
+                    return Ok(());
+                }
+                let text = response.text();
+                let failed: Vec<&str> = text
+                    .lines()
+                    .filter_map(|line| line.strip_prefix("[-]")?.split(' ').next())
+                    .collect();
+                Err(if failed.is_empty() {
+                    format!("status {}", response.status)
+                } else {
+                    format!("failing checks: {}", failed.join(", "))
+                })
+            }
+            Self::Socket(path) => tokio::net::UnixStream::connect(path)
+                .await
+                .map(drop)
+                .map_err(|error| format!("{}: {error}", path.display())),
+            Self::Running => Ok(()),
+        }
+    }
+}
+
+impl Component {
+    /// Keeps the component running until `stop` is cancelled.
+    pub(super) async fn supervise(&self, health: &Health, stop: &CancellationToken) {
+        let mut last_exit = None;
+        while !stop.is_cancelled() {
+            if let Some(dependency) = self.after
+                && stop.run_until_cancelled(health.wait_until(dependency, true)).await.is_none()
+            {
+                return;
+            }
+            let Err(reason) = self.run_once(health, stop, last_exit).await else { return };
+            tracing::warn!("{}: {reason}", self.name);
+            health.set(self.name, Err(reason.clone()));
+            last_exit = Some(reason);
+            stop.run_until_cancelled(sleep(RESTART_DELAY)).await;
+        }
+    }
+
+    /// Runs the component until it is stopped, or else returns why it ended.
+    async fn run_once(
+        &self,
+        health: &Health,
+        stop: &CancellationToken,
+        last_exit: Option<String>,
+    ) -> Result<(), String> {
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", LAUNCHER]).arg(&self.program).args(&self.arguments);
+        for variable in PRIVATE_VARIABLES {
+            command.env_remove(variable);
+        }
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = child.map_err(|error| format!("cannot start it: {error}"))?;
+        let (lifeline, last_error) = (child.stdin.take(), Mutex::new(String::new()));
+        let log = self.forward_log(child.stdout.take(), &last_error);
+        let run = async {
+            tokio::select! {
+                status = child.wait() => Some(status),
+                () = self.monitor(health, last_exit) => None,
+                () = stop.cancelled() => None,
+            }
+        };
+        tokio::pin!(log);
+        let status = with_log(run, &mut log).await;
+        if status.is_none() {
+            health.set(self.name, Err("it is stopping".to_owned()));
+            with_log(terminate(&mut child), &mut log).await;
+        }
+        if let Some(mut lifeline) = lifeline {
+            // If the launcher is gone already, there is nothing to call off.
+            let _ = lifeline.write_all(b"\n").await;
+        }
+        let Some(status) = status else { return Ok(()) };
+        with_log(sleep(LOG_TIMEOUT), &mut log).await;
+        Err(describe_exit(status, &last_error.lock()))
+    }
+
+    /// Publishes the result of the health check. Until that first succeeds, the reason for which the
+    /// component last exited says more than a refused connection.
+    async fn monitor(&self, health: &Health, mut last_exit: Option<String>) {
+        loop {
+            let result = self.check.run().await;
+            let interval = if result.is_ok() { CHECK_INTERVALS.1 } else { CHECK_INTERVALS.0 };
+            last_exit = last_exit.filter(|_| result.is_err());
+            health.set(self.name, result.map_err(|reason| last_exit.clone().unwrap_or(reason)));
+            sleep(interval).await;
+        }
+    }
+
+    /// Copies the component's output to the node's log, and never ends.
+    async fn forward_log(&self, output: Option<ChildStdout>, last_error: &Mutex<String>) {
+        if let Some(output) = output {
+            let mut lines = BufReader::new(output).split(b'\n');
+            while let Ok(Some(line)) = lines.next_segment().await {
+                let line = String::from_utf8_lossy(&line);
+                tracing::info!("{}: {line}", self.name);
+                if is_error(&line) {
+                    *last_error.lock() = line.into_owned();
+                }
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+/// Awaits `work` while `log` makes progress, so that the component never blocks on its output.
+async fn with_log<T>(
+    work: impl Future<Output = T>,
+    log: &mut (impl Future<Output = ()> + Unpin),
+) -> T {
+    tokio::pin!(work);
+    tokio::select! {
+        result = &mut work => result,
+        () = log => work.await,
+    }
+}
+
+async fn terminate(child: &mut Child) {
+    if let Some(pid) = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
+        // The process may have just exited.
+        let _ = kill_process(pid, Signal::TERM);
+    }
+    if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
+        let _ = child.kill().await;
+    }
+}
+
+/// Returns whether `line` is an error or a fatal message of klog, of a flag parser, of containerd or
+/// of the shell.
+fn is_error(line: &str) -> bool {
+    let is_klog = line
+        .strip_prefix(['E', 'F'])
+        .is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+    is_klog
+        || ["Error:", "error:", "containerd:", "panic:"].iter().any(|start| line.starts_with(start))
+        || line.contains(": exec: ")
+}
+
+fn describe_exit(status: std::io::Result<ExitStatus>, last_error: &str) -> String {
+    let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
+    if last_error.is_empty() {
+        format!("it ended with {status}")
+    } else {
+        format!("it ended with {status}: {last_error}")
+    }
+}
+
+/// Runs a short command, and returns its output.
+pub(super) async fn output(program: &Path, arguments: &[&str]) -> Result<String, String> {
+    let mut command = Command::new(program);
+    let output = command.args(arguments).stdin(Stdio::null()).kill_on_drop(true).output().await;
+    let output = output.map_err(|error| format!("cannot run {}: {error}", program.display()))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let message = String::from_utf8_lossy(&output.stderr);
+    Err(format!("`{} {}` failed: {}", program.display(), arguments.join(" "), message.trim()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shell(script: &str) -> Component {
+        let arguments = vec!["-c".to_owned(), script.to_owned()];
+        Component {
+            name: "test",
+            program: "/bin/sh".into(),
+            arguments,
+            check: HealthCheck::Running,
+            after: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn an_exit_is_reported_with_the_last_error() {
+        let component = shell("echo 'Error: unknown flag: --x' >&2; echo usage; exit 3");
+        let reason = component
+            .run_once(&Health::default(), &CancellationToken::new(), None)
+            .await
+            .unwrap_err();
+        assert!(reason.starts_with("it ended with exit status: 3"), "{reason}");
+        assert!(
+            is_error("Error: unknown flag: --x")
+                && is_error("E1226 10:00:00 run.go:72] failed")
+                && !is_error("Examples:")
+        );
+    }
+
+    #[tokio::test]
+    async fn a_component_does_not_outlive_its_supervisor() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("pid");
+        let component = shell(&format!("echo $$ >{}; exec sleep 600", file.display()));
+        let started = async {
+            loop {
+                match std::fs::read_to_string(&file) {
+                    Ok(text) if text.ends_with('\n') => {
+                        return format!("/proc/{}/exe", text.trim());
+                    }
+                    _ => sleep(LOG_TIMEOUT).await,
+                }
+            }
+        };
+        // Dropping the future closes the pipe, as the death of the node would.
+        let (health, stop) = (Health::default(), CancellationToken::new());
+        let program = tokio::select! {
+            program = started => program,
+            result = component.run_once(&health, &stop, None) => panic!("{result:?}"),
+        };
+        while std::fs::read_link(&program).is_ok() {
+            sleep(LOG_TIMEOUT).await;
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Runs the components that let a node run pods.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use futures::future::join_all;
+use k3sup_rs_cluster::protocol::KubernetesApi;
+use k3sup_rs_core::pki::KeyPairPem;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_kube::{Client, LocalTransport};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use super::arguments::{Arguments, local_endpoint};
+use super::containerd::{self, Containerd};
+use super::control_plane::supervisor_endpoint;
+use super::credentials::ComponentFiles;
+use super::health::Health;
+use super::pod_network::{self, PodNetwork};
+use super::process::{CHECK_TIMEOUT, Component, HealthCheck};
+use super::{Kubernetes, WorkerCertificates, WorkerRequest};
+use crate::node::config::{KubernetesConfig, NodeConfig, ServerConfig};
+use crate::node::context::ServerContext;
+use crate::node::http::Connector;
+
+pub(super) const KUBELET: &str = "kubelet";
+
+/// The upstream name servers of systemd-resolved, whose own address pods cannot reach.
+const RESOLVED_CONF: &str = "/run/systemd/resolve/resolv.conf";
+
+/// A worker's credentials, and its way to the API.
+pub(crate) struct WorkerAccess {
+    /// The `address:port` of the API.
+    endpoint: String,
+    certificates: WorkerCertificates,
+    /// The private key of all certificates.
+    key: Secret,
+}
+
+impl WorkerAccess {
+    /// Returns the access of an agent, whose load balancer listens on `balancer`.
+    pub(crate) fn of_agent(
+        balancer: SocketAddr,
+        certificates: WorkerCertificates,
+        key: Secret,
+    ) -> Self {
+        Self { endpoint: local_endpoint(balancer), certificates, key }
+    }
+
+    pub(super) async fn of_server(
+        kubernetes: &Kubernetes,
+        server: &ServerConfig,
+        context: &ServerContext,
+    ) -> Result<Self, String> {
+        let (request, key) = WorkerRequest::generate(&server.node)?;
+        let certificates =
+            kubernetes.issue_worker_certificates(context, &server.node.name, &request).await?;
+        Ok(Self { endpoint: supervisor_endpoint(server), certificates, key })
+    }
+
+    fn pair(&self, certificate: &str) -> KeyPairPem {
+        KeyPairPem { certificate: certificate.to_owned(), key: self.key.clone() }
+    }
+}
+
+/// Runs the worker until `stop` is cancelled, or until it must start over.
+pub(super) async fn run(
+    config: &KubernetesConfig,
+    node: &NodeConfig,
+    access: &WorkerAccess,
+    health: &Health,
+    stop: &CancellationToken,
+) -> Result<(), String> {
+    let files = ComponentFiles::open(&node.data_dir)?;
+    let certificates = &access.certificates;
+    let kubeconfig = |name: &str, certificate: &str| {
+        files.write_kubeconfig(
+            name,
+            &access.endpoint,
+            &certificates.server_cas,
+            &access.pair(certificate),
+        )
+    };
+    kubeconfig(KUBELET, &certificates.kubelet_client)?;
+    let proxy_kubeconfig = kubeconfig("kube-proxy", &certificates.kube_proxy)?;
+    let network = PodNetwork::prepare(config, node, &certificates.network, &files).await?;
+    let containerd = match &config.runtime_endpoint {
+        Some(_) => None,
+        None => Some(Containerd::prepare(config, node, &files, &network)?),
+    };
+    let mut components = Vec::from_iter(containerd.as_ref().map(Containerd::component));
+    components.push(kubelet(config, node, access, &files)?);
+    components.extend(
+        config.runs_kube_proxy.then(|| kube_proxy(config, node, access, &proxy_kubeconfig)),
+    );
+    let names = components.iter().map(|component| component.name);
+    let names = names
+        .flat_map(|name| [Some(name), (name == containerd::NAME).then_some(containerd::IMAGES)])
+        .flatten();
+    health.expect(names.chain([pod_network::NAME]));
+
+    // Only kube-proxy's role may list all nodes.
+    let api =
+        KubernetesApi { kubeconfig: proxy_kubeconfig.to_string_lossy().into_owned(), k3s: None };
+    let client = Client::new(LocalTransport::open(&api));
+    let stop = stop.child_token();
+    let maintain = async {
+        if let Some(containerd) = &containerd {
+            containerd.import_images(health).await;
+        }
+        network.maintain(&client, health).await
+    };
+    let maintain = async {
+        let reason = stop.run_until_cancelled(maintain).await;
+        stop.cancel();
+        reason
+    };
+    let supervise = join_all(components.iter().map(|component| component.supervise(health, &stop)));
+    futures::join!(maintain, supervise).0.map_or(Ok(()), Err)
+}
+
+fn kubelet(
+    config: &KubernetesConfig,
+    node: &NodeConfig,
+    access: &WorkerAccess,
+    files: &ComponentFiles,
+) -> Result<Component, String> {
+    let (certificates, network) = (&access.certificates, &access.certificates.network);
+    let serving =
+        files.write_pair("kubelet-serving", &access.pair(&certificates.kubelet_serving))?;
+    let runtime = config
+        .runtime_endpoint
+        .as_deref()
+        .unwrap_or(containerd::SOCKET)
+        .trim_start_matches("unix://");
+    let usual_resolv_conf =
+        if Path::new(RESOLVED_CONF).exists() { RESOLVED_CONF } else { "/etc/resolv.conf" };
+    let settings = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "authentication": { "x509": { "clientCAFile": files.write("kubelet-client-ca.crt", &certificates.client_cas)? } },
+        "tlsCertFile": serving,
+        "tlsPrivateKeyFile": serving,
+        "clusterDNS": [network.dns_address],
+        "clusterDomain": network.domain,
+        "resolvConf": config.resolv_conf.as_deref().unwrap_or(usual_resolv_conf),
+        "containerRuntimeEndpoint": format!("unix://{runtime}"),
+        "cgroupDriver": if containerd::uses_systemd_cgroups() { "systemd" } else { "cgroupfs" },
+        "failSwapOn": false,
+    });
+    let addresses: Vec<String> = node.ips.iter().map(ToString::to_string).collect();
+    let labels: Vec<String> =
+        node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let mut arguments = Arguments::default()
+        .with_path("config", files.write("kubelet.json", &format!("{settings:#}\n"))?)
+        .with_path("kubeconfig", files.path("kubelet.kubeconfig"))
+        .with("hostname-override", &node.name)
+        .with("node-ip", addresses.join(","));
+    for (name, values) in [("node-labels", &labels), ("register-with-taints", &node.taints)] {
+        if !values.is_empty() {
+            arguments = arguments.with(name, values.join(","));
+        }
+    }
+    let arguments = arguments.customized(config, KUBELET);
+    // The kubelet warns about these two as flags, so their defaults are only added for the check.
+    let listener = Arguments::default()
+        .with("address", arguments.get("healthz-bind-address").unwrap_or("127.0.0.1"))
+        .with("port", arguments.get("healthz-port").unwrap_or("10248"));
+    Ok(Component {
+        name: KUBELET,
+        program: config.dir.join(KUBELET),
+        arguments: arguments.to_command_line(),
+        check: plain_check(listener.local_endpoint("address", "port"), "/healthz"),
+        after: config.runtime_endpoint.is_none().then_some(containerd::IMAGES),
+    })
+}
+
+fn kube_proxy(
+    config: &KubernetesConfig,
+    node: &NodeConfig,
+    access: &WorkerAccess,
+    kubeconfig: &Path,
+) -> Component {
+    let arguments = Arguments::default()
+        .with_path("kubeconfig", kubeconfig)
+        .with("hostname-override", &node.name)
+        .with("cluster-cidr", &access.certificates.network.cluster_cidr)
+        .with("healthz-bind-address", "127.0.0.1:10256")
+        .customized(config, "kube-proxy");
+    let address = arguments.get("healthz-bind-address").unwrap_or_default();
+    let address = address.parse().or_else(|_| format!("{address}:10256").parse()).ok();
+    Component {
+        name: "kube-proxy",
+        program: config.dir.join("kube-proxy"),
+        arguments: arguments.to_command_line(),
+        check: plain_check(address.map(local_endpoint), "/livez"),
+        // It reads its Node, which exists by then.
+        after: Some(pod_network::NAME),
+    }
+}
+
+fn plain_check(endpoint: Option<String>, path: &'static str) -> HealthCheck {
+    endpoint.map_or(HealthCheck::Running, |authority| HealthCheck::Http {
+        connector: Connector::plain(CHECK_TIMEOUT),
+        authority,
+        path,
+    })
+}
