@@ -5,6 +5,8 @@
     name: "{{ layout.service }}"
     state: stopped
     enabled: false
+- name: Stop the pods
+  import_tasks: stop-pods.yml
 - name: Remove the node's files
   file:
     path: "{{ item }}"
@@ -15,4 +17,6 @@
     - "{{ layout.data_dir }}"
     - "{{ layout.config_dir }}"
     - "{{ layout.binary }}"
+    - "{{ layout.bin_dir }}/k3sup-killall.sh"
+    - "{{ layout.bin_dir | dirname }}/lib/k3sup"
   notify: units are gone

@@ -6,6 +6,13 @@
 #   leaving_host   its inventory host, or a pattern that matches nothing if it has none
 #   doors          the servers that were ready when the run started
 
+- name: Drain the node
+  hosts: servers
+  any_errors_fatal: true
+  tasks:
+    - name: Drain the node
+      import_tasks: drain-leaving.yml
+
 - name: Remove the member from the cluster
   hosts: servers
   any_errors_fatal: true
@@ -32,7 +39,4 @@
   hosts: servers
   tasks:
     - name: Delete the node
-      member:
-        state: forgotten
-        node: "{{ leaving_node }}"
-      when: inventory_hostname == (doors | difference([leaving_host]) | first)
+      import_tasks: forget-node.yml

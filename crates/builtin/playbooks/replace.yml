@@ -3,6 +3,13 @@
 #
 # The variables are those of remove.yml.
 
+- name: Drain the node
+  hosts: servers
+  any_errors_fatal: true
+  tasks:
+    - name: Drain the node
+      import_tasks: drain-leaving.yml
+
 - name: Remove the member from the cluster
   hosts: servers
   any_errors_fatal: true
@@ -24,6 +31,8 @@
         state: stopped
         enabled: false
       when: unit.stat.exists
+    - name: Stop the pods
+      import_tasks: stop-pods.yml
     - name: Move the data to a backup directory
       command:
         argv: [mv, "{{ item }}", "{{ item }}-removed-{{ run.stamp }}"]
@@ -34,7 +43,4 @@
   hosts: servers
   tasks:
     - name: Delete the node
-      member:
-        state: forgotten
-        node: "{{ leaving_node }}"
-      when: inventory_hostname == (doors | difference([leaving_host]) | first)
+      import_tasks: forget-node.yml

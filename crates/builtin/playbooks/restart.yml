@@ -11,6 +11,8 @@
         state: spare
         node: "{{ inventory_hostname }}"
         timeout: 120
+    - name: Prepare the node for the restart
+      import_tasks: maintenance-start.yml
     - name: Transfer leadership
       member:
         state: follower
@@ -27,12 +29,16 @@
         state: caught_up
         node: "{{ inventory_hostname }}"
         timeout: 300
+    - name: Return the node to service
+      import_tasks: maintenance-finish.yml
 
 - name: Restart agents in batches
   hosts: agents
-  serial: "25%"
+  serial: "{{ rollout.batch | default('25%') }}"
   any_errors_fatal: true
   tasks:
+    - name: Prepare the node for the restart
+      import_tasks: maintenance-start.yml
     - name: Restart the service
       service:
         name: "{{ layout.service }}"
@@ -40,3 +46,5 @@
     - name: Wait until the node is ready
       ready:
         timeout: 120
+    - name: Return the node to service
+      import_tasks: maintenance-finish.yml

@@ -17,6 +17,15 @@
     - name: Install the binary
       binary:
         path: "{{ layout.binary }}"
+    - name: Write the inventory's files
+      import_tasks: host-files.yml
+    - name: Install Kubernetes
+      when: kubernetes_source is defined
+      block:
+        - name: Install the programs
+          import_tasks: kubernetes-install.yml
+        - name: Configure Kubernetes
+          import_tasks: kubernetes-configure.yml
     - name: Write the configuration
       template:
         src: server.yaml.j2
@@ -54,3 +63,8 @@
       service:
         name: "{{ layout.service }}"
         daemon_reload: true
+  handlers:
+    - name: Defer the restart
+      listen: restart the node
+      debug:
+        msg: the service is started later in the restore

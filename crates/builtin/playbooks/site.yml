@@ -14,10 +14,26 @@
 #   entry_address, entry_url, entry_names
 #                   the cluster's endpoint behind a load balancer; none if there is no load balancer
 #   node            ready (whether this host's node is running and ready), supervisor (its address:port as seen
-#                   from the host itself)
+#                   from the host itself), has_kubelet, has_api
 #   cluster         name, token (secret; in the full K10… form once there is a CA, the bare secret before that),
 #                   agent_token (in the same forms; the variable agent_token if set, otherwise the cluster token)
 #   run             stamp (the start time of the run, used in the names of backups)
+#   host_files      the variable `files`, rendered
+#   rollout         the number of agents to restart at once (batch), and the batches of `up` (batches_of_up)
+#
+# With Kubernetes, it also gets these:
+#   api_servers         the servers whose API worked when the run started
+#   api_host            the server through which to reach the API while this host is maintained
+#   kubernetes_node     releases_dir, runs_pods, nodes_without_pods, cluster_cidr, dns_address and domain
+#   kubernetes_source   the release: version, current (the installed version), programs (name and path on the control
+#                       node) and images
+
+- name: Check the inventory against the cluster
+  hosts: servers:agents
+  any_errors_fatal: true
+  tasks:
+    - name: Validate the manifests
+      import_tasks: manifests-check.yml
 
 - name: Configure the firewalls
   hosts: servers:agents
@@ -25,6 +41,14 @@
     - name: Open the firewall ports
       import_tasks: firewall.yml
       when: openings is defined
+
+- name: Install Kubernetes
+  hosts: servers:agents
+  any_errors_fatal: true
+  tasks:
+    - name: Install the programs
+      import_tasks: kubernetes-install.yml
+      when: kubernetes_source is defined
 
 - name: Start the existing servers in parallel
   hosts: servers
@@ -66,6 +90,16 @@
       binary:
         path: "{{ layout.binary }}"
       notify: restart the node
+      # `replace` and `remove` change the version of no node that stays.
+      when: inventory_hostname in k3s_install_on | default([inventory_hostname]) or not node.ready
+    - name: Write the inventory's files
+      import_tasks: host-files.yml
+    - name: Configure Kubernetes
+      import_tasks: kubernetes-configure.yml
+      when: kubernetes_source is defined
+    - name: Request a pod check
+      import_tasks: pod-check-request.yml
+      when: node.has_kubelet
     - name: Write the configuration
       template:
         src: server.yaml.j2
@@ -182,6 +216,17 @@
       vars:
         enter: false
   handlers:
+    - name: Schedule a pod check after the restart
+      listen: restart the node
+      copy:
+        content: ""
+        dest: "{{ layout.data_dir }}/k3sup-pod-check"
+        mode: "0600"
+      when: node.has_kubelet and pod_check | default(true) | bool and not run.past_fence
+    - name: Prepare the node for the restart
+      listen: restart the node
+      include_tasks: maintenance-start.yml
+      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
@@ -193,6 +238,10 @@
       ready:
         timeout: 120
       when: not started.changed
+    - name: Return the node to service
+      listen: restart the node
+      include_tasks: maintenance-finish.yml
+      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
 
 # docs/guide/loadbalancers.md lists the variables.
 - name: Set up the load balancers, one at a time
@@ -248,6 +297,7 @@
 
 - name: Set up the agents
   hosts: agents
+  serial: "{{ rollout.batches_of_up | default(0) }}"
   tasks:
     - name: Create the directories
       file:
@@ -262,6 +312,16 @@
       binary:
         path: "{{ layout.binary }}"
       notify: restart the node
+      # `replace` and `remove` change the version of no node that stays.
+      when: inventory_hostname in k3s_install_on | default([inventory_hostname]) or not node.ready
+    - name: Write the inventory's files
+      import_tasks: host-files.yml
+    - name: Configure Kubernetes
+      import_tasks: kubernetes-configure.yml
+      when: kubernetes_source is defined
+    - name: Request a pod check
+      import_tasks: pod-check-request.yml
+      when: node.has_kubelet
     - name: Write the token file
       copy:
         content: "{{ cluster.agent_token }}\n"
@@ -312,6 +372,17 @@
       ready:
         timeout: 120
   handlers:
+    - name: Schedule a pod check after the restart
+      listen: restart the node
+      copy:
+        content: ""
+        dest: "{{ layout.data_dir }}/k3sup-pod-check"
+        mode: "0600"
+      when: node.has_kubelet and pod_check | default(true) | bool and not run.past_fence
+    - name: Prepare the node for the restart
+      listen: restart the node
+      include_tasks: maintenance-start.yml
+      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
@@ -323,3 +394,30 @@
       ready:
         timeout: 120
       when: not started.changed
+    - name: Return the node to service
+      listen: restart the node
+      include_tasks: maintenance-finish.yml
+      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
+
+- name: Apply the labels, taints and manifests
+  hosts: servers:agents
+  vars:
+    workload_servers: "{{ servers | selectattr('api') | map(attribute='name') | select('in', ansible_play_hosts + doors) | list }}"
+  tasks:
+    - name: Apply the inventory's objects
+      import_tasks: workloads.yml
+    # With `cni: none`, nodes stay NotReady until the user has installed a plugin.
+    - name: Check the nodes
+      when:
+        - kubernetes_node is defined and not run.past_fence and not ansible_check_mode and workload_servers | length > 0
+        - cni | default('bridge') != 'none' or hostvars[groups.servers | first].manifests is defined
+      block:
+        - name: Wait until the nodes are Ready
+          kube_nodes:
+            nodes: "{{ ansible_play_hosts | map('extract', hostvars, 'workload_nodes') | flatten }}"
+            state: ready
+          run_once: true
+          delegate_to: "{{ workload_servers | first }}"
+        - name: Check that pods can start
+          import_tasks: pod-check.yml
+          when: pod_check | default(true) | bool

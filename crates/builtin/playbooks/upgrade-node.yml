@@ -1,5 +1,6 @@
-# Upgrades the binary of the host's node. The marker `…/k3sup-rs.upgrading` exists while the upgrade is in progress.
-# During that time, `…/k3sup-rs.previous` is the binary to roll back to, and the node may be running either binary.
+# Upgrades the host's node and its Kubernetes. The marker `…/k3sup-rs.upgrading` exists while the upgrade is in progress.
+# During that time, `…/k3sup-rs.previous` is the binary to roll back to, the link `previous` names the Kubernetes
+# release to roll back to, and the node may be running either version.
 
 - name: Look for an unfinished upgrade
   stat:
@@ -20,20 +21,30 @@
   check_mode: true
   register: given
   when: upgrade_to is defined
+- name: Compare the versions of Kubernetes
+  set_fact:
+    new_kubernetes: "{{ kubernetes_source is defined and kubernetes_source.version != kubernetes_source.current }}"
+- name: Decide whether to upgrade
+  set_fact:
+    differs: "{{ own.changed or given.changed or new_kubernetes }}"
 - name: Check quorum without this server
   member:
     state: spare
     node: "{{ inventory_hostname }}"
     timeout: 120
-  when: role == 'server' and (own.changed or given.changed or under_way.stat.exists)
+  when: role == 'server' and (differs or under_way.stat.exists)
 - name: Transfer leadership
   member:
     state: follower
     node: "{{ inventory_hostname }}"
-  when: role == 'server' and (own.changed or given.changed or under_way.stat.exists)
+  when: role == 'server' and (differs or under_way.stat.exists)
 - name: Install the new binary
-  when: own.changed or given.changed or under_way.stat.exists
+  when: differs or under_way.stat.exists
   block:
+    # A new build of the node alone leaves the pods running.
+    - name: Take the node out of service
+      import_tasks: maintenance-start.yml
+      vars: {maintenance_drains: "{{ new_kubernetes }}"}
     # A marker is stale if the node runs well on a binary other than the target: `up` finished that upgrade, or it was
     # abandoned.
     - name: Keep the previous binary
@@ -42,7 +53,15 @@
         src: "{{ layout.binary }}"
         dest: "{{ layout.binary }}.previous"
         mode: "0755"
-      when: not under_way.stat.exists or (node.ready and (own.changed or given.changed))
+      when: &keeps_previous not under_way.stat.exists or (node.ready and differs)
+    - name: Keep the previous Kubernetes release
+      file:
+        src: "{{ kubernetes_source.current }}"
+        path: "{{ kubernetes_node.releases_dir }}/previous"
+        state: link
+        force: true
+        follow: false
+      when: [kubernetes_source is defined, *keeps_previous]
     - name: Mark the upgrade as in progress
       file:
         path: "{{ layout.binary }}.upgrading"
@@ -61,6 +80,14 @@
         mode: "0755"
         validate: "%s version"
       when: upgrade_to is defined
+    - name: Select the Kubernetes release
+      file:
+        src: "{{ kubernetes_source.version }}"
+        path: "{{ kubernetes_node.releases_dir }}/current"
+        state: link
+        force: true
+        follow: false
+      when: kubernetes_source is defined
     - name: Record that the binary is installed
       set_fact:
         binary_installed: true
@@ -107,6 +134,11 @@
             src: "{{ layout.binary }}.previous"
             dest: "{{ layout.binary }}"
             mode: "0755"
+        - name: Select the previous Kubernetes release
+          command:
+            argv: [/bin/sh, -c, 'ln -sfn "$(readlink previous)" current']
+            chdir: "{{ kubernetes_node.releases_dir }}"
+          when: kubernetes_source is defined
         - name: Restart with the previous binary
           service:
             name: "{{ layout.service }}"
@@ -133,6 +165,14 @@
     path: "{{ layout.binary }}.upgrading"
     state: absent
   when: binary_installed is defined and upgrade_failure is not defined
+- name: Remove the previous Kubernetes release
+  file:
+    path: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.current }}"
+    state: absent
+  when: new_kubernetes and binary_installed is defined and upgrade_failure is not defined
+- name: Return the node to service
+  import_tasks: maintenance-finish.yml
+  vars: {maintenance_failed: "{{ upgrade_failure is defined }}"}
 # This is the last step because a failure stops the whole batch: the other hosts must have finished by then.
 - name: Report the failed upgrade
   fail:

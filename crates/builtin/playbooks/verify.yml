@@ -78,7 +78,7 @@
       tags: [verify_kill]
       shell: "{{ 'kill -KILL $(cut -d\" \" -f1 ' ~ ansible_facts.lab_root | quote ~ '/run/' ~ layout.service | quote ~ '.pid)' if ansible_facts.lab_root
         else ('kill -KILL $(pgrep -P $(cat /run/' ~ layout.service | quote ~ '.pid))' if ansible_facts.service_mgr == 'openrc'
-        else 'systemctl kill --signal=SIGKILL ' ~ layout.service | quote) }}"
+        else 'systemctl kill --kill-who=main --signal=SIGKILL ' ~ layout.service | quote) }}"
     - name: Clients go on without it
       pause:
         seconds: "{{ verify_seconds }}"

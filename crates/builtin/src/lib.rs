@@ -6,6 +6,7 @@
 mod config_check;
 mod files;
 pub mod host;
+mod kubernetes;
 mod node;
 mod provisioner;
 

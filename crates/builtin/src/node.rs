@@ -3,11 +3,9 @@
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::{MeasureRequest, MetricsSource, Read};
-use k3sup_rs_core::limits::{
-    AGENT_HEALTH_PORT, AGENT_LB_PORT, CLIENT_PORT, PEER_PORT, SUPERVISOR_PORT,
-};
+use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, AGENT_LB_PORT, CLIENT_PORT, PEER_PORT};
 use k3sup_rs_distribution::NodeReads;
-use k3sup_rs_distribution::settings::{bracketed, eval_host_var};
+use k3sup_rs_distribution::settings::{bracketed, eval_host_var, server_port};
 
 /// Builds the reads that observe a built-in node.
 pub struct BuiltInReads<'a> {
@@ -31,6 +29,10 @@ impl NodeReads for BuiltInReads<'_> {
             data_dir: self.layout.data_dir.clone(),
             supervisor: self.supervisor.to_owned(),
         }
+    }
+
+    fn installed_release(&self) -> Option<Read> {
+        Some(crate::kubernetes::current_release_read(self.layout))
     }
 
     fn ready(&self, timeout_ms: u64) -> Read {
@@ -87,7 +89,7 @@ pub(crate) fn listen_addresses(
             vec![lb, endpoint(bind, CLIENT_PORT), health]
         }
         Role::Server => {
-            let supervisor = port("https-listen-port", SUPERVISOR_PORT);
+            let supervisor = server_port(engine, vars);
             match bind.as_deref() {
                 Some(bind) if bind != "0.0.0.0" && bind != "::" => {
                     vec![

@@ -5,19 +5,24 @@ use std::future::ready;
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_cluster::checks::RequiredPort;
 use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::limits::API_SERVER_PORT;
 use k3sup_rs_distribution::{
-    Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup,
+    Files, FirewallNeeds, KubernetesNode, NodeInputs, Preparation, Provisioner, RunState,
+    SettingLookup,
 };
 use k3sup_rs_node::node::config::etcd::critical_mismatches;
 use serde_json::Value as Json;
 
-use crate::{config_check, files, node};
+use crate::{config_check, files, kubernetes, node};
 
 /// The number of log lines to read after a failure. The node logs little, so its last lines hold
 /// the cause.
 const LOG_LINES: u32 = 20;
+
+const KUBELET_PORT: u16 = 10250;
 
 /// Provisions the built-in node.
 #[derive(Debug)]
@@ -33,25 +38,50 @@ impl Provisioner for BuiltInProvisioner {
     }
 
     fn release_variable(&self) -> Option<&'static str> {
-        // The node is this program, so there is no release to choose.
-        None
+        Some("kubernetes_source")
     }
 
     fn listeners(&self, node: NodeInputs<'_>) -> Vec<(String, u16)> {
         let is_lab = node.facts.lab_root.is_some();
-        node::listen_addresses(node.engine, node.vars, node.role, is_lab, node.node_ip)
+        let mut listeners =
+            node::listen_addresses(node.engine, node.vars, node.role, is_lab, node.node_ip);
+        if let Some(KubernetesNode { api, has_kubelet }) = kubernetes::describe(node) {
+            let ports =
+                api.map(|_| API_SERVER_PORT).into_iter().chain(has_kubelet.then_some(KUBELET_PORT));
+            listeners.extend(ports.map(|port| (node.node_ip.to_owned(), port)));
+        }
+        listeners
     }
 
     fn k3s_node(&self, _: NodeInputs<'_>) -> Option<K3sNode> {
         None
     }
 
+    fn kubernetes(&self, node: NodeInputs<'_>) -> Option<KubernetesNode> {
+        kubernetes::describe(node)
+    }
+
+    fn installs_charts(&self) -> bool {
+        false
+    }
+
     fn duties(&self, _: &Engine, _: &Vars) -> ServerComponents {
         ServerComponents::default()
     }
 
-    fn firewall_needs(&self, _: SettingLookup<'_>) -> Result<FirewallNeeds, String> {
-        Ok(FirewallNeeds::default())
+    fn firewall_needs(
+        &self,
+        setting: SettingLookup<'_>,
+        has_kubernetes: bool,
+    ) -> Result<FirewallNeeds, String> {
+        let mut needs = FirewallNeeds::default();
+        if has_kubernetes {
+            needs.ports.extend(
+                [API_SERVER_PORT, KUBELET_PORT].map(|port| RequiredPort { port, udp: false }),
+            );
+            needs.add_cluster_networks(setting)?;
+        }
+        Ok(needs)
     }
 
     fn log_lines(&self) -> u32 {
@@ -64,10 +94,10 @@ impl Provisioner for BuiltInProvisioner {
 
     fn prepare<'a>(
         &self,
-        _: &'a mut dyn RunState,
-        _: bool,
+        run: &'a mut dyn RunState,
+        installs: bool,
     ) -> LocalBoxFuture<'a, Result<Preparation, Failure>> {
-        Box::pin(ready(Ok(Preparation::default())))
+        Box::pin(kubernetes::prepare(run, installs))
     }
 
     fn check_config(&self, role: Role, files: &[(&str, &str)]) -> Result<(), String> {
@@ -80,10 +110,10 @@ impl Provisioner for BuiltInProvisioner {
 
     fn check_release<'a>(
         &self,
-        _: &'a mut dyn RunState,
-        _: bool,
+        run: &'a mut dyn RunState,
+        applies_settings: bool,
     ) -> LocalBoxFuture<'a, Result<(), Failure>> {
-        Box::pin(ready(Ok(())))
+        Box::pin(ready(if applies_settings { kubernetes::check_changes(run) } else { Ok(()) }))
     }
 
     fn preflight_differences(&self, run: &dyn RunState) -> Vec<String> {

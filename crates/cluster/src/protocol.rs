@@ -299,11 +299,6 @@ pub enum Read {
     },
     /// The response to an HTTP request without side effects: [`ReadResult::Http`].
     Http(Box<HttpRequest>),
-    /// The nodes whose kubelet fails to create the sandbox of a pending pod: [`ReadResult::Names`].
-    K3sSandboxFailures {
-        /// The server to query.
-        node: K3sNode,
-    },
     /// The metadata of a path that [`Read::Path`] leaves out: [`ReadResult::Details`].
     Details {
         /// Absolute path.
@@ -593,15 +588,6 @@ pub enum Change {
         node: K3sNode,
         /// The snapshot's name.
         name: String,
-    },
-    /// Create a pod on each of some nodes, wait for its sandbox and delete it: [`ChangeResult::PodProbes`].
-    ProbeK3sPods {
-        /// The server to query.
-        node: K3sNode,
-        /// Names of the nodes to probe.
-        targets: Vec<String>,
-        /// The timeout for each pod, in milliseconds.
-        timeout_ms: u64,
     },
     /// Carry out one step of maintenance on the host's member of the store.
     MaintainStore {

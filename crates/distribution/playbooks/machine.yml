@@ -99,17 +99,29 @@
     state: follower
     node: "{{ inventory_hostname }}"
   when: role == 'server' and reboots
-- name: Drain before the reboot
-  when: distribution == 'k3s' and role == 'agent' and reboots and drain | default(true) | bool
+- name: Prepare for the reboot
+  when: role != 'loadbalancer' and reboots
   block:
-    - name: Drain the node
-      import_tasks: k3s/drain.yml
+    - name: Take the node out of service
+      import_tasks: maintenance-start.yml
+      vars: {maintenance_drains: true}
+    # A drain takes time, in which another server may have failed.
+    - name: Check quorum again
+      member:
+        state: spare
+        node: "{{ inventory_hostname }}"
+        timeout: 300
+      when: role == 'server' and (node.has_kubelet or hooks is defined)
   rescue:
-    - name: Undo the cordon
-      import_tasks: k3s/uncordon.yml
+    - name: Remember the failed step
+      set_fact:
+        failed_step: "{{ ansible_failed_task.name }}"
+    - name: Return the node to service
+      import_tasks: maintenance-finish.yml
+      vars: {maintenance_failed: true}
     - name: Report the failed drain
       fail:
-        msg: the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; the host was not rebooted
+        msg: the step "{{ failed_step }}" failed on {{ inventory_hostname }}; the host was not rebooted
 - name: Reboot the host
   reboot:
     reboot_timeout: "{{ reboot_timeout | default(900) }}"
@@ -130,9 +142,9 @@
     timeout: 300
   when: role == 'server' and due
 # This runs even if no reboot is due, because a killed run may already have rebooted the host.
-- name: Uncordon the node
-  import_tasks: k3s/uncordon.yml
-  when: distribution == 'k3s' and role == 'agent'
+- name: Return the node to service
+  import_tasks: maintenance-finish.yml
+  when: role != 'loadbalancer'
 - name: Clear the reboot-required flag
   file:
     path: "{{ ansible_facts.lab_root }}/run/reboot-required"

@@ -11,10 +11,13 @@ macro_rules! embed {
     };
 }
 
-/// The files that both distributions use: load balancers, firewalls and host maintenance.
+/// The files that both distributions use: load balancers, firewalls, workloads and maintenance.
 pub static SHARED_FILES: Files = crate::embed![
+    "playbooks/drain-leaving.yml",
     "playbooks/firewall-close.yml",
     "playbooks/firewall.yml",
+    "playbooks/hook.yml",
+    "playbooks/host-files.yml",
     "playbooks/loadbalancer-haproxy.yml",
     "playbooks/loadbalancer-keepalived.yml",
     "playbooks/loadbalancer-nginx.yml",
@@ -22,11 +25,17 @@ pub static SHARED_FILES: Files = crate::embed![
     "playbooks/loadbalancer-selinux.yml",
     "playbooks/loadbalancer-switch.yml",
     "playbooks/machine.yml",
+    "playbooks/maintenance-finish.yml",
+    "playbooks/maintenance-start.yml",
+    "playbooks/manifests-check.yml",
     "playbooks/os-upgrade.yml",
+    "playbooks/pod-check-request.yml",
+    "playbooks/pod-check.yml",
     "playbooks/reboot.yml",
     "playbooks/remove-executor.yml",
     "playbooks/remove-loadbalancer.yml",
     "playbooks/take-out.yml",
+    "playbooks/workloads.yml",
     "templates/cloud-init.yaml.j2",
     "templates/haproxy.cfg.j2",
     "templates/haproxy.service.j2",

@@ -7,10 +7,11 @@ mod files;
 pub mod network;
 mod node;
 mod provisioner;
+pub mod release;
 mod run_state;
 pub mod settings;
 
 pub use files::{Files, SHARED_FILES};
-pub use node::{NodeInputs, NodeReads};
+pub use node::{KubernetesNode, NodeInputs, NodeReads};
 pub use provisioner::{FirewallNeeds, HostPreparation, Preparation, Provisioner, SettingLookup};
 pub use run_state::{RunHost, RunState};

@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{Facts, MeasureRequest, MetricsSource, Read};
+use k3sup_rs_cluster::protocol::{Facts, KubernetesApi, MeasureRequest, MetricsSource, Read};
 
 /// The inventory variables and facts that determine where a node listens and what it is called.
 #[derive(Clone, Copy)]
@@ -23,6 +23,15 @@ pub struct NodeInputs<'a> {
     pub layout: &'a Layout,
 }
 
+/// A node's part in a Kubernetes cluster.
+#[derive(Clone, Debug)]
+pub struct KubernetesNode {
+    /// The API, on a server.
+    pub api: Option<KubernetesApi>,
+    /// Whether the node runs pods.
+    pub has_kubelet: bool,
+}
+
 /// Builds the executor's reads that observe one node.
 pub trait NodeReads {
     /// Reads which cluster the data directory belongs to.
@@ -33,6 +42,9 @@ pub trait NodeReads {
 
     /// Reads the cluster's state as this node sees it.
     fn cluster(&self) -> Read;
+
+    /// Reads which release is installed, if [`crate::Provisioner::check_release`] needs that.
+    fn installed_release(&self) -> Option<Read>;
 
     /// Waits until the node is ready.
     fn ready(&self, timeout_ms: u64) -> Read;

@@ -8,7 +8,7 @@ use k3sup_rs_cluster::checks::RequiredPort;
 use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
 
-use crate::{Files, NodeInputs, RunState};
+use crate::{Files, KubernetesNode, NodeInputs, RunState};
 
 /// Returns the values of one key of a host's `config`.
 pub type SettingLookup<'a> = &'a dyn Fn(&str) -> Result<Vec<String>, String>;
@@ -22,6 +22,21 @@ pub struct FirewallNeeds {
     pub networks: Vec<String>,
 }
 
+impl FirewallNeeds {
+    /// Admits the networks of the pods and the Services.
+    pub fn add_cluster_networks(&mut self, setting: SettingLookup<'_>) -> Result<(), String> {
+        for (key, default) in [("cluster-cidr", "10.42.0.0/16"), ("service-cidr", "10.43.0.0/16")] {
+            let networks = setting(key)?;
+            self.networks.extend(if networks.is_empty() {
+                vec![default.to_owned()]
+            } else {
+                networks
+            });
+        }
+        Ok(())
+    }
+}
+
 /// The result of validating a cluster's settings.
 #[derive(Default)]
 pub struct Preparation {
@@ -29,6 +44,8 @@ pub struct Preparation {
     pub differences: Vec<String>,
     /// The cluster's data is in an external datastore.
     pub has_external_datastore: bool,
+    /// The templates of the manifests that the distribution adds to the inventory's.
+    pub manifests: Vec<&'static str>,
     /// The results for single hosts.
     pub hosts: Vec<HostPreparation>,
 }
@@ -62,11 +79,21 @@ pub trait Provisioner: Sync {
     /// Returns the K3s node that runs on the host, if the distribution is K3s.
     fn k3s_node(&self, node: NodeInputs<'_>) -> Option<K3sNode>;
 
+    /// Returns the node's part in Kubernetes, unless the cluster has none.
+    fn kubernetes(&self, node: NodeInputs<'_>) -> Option<KubernetesNode>;
+
+    /// Returns whether the cluster installs the Helm charts of the variable `charts`.
+    fn installs_charts(&self) -> bool;
+
     /// Returns which components a server with these variables runs.
     fn duties(&self, engine: &Engine, vars: &Vars) -> ServerComponents;
 
     /// Returns the traffic that a node's settings require its firewall to admit.
-    fn firewall_needs(&self, setting: SettingLookup<'_>) -> Result<FirewallNeeds, String>;
+    fn firewall_needs(
+        &self,
+        setting: SettingLookup<'_>,
+        has_kubernetes: bool,
+    ) -> Result<FirewallNeeds, String>;
 
     /// Returns how many lines of the node's log [`Self::explain_log`] needs.
     fn log_lines(&self) -> u32;

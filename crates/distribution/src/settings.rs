@@ -37,7 +37,13 @@ pub fn bracketed(address: &str) -> String {
 /// Returns the port of a server's supervisor.
 pub fn server_port(engine: &Engine, vars: &Vars) -> u16 {
     let port = eval_host_var(engine, vars, "(config | default({}))['https-listen-port']");
-    port.and_then(|port| port.parse().ok()).unwrap_or(SUPERVISOR_PORT)
+    // Without an endpoint in front of the built-in servers, `api_port` is their own port.
+    let is_set = |name| eval_host_var(engine, vars, name).is_some();
+    let api_port = || {
+        eval_host_var(engine, vars, "api_port")
+            .filter(|_| is_set("kubernetes_version") && !is_set("api_endpoint"))
+    };
+    port.or_else(api_port).and_then(|port| port.parse().ok()).unwrap_or(SUPERVISOR_PORT)
 }
 
 /// Returns the URL of a supervisor.

@@ -107,8 +107,7 @@ impl Host {
             | Read::StoreHash { .. }
             | Read::K3sTokenHash { .. }
             | Read::Kubernetes { .. }
-            | Read::StorePage { .. }
-            | Read::K3sSandboxFailures { .. } => node.read(read).await,
+            | Read::StorePage { .. } => node.read(read).await,
             Read::Measure(what) => measure(what, self, node).await.map(ReadResult::Measured),
             Read::Glob { pattern } => blocking(move || files::glob(&pattern))
                 .await
@@ -199,7 +198,6 @@ impl Host {
             | Change::ForgetNode { .. }
             | Change::HandOverK3s { .. }
             | Change::RotateK3sToken { .. }
-            | Change::ProbeK3sPods { .. }
             | Change::Kubernetes { .. }
             | Change::MakeK3sAuthorities { .. }
             | Change::MaintainStore { .. }

@@ -34,6 +34,10 @@ impl NodeReads for K3sReads<'_> {
         Read::K3sCluster { node: self.node.clone() }
     }
 
+    fn installed_release(&self) -> Option<Read> {
+        None
+    }
+
     fn ready(&self, timeout_ms: u64) -> Read {
         Read::K3sReady { node: self.node.clone(), timeout_ms }
     }

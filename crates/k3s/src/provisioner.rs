@@ -8,7 +8,8 @@ use k3sup_rs_cluster::k3s::log::SEARCHED_LINES;
 use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{
-    Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup,
+    Files, FirewallNeeds, KubernetesNode, NodeInputs, Preparation, Provisioner, RunState,
+    SettingLookup,
 };
 
 use crate::prepare::ReleasePlanner;
@@ -16,10 +17,6 @@ use crate::{config_check, files, network, node};
 
 /// The number of log lines that are shown.
 const SHOWN_LOG_LINES: usize = 8;
-
-/// K3s's default pod and service networks, by the setting that changes them.
-const DEFAULT_NETWORKS: [(&str, &str); 2] =
-    [("cluster-cidr", "10.42.0.0/16"), ("service-cidr", "10.43.0.0/16")];
 
 /// Provisions K3s.
 #[derive(Debug)]
@@ -47,11 +44,20 @@ impl Provisioner for K3sProvisioner {
         Some(node::describe_node(node))
     }
 
+    fn kubernetes(&self, node: NodeInputs<'_>) -> Option<KubernetesNode> {
+        let k3s = (node.role != Role::LoadBalancer).then(|| node::describe_node(node))?;
+        Some(KubernetesNode { api: k3s.is_server.then(|| k3s.api()), has_kubelet: k3s.has_kubelet })
+    }
+
+    fn installs_charts(&self) -> bool {
+        true
+    }
+
     fn duties(&self, engine: &Engine, vars: &Vars) -> ServerComponents {
         node::server_components(engine, vars)
     }
 
-    fn firewall_needs(&self, setting: SettingLookup<'_>) -> Result<FirewallNeeds, String> {
+    fn firewall_needs(&self, setting: SettingLookup<'_>, _: bool) -> Result<FirewallNeeds, String> {
         let mut needs = FirewallNeeds::default();
         if setting("flannel-backend")?.iter().any(|backend| backend == "wireguard-native") {
             needs.ports.extend([51820, 51821].map(|port| RequiredPort { port, udp: true }));
@@ -59,14 +65,7 @@ impl Provisioner for K3sProvisioner {
         if setting("embedded-registry")?.iter().any(|value| value == "true") {
             needs.ports.push(RequiredPort { port: 5001, udp: false });
         }
-        for (key, default) in DEFAULT_NETWORKS {
-            let networks = setting(key)?;
-            needs.networks.extend(if networks.is_empty() {
-                vec![default.to_owned()]
-            } else {
-                networks
-            });
-        }
+        needs.add_cluster_networks(setting)?;
         Ok(needs)
     }
 

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ReadResult};
+use k3sup_rs_cluster::protocol::{
+    ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb, ReadResult,
+};
 use serde_json::Value as Json;
 
 use crate::client::{FAILOVER_TIME, POLL_INTERVAL, retry};
@@ -52,6 +54,7 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
         ApiAction::ApplyManifests { manifests, timeout_ms } => {
             manifests::apply(client, &manifests, timeout_ms.map(Duration::from_millis)).await?;
         }
+        ApiAction::Put { path, object } => retry(|| put(client, &path, &object)).await?,
         ApiAction::Delete(path) => delete(client, &path).await?,
         _ => return Err(unknown_instruction()),
     }
@@ -71,6 +74,15 @@ async fn check_ready(client: &Client, names: &[String]) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+async fn put(client: &Client, path: &str, object: &ApiBody) -> Result<(), ApiError> {
+    let (verb, path) = match client.find::<Json>(path).await? {
+        Some(_) => (ApiVerb::Update, path),
+        None => (ApiVerb::Create, path.rsplit_once('/').map_or(path, |(collection, _)| collection)),
+    };
+    let request = ApiRequest { verb, path: path.to_owned(), body: Some(object.clone()) };
+    client.send(request).await.map(drop)
 }
 
 /// Waits for the deletion, because a finalizer would otherwise delete a node that has rejoined.

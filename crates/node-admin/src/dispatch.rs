@@ -85,9 +85,6 @@ async fn read(read: Read) -> HostResult<ReadResult> {
             hash.map(|(revision, hash)| ReadResult::StoreHash(revision, hash))
         }
         Read::K3sTokenHash { data_dir } => k3s::token::hash(&data_dir).await.map(ReadResult::Text),
-        Read::K3sSandboxFailures { node } => {
-            Ok(ReadResult::Names(k3s::pods::sandbox_failures(&node).await))
-        }
         Read::Kubernetes { api, query } => k3sup_rs_kube::answer(&kubernetes_client(&api), query)
             .await
             .map_err(|error| api_error(&error)),
@@ -148,9 +145,6 @@ async fn apply(host: &Host, change: Change) -> HostResult<ChangeResult> {
         Change::HandOverK3s { node } => k3s::transfer_leadership(&node).await?,
         Change::RotateK3sToken { data_dir, supervisor, token } => {
             k3s::token::rotate(&data_dir, &supervisor, &token.0).await?;
-        }
-        Change::ProbeK3sPods { node, targets, timeout_ms } => {
-            return Ok(ChangeResult::PodProbes(k3s::pods::probe(&node, targets, timeout_ms).await));
         }
         Change::MakeK3sAuthorities { data_dir, path } => {
             blocking(move || k3s::authorities::generate_cas(&data_dir, &path)).await?;

@@ -9,9 +9,9 @@ use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{Facts, Read};
 use k3sup_rs_core::limits::AGENT_HEALTH_PORT;
-use k3sup_rs_distribution::NodeInputs;
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::{bracketed, configured_address, server_port, server_url};
+use k3sup_rs_distribution::{KubernetesNode, NodeInputs};
 use serde_json::Value as Json;
 
 use crate::distribution::{node_reads, provisioner};
@@ -34,6 +34,8 @@ pub struct NodeLocation {
     pub(crate) listeners: Vec<(String, u16)>,
     /// The details for querying the node, if it is a K3s node.
     pub k3s: Option<K3sNode>,
+    /// The node's part in Kubernetes, unless the cluster has none.
+    pub kubernetes: Option<KubernetesNode>,
 }
 
 impl NodeLocation {
@@ -77,6 +79,7 @@ impl NodeLocation {
             NodeInputs { engine, vars, facts, name, role, node_ip: &node_ip, layout: &layout };
         Self {
             k3s: provisioner.k3s_node(node),
+            kubernetes: provisioner.kubernetes(node),
             listeners: provisioner.listeners(node),
             server_address: bind_address.unwrap_or_else(|| node_ip.clone()),
             layout,

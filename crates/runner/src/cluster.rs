@@ -2,6 +2,7 @@
 //! `layout`, `node_ip`, `bootstrap`, `peers`, `node` and `cluster` variables from it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k3sup_rs_ansible::template::{Engine, Var};
 use k3sup_rs_cluster::bootstrap;
@@ -23,6 +24,7 @@ use super::address::NodeLocation;
 use crate::distribution::provisioner;
 use crate::hosts::fleet::{Fleet, FleetHost};
 use crate::hosts::host::HostRun;
+use crate::workloads::Workloads;
 
 /// The variables that are unknown until the hosts have been observed.
 pub(super) const VARS_AFTER_OBSERVATION: &[&str] =
@@ -55,6 +57,12 @@ pub(super) struct ClusterState {
     pub(super) plan: Option<BootstrapPlan>,
     /// Whether each host's node was ready at the start of the run.
     ready: BTreeMap<String, bool>,
+    /// The servers whose Kubernetes API worked at the start of the run.
+    api_servers: Vec<String>,
+    /// The templates of the distribution's own manifests.
+    pub(super) own_manifests: Vec<&'static str>,
+    /// The inventory's Kubernetes objects, if the playbook applies them.
+    pub(super) workloads: Option<Arc<Workloads>>,
     /// Each server's address and supervisor port according to the inventory.
     inventory_addresses: BTreeMap<String, (String, u16)>,
     /// The components of those K3s servers that do not run all of them.
@@ -145,12 +153,51 @@ impl ClusterState {
         self.ready.get(host).copied().unwrap_or(false)
     }
 
+    /// Returns whether the cluster runs Kubernetes.
+    pub(super) fn has_kubernetes(&self) -> bool {
+        self.locations.values().any(|location| location.kubernetes.is_some())
+    }
+
+    /// Returns whether the node of `host` runs pods.
+    pub(super) fn has_kubelet(&self, host: &str) -> bool {
+        let node = self.locations.get(host).and_then(|location| location.kubernetes.as_ref());
+        node.is_some_and(|node| node.has_kubelet)
+    }
+
+    /// Returns whether a Kubernetes API worked at the start of the run.
+    pub(super) fn has_working_api(&self) -> bool {
+        !self.api_servers.is_empty()
+    }
+
+    fn has_api(&self, host: &str) -> bool {
+        let node = self.locations.get(host).and_then(|location| location.kubernetes.as_ref());
+        node.is_some_and(|node| node.api.is_some()) && self.components(host).api
+    }
+
+    /// Returns the server through which tasks reach the Kubernetes API while `host` is maintained:
+    /// if possible, one that works and stays up.
+    fn api_host<'a>(&self, host: &str, servers: &'a [String]) -> Option<&'a String> {
+        let candidates = servers.iter().filter(|name| self.has_api(name));
+        candidates.min_by_key(|name| {
+            (!self.api_servers.contains(name), !self.is_ready(name), *name == host)
+        })
+    }
+
     /// Decides each server's bootstrap action from the observed state. An unreachable server is
     /// never assumed to have no data (`trust_absent` is `false`).
     pub(super) fn plan_bootstrap(&mut self, hosts: &[HostRun]) -> Result<(), Vec<SafetyFinding>> {
         for host in hosts {
             let view = self.observe(host).and_then(|observation| observation.view);
-            self.ready.insert(host.name().to_owned(), view.is_some_and(|view| view.ready));
+            let view = view.filter(|view| view.ready);
+            let is_k3s =
+                self.locations.get(host.name()).is_some_and(|location| location.k3s.is_some());
+            let works = |view: &ClusterView| {
+                view.kubernetes.as_ref().map_or(is_k3s, |kubernetes| kubernetes.problem.is_none())
+            };
+            if self.has_api(host.name()) && view.as_ref().is_some_and(works) {
+                self.api_servers.push(host.name().to_owned());
+            }
+            self.ready.insert(host.name().to_owned(), view.is_some());
         }
         let servers: Vec<Observation> = hosts
             .iter()
@@ -243,10 +290,16 @@ impl ClusterState {
         let mut set = |name: &str, value: Json| vars.insert(name.to_owned(), Var::Plain(value));
         if let Some(ready) = self.ready.get(host) {
             let supervisor = location.map(|location| location.supervisor.as_str());
-            let k3s = location.and_then(|location| location.k3s.as_ref());
-            let has_kubelet = k3s.is_some_and(|node| node.has_kubelet);
-            let node =
-                json!({ "ready": ready, "supervisor": supervisor, "has_kubelet": has_kubelet });
+            let node = json!({
+                "ready": ready,
+                "supervisor": supervisor,
+                "has_kubelet": self.has_kubelet(host),
+                "has_api": self.has_api(host),
+            });
+            if self.has_kubernetes() {
+                set("api_host", json!(self.api_host(host, servers)));
+                set("api_servers", json!(self.api_servers));
+            }
             set("node", node);
             set("bootstrap", self.bootstrap_var(host));
             set("doors", self.ready_servers(servers).into());
@@ -266,7 +319,7 @@ impl ClusterState {
     }
 
     /// Returns the servers that were ready at the start of the run, which playbooks see as `doors`.
-    /// Those that run an API server come first, because `kubectl` uses them.
+    /// Those that run an API server come first.
     fn ready_servers(&self, servers: &[String]) -> Vec<String> {
         let ready = servers.iter().filter(|name| self.is_ready(name));
         let (api, others): (Vec<_>, Vec<_>) = ready.partition(|name| self.components(name).api);

@@ -12,7 +12,7 @@ use k3sup_rs_distribution::FirewallNeeds;
 use k3sup_rs_distribution::settings::configured_address;
 use serde_json::{Value as Json, json};
 
-use super::Run;
+use super::{NodeLocation, Run};
 use crate::distribution::provisioner;
 use crate::variables::vars::PlayVars;
 
@@ -89,7 +89,7 @@ impl Run<'_> {
                 &vars,
                 host.name(),
                 role,
-                location.port,
+                location,
                 topology.distribution,
             )
             .map_err(|reason| {
@@ -112,9 +112,10 @@ impl<'a> FirewallHost<'a> {
         vars: &Vars,
         name: &'a str,
         role: Role,
-        port: u16,
+        location: &NodeLocation,
         distribution: Distribution,
     ) -> Result<Self, String> {
+        let port = location.port;
         let list = |expression: &str| -> Result<Vec<String>, String> {
             let template = json!(format!("{{{{ [{expression}] | flatten }}}}"));
             let evaluated =
@@ -131,7 +132,7 @@ impl<'a> FirewallHost<'a> {
         }
         let setting = |key: &str| list(&format!("(config | default({{}}))['{key}'] | default([])"));
         let FirewallNeeds { ports: extra_ports, networks } =
-            provisioner(distribution).firewall_needs(&setting)?;
+            provisioner(distribution).firewall_needs(&setting, location.kubernetes.is_some())?;
         Ok(Self { name, role, port, extra_ports, open_ports, networks })
     }
 

@@ -39,6 +39,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod variables;
+mod workloads;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -135,8 +136,8 @@ struct Run<'a> {
     /// The task of `--start-at-task`, until it is reached.
     start_at: Option<String>,
     changed: bool,
-    /// Whether any task installs K3s on a host.
-    installs_k3s: bool,
+    /// Whether any task installs a release of K3s or Kubernetes.
+    installs_release: bool,
 }
 
 /// Returns the Ansible variables that describe how the playbook was invoked.
@@ -304,7 +305,7 @@ impl<'a> Run<'a> {
             server_count: servers,
             remaining_plays: Vec::new(),
             changed: false,
-            installs_k3s: false,
+            installs_release: false,
         })
     }
 
@@ -315,7 +316,7 @@ impl<'a> Run<'a> {
         self.check_plays(playbook)?;
         self.read_ahead(playbook);
         self.record_root_usage(playbook)?;
-        self.installs_k3s = self
+        self.installs_release = self
             .provisioner()
             .release_variable()
             .is_some_and(|name| self.uses_variable(playbook, name));
@@ -324,11 +325,20 @@ impl<'a> Run<'a> {
         if !self.context.options.past_fence {
             hosts::initial_reads::check_fences(self)?;
         }
-        if self.installs_k3s && !self.context.options.past_fence {
+        if self.installs_release && !self.context.options.past_fence {
             let applies_settings = self.uses_bootstrap_plan(playbook);
             self.provisioner().check_release(self, applies_settings).await?;
         }
         self.plan_bootstrap(playbook)?;
+        if !self.context.library.is_user_playbook() {
+            self.plan_rollout();
+            // `replace` and `remove` end with `up`, which must not find bad input by then.
+            if self.uses_variable(playbook, "host_files")
+                || self.fleet.extra.contains_key("k3s_install_on")
+            {
+                self.prepare_workloads()?;
+            }
+        }
         self.check_planned_configuration(playbook)?;
         if self.uses_bootstrap_plan(playbook) {
             self.warn_about_snapshots();

@@ -413,10 +413,6 @@ fn change_timeout(change: &Change) -> Duration {
         | Change::SaveK3sSnapshot { .. }
         | Change::DeleteK3sSnapshot { .. }
         | Change::MaintainStore { .. } => STORE_TIMEOUT,
-        Change::ProbeK3sPods { targets, timeout_ms, .. } => {
-            let rounds = targets.len().div_ceil(k3sup_rs_cluster::protocol::POD_PROBES_AT_ONCE);
-            Duration::from_millis(timeout_ms.saturating_mul(rounds as u64))
-        }
         Change::Kubernetes { action, .. } => Duration::from_millis(action.wait_ms()),
         // The package lists may have to be updated between two attempts.
         Change::Packages { .. } => Duration::from_millis(3 * PACKAGES_TIMEOUT_MS),

@@ -30,7 +30,6 @@ pub fn affects(change: &Change, read: &Read) -> bool {
         // Like a command, a service may write anything, and it keeps doing so.
         Change::Service { .. } => is_volatile(read) || reads_files(read),
         Change::ReloadUnits => matches!(read, Read::Service { .. }),
-        Change::ProbeK3sPods { .. } => matches!(read, Read::K3sSandboxFailures { .. }),
         Change::Kubernetes { .. } => {
             matches!(read, Read::Kubernetes { .. } | Read::K3sCluster { .. } | Read::Command(_))
         }
@@ -73,7 +72,6 @@ pub fn is_volatile(read: &Read) -> bool {
             | Read::K3sDisk { .. }
             | Read::K3sCluster { .. }
             | Read::K3sReady { .. }
-            | Read::K3sSandboxFailures { .. }
             | Read::K3sTokenHash { .. }
             | Read::Kubernetes { .. }
             | Read::Command(_)
@@ -107,7 +105,6 @@ pub fn is_cheap(read: &Read) -> bool {
             | Read::Digest { .. }
             | Read::Glob { .. }
             | Read::Http(_)
-            | Read::K3sSandboxFailures { .. }
             | Read::Kubernetes { .. }
             | Read::TcpText { .. }
             | Read::Tree { .. }

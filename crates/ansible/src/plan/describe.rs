@@ -49,7 +49,6 @@ pub fn describe(change: &Change) -> String {
         Change::ForgetNode { name, .. } => format!("remove the node {name}"),
         Change::HandOver { .. } | Change::HandOverK3s { .. } => "transfer leadership".to_owned(),
         Change::RotateK3sToken { .. } => "rotate the cluster token".to_owned(),
-        Change::ProbeK3sPods { targets, .. } => format!("start a pod on {}", targets.join(", ")),
         Change::Kubernetes { action, .. } => describe_api_action(action),
         Change::MakeK3sAuthorities { path, .. } => format!("generate new CAs in {path}"),
         Change::SaveK3sSnapshot { base, .. } => format!("save the snapshot {base}"),

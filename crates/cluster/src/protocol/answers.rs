@@ -292,8 +292,6 @@ pub enum ChangeResult {
     Kept(String),
     /// The result of [`Change::SaveK3sSnapshot`].
     Snapshot(SavedSnapshot),
-    /// The result of [`Change::ProbeK3sPods`]: each node's name and outcome.
-    PodProbes(Vec<(String, super::PodProbe)>),
     /// The result of [`Change::Inspect`]; `None` if the path does not exist.
     Path(Option<Box<PathFacts>>),
     /// The result of [`Change::Kubernetes`].

@@ -133,6 +133,13 @@ pub enum ApiAction {
         /// leaves such objects out, and deletes nothing.
         timeout_ms: Option<u64>,
     },
+    /// Creates the object at a path, or replaces it.
+    Put {
+        /// The object's path.
+        path: String,
+        /// The object as JSON.
+        object: ApiBody,
+    },
     /// Deletes the object or collection at a path, and waits until an object is gone.
     Delete(String),
     /// Creates a pod on each node, waits for its sandbox and deletes it: [`ApiAnswer::PodProbes`].

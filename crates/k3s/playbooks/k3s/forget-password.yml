@@ -8,20 +8,8 @@
     get_checksum: false
   register: password
 - name: Delete the previous node's password Secret
-  command:
-    argv:
-      - "{{ hostvars[bootstrap.api].layout.binary }}"
-      - kubectl
-      - --cache-dir=/dev/null
-      - --kubeconfig
-      - "{{ hostvars[bootstrap.api].layout.config_dir }}/k3s.yaml"
-      - --namespace
-      - kube-system
-      - delete
-      - secret
-      - "{{ node_name }}.node-password.k3s"
-      - --ignore-not-found
+  kube_object:
+    path: "/api/v1/namespaces/kube-system/secrets/{{ node_name | urlencode }}.node-password.k3s"
+    state: absent
   delegate_to: "{{ bootstrap.api }}"
-  register: forgotten
-  changed_when: "'deleted' in forgotten.stdout"
-  when: bootstrap.api and not password.stat.exists
+  when: bootstrap.api and not password.stat.exists and (api_servers | length > 0 or not ansible_check_mode)

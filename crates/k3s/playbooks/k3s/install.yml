@@ -57,6 +57,8 @@
     mode: "{{ omit if k3s_kept else '0600' }}"
   when: k3s_registries is defined
   notify: restart the node
+- name: Write the inventory's files
+  import_tasks: host-files.yml
 - name: Configure the kubelet
   import_tasks: k3s/kubelet.yml
 - name: Create the manifest directory

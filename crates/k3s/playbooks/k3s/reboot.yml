@@ -1,4 +1,3 @@
-# Implements `k3sup-rs reboot` for `distribution: k3s`. The steps are the same as for the built-in node, except that
-# agents are drained before the reboot and uncordoned after it.
+# Implements `k3sup-rs reboot` for `distribution: k3s`. The steps are the same as for the built-in node.
 
 - import_playbook: reboot.yml

@@ -16,19 +16,10 @@
       delegate_to: "{{ groups.servers | difference(ansible_play_hosts) | first }}"
       when: role == 'server'
     - name: Delete the node
-      command:
-        argv:
-          - "{{ hostvars[item].layout.binary }}"
-          - kubectl
-          - --cache-dir=/dev/null
-          - --kubeconfig
-          - "{{ hostvars[item].layout.config_dir }}/k3s.yaml"
-          - delete
-          - node
-          - "{{ node_name }}"
-          - --ignore-not-found
-      delegate_to: "{{ groups.servers | difference(ansible_play_hosts) | first }}"
-      loop: "{{ [groups.servers | difference(ansible_play_hosts) | first] }}"
+      kube_object:
+        path: "/api/v1/nodes/{{ node_name | urlencode }}"
+        state: absent
+      delegate_to: "{{ servers | selectattr('api') | map(attribute='name') | difference(ansible_play_hosts) | first }}"
       when: role == 'agent'
 - name: Uninstall K3s
   import_tasks: k3s/uninstall.yml

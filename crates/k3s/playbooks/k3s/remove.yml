@@ -2,27 +2,10 @@
 
 - name: Drain the node
   hosts: servers
+  any_errors_fatal: true
   tasks:
-    # A failed drain is ignored: pods that cannot be evicted are terminated with the node.
     - name: Drain the node
-      command:
-        argv:
-          - "{{ layout.binary }}"
-          - kubectl
-          - --cache-dir=/dev/null
-          - --kubeconfig
-          - "{{ layout.config_dir }}/k3s.yaml"
-          - drain
-          - "{{ leaving_node }}"
-          - --ignore-daemonsets
-          - --delete-emptydir-data
-          - --force
-          - "--timeout={{ drain_timeout | default('120s') }}"
-        timeout: 600
-      failed_when: false
-      when: >-
-        inventory_hostname == (doors | difference([leaving_host]) | first) and leaving_host in groups.all
-        and hostvars[leaving_host].node.ready and drain | default(true) | bool
+      import_tasks: drain-leaving.yml
 
 - name: Take the node out of service
   hosts: "{{ leaving_host }}"

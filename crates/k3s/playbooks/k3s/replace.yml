@@ -1,5 +1,12 @@
 # First part of `k3sup-rs replace` for `distribution: k3s`. See replace.yml.
 
+- name: Drain the node
+  hosts: servers
+  any_errors_fatal: true
+  tasks:
+    - name: Drain the node
+      import_tasks: drain-leaving.yml
+
 - name: Take the node out of service
   hosts: "{{ leaving_host }}"
   any_errors_fatal: true

@@ -4,6 +4,8 @@
     state: spare
     node: "{{ inventory_hostname }}"
     timeout: 300
+- name: Prepare the node for the restart
+  import_tasks: maintenance-start.yml
 - name: Transfer leadership
   member:
     state: follower
@@ -21,3 +23,5 @@
     state: caught_up
     node: "{{ inventory_hostname }}"
     timeout: 300
+- name: Return the node to service
+  import_tasks: maintenance-finish.yml

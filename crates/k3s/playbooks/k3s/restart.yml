@@ -14,9 +14,11 @@
 
 - name: Restart agents in batches
   hosts: agents
-  serial: "25%"
+  serial: "{{ rollout.batch | default('25%') }}"
   any_errors_fatal: true
   tasks:
+    - name: Prepare the node for the restart
+      import_tasks: maintenance-start.yml
     - name: Restart the service
       service:
         name: "{{ layout.service }}"
@@ -25,3 +27,5 @@
     - name: Wait until the node is ready
       ready:
         timeout: 300
+    - name: Return the node to service
+      import_tasks: maintenance-finish.yml

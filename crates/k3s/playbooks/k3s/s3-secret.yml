@@ -21,15 +21,9 @@
         src: "{{ snapshot.s3.endpoint_ca }}"
       register: authority
       when: (snapshot.s3.endpoint_ca | default('')) is match('/')
-    - name: Read the S3 Secret
-      command:
-        argv: ["{{ layout.binary }}", kubectl, --cache-dir=/dev/null, "--kubeconfig={{ layout.config_dir }}/k3s.yaml", get, --filename=-, --ignore-not-found, --output=json]
-        stdin: "{{ secret | to_json }}"
-      changed_when: false
-      check_mode: false
-      register: there
     - name: Apply the S3 Secret
-      command:
-        argv: ["{{ layout.binary }}", kubectl, --cache-dir=/dev/null, "--kubeconfig={{ layout.config_dir }}/k3s.yaml", apply, --filename=-]
-        stdin: "{{ secret | to_json }}"
-      when: (there.stdout | default('{}', true) | from_json).data | default({}) != secret.data
+      kube_object:
+        path: "/api/v1/namespaces/kube-system/secrets/{{ snapshot.s3.config_secret | urlencode }}"
+        state: present
+        definition: "{{ secret }}"
+      when: api_servers | length > 0 or not ansible_check_mode

@@ -12,12 +12,16 @@
   block:
     - name: Apply the settings that differ
       import_tasks: k3s/kept.yml
+- name: Update the labels and taints in the configuration
+  import_tasks: k3s/relabel.yml
+  vars: {k3s_template: k3s/server.yaml.j2}
+  when: not k3s_kept
 - name: Write the configuration
   template:
     src: k3s/server.yaml.j2
     dest: "{{ layout.config_file }}"
     mode: "0600"
-  when: not k3s_kept
+  when: not k3s_kept and not k3s_relabels | default(false)
   notify: restart the node
 - name: Write the agent token
   copy:

@@ -10,6 +10,13 @@
 #   k3s_source      the source of K3s: binary and images (files on the control node), or url, sums_url, file and
 #                   version for a download by the host
 
+- name: Check the inventory against the cluster
+  hosts: servers:agents
+  any_errors_fatal: true
+  tasks:
+    - name: Validate the manifests
+      import_tasks: manifests-check.yml
+
 - name: Configure the firewalls
   hosts: servers:agents
   tasks:
@@ -187,7 +194,7 @@
           when: bootstrap.action == 'rejoin'
 
     - name: Request a pod check
-      import_tasks: k3s/pod-check-request.yml
+      import_tasks: pod-check-request.yml
     - name: Restart if something changed
       meta: flush_handlers
     # The unit has `Type=notify`: it counts as started once the server is a voter and its API responds.
@@ -197,6 +204,11 @@
         state: started
         enabled: true
         timeout: "{{ k3s_start_timeout | default(300) }}"
+    # The manifests may hold the CNI plugin, without which no node becomes Ready.
+    - name: Start the manifests
+      kube_manifests:
+        state: started
+      when: node.has_api and not node.ready and not run.past_fence and not ansible_check_mode
     - name: Wait until the server is a ready voter
       ready:
         timeout: 300
@@ -234,6 +246,10 @@
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
       when: node.ready and pod_check | default(true) | bool and not run.past_fence
+    - name: Prepare the node for the restart
+      listen: restart the node
+      include_tasks: maintenance-start.yml
+      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
@@ -244,6 +260,11 @@
       listen: restart the node
       ready:
         timeout: 300
+      when: node.ready
+    - name: Return the node to service
+      listen: restart the node
+      include_tasks: maintenance-finish.yml
+      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
 
 - name: Store the S3 credentials in the cluster
   hosts: servers
@@ -308,6 +329,7 @@
 
 - name: Set up the agents
   hosts: agents
+  serial: "{{ rollout.batches_of_up | default(0) }}"
   tasks:
     - name: Install K3s
       import_tasks: k3s/install.yml
@@ -323,17 +345,22 @@
           import_tasks: k3s/kept.yml
     - name: Configure the agent
       when: not k3s_kept
+      vars:
+        k3s_template: k3s/agent.yaml.j2
       block:
         - name: Write the token file
           copy:
             content: "{{ cluster.agent_token }}\n"
             dest: "{{ layout.token_file }}"
             mode: "0600"
+        - name: Update the labels and taints in the configuration
+          import_tasks: k3s/relabel.yml
         - name: Write the configuration
           template:
             src: k3s/agent.yaml.j2
             dest: "{{ layout.config_file }}"
             mode: "0600"
+          when: not k3s_relabels | default(false)
           notify: restart the node
         - name: Write the server URL
           template:
@@ -349,7 +376,7 @@
       import_tasks: k3s/forget-password.yml
       when: not node.ready
     - name: Request a pod check
-      import_tasks: k3s/pod-check-request.yml
+      import_tasks: pod-check-request.yml
     - name: Restart if something changed
       meta: flush_handlers
     - name: Start and enable the service
@@ -369,6 +396,10 @@
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
       when: node.ready and pod_check | default(true) | bool and not run.past_fence
+    - name: Prepare the node for the restart
+      listen: restart the node
+      include_tasks: maintenance-start.yml
+      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
@@ -379,14 +410,20 @@
       listen: restart the node
       ready:
         timeout: 300
+      when: node.ready
+    - name: Return the node to service
+      listen: restart the node
+      include_tasks: maintenance-finish.yml
+      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
 
-# The check is skipped in a restore, which runs this playbook on a few hosts at a time and must finish even if pods
-# cannot start.
-- name: Check that pods can start
+- name: Apply the labels, taints and manifests
   hosts: servers:agents
   vars:
-    pod_check_servers: "{{ servers | selectattr('api') | map(attribute='name') | select('in', ansible_play_hosts + doors) | list }}"
+    workload_servers: "{{ servers | selectattr('api') | map(attribute='name') | select('in', ansible_play_hosts + doors) | list }}"
   tasks:
-    - name: Run the pod check
-      import_tasks: k3s/pod-check.yml
-      when: pod_check | default(true) | bool and not run.past_fence and not ansible_check_mode and pod_check_servers | length > 0
+    - name: Apply the inventory's objects
+      import_tasks: workloads.yml
+    # A restore runs this playbook on a few hosts at a time, and must finish even if pods cannot start.
+    - name: Check that pods can start
+      import_tasks: pod-check.yml
+      when: pod_check | default(true) | bool and not run.past_fence and not ansible_check_mode and workload_servers | length > 0

@@ -23,37 +23,17 @@
         get_checksum: false
       register: snapshot_monitor
     - name: Delete the monitor jobs
-      command:
-        argv:
-          - "{{ layout.binary }}"
-          - kubectl
-          - --cache-dir=/dev/null
-          - --kubeconfig
-          - "{{ layout.config_dir }}/k3s.yaml"
-          - --namespace
-          - kube-system
-          - delete
-          - cronjobs,jobs
-          - --selector=app.kubernetes.io/name=snapshot-monitor,app.kubernetes.io/managed-by=k3sup-rs
-      register: jobs_gone
-      changed_when: "'deleted' in jobs_gone.stdout"
+      kube_object:
+        path: "/apis/batch/v1/namespaces/kube-system/{{ item }}?labelSelector={{ selector | urlencode }}&propagationPolicy=Background"
+        state: absent
+      vars:
+        selector: app.kubernetes.io/name=snapshot-monitor,app.kubernetes.io/managed-by=k3sup-rs
+      loop: [cronjobs, jobs]
       when: snapshot_monitor.stat.exists
     - name: Delete the monitor's Addon resource
-      command:
-        argv:
-          - "{{ layout.binary }}"
-          - kubectl
-          - --cache-dir=/dev/null
-          - --kubeconfig
-          - "{{ layout.config_dir }}/k3s.yaml"
-          - --namespace
-          - kube-system
-          - delete
-          - addons.k3s.cattle.io
-          - k3sup-snapshot-monitor
-          - --ignore-not-found
-      register: addon_gone
-      changed_when: "'deleted' in addon_gone.stdout"
+      kube_object:
+        path: /apis/k3s.cattle.io/v1/namespaces/kube-system/addons/k3sup-snapshot-monitor
+        state: absent
       when: snapshot_monitor.stat.exists
     - name: Remove the monitor manifest
       file:

@@ -1,4 +1,4 @@
-# Upgrades K3s on the host's node. See the top-level upgrade-node.yml. An agent is drained first.
+# Upgrades K3s on the host's node. See the top-level upgrade-node.yml.
 
 - name: Look for an unfinished upgrade
   stat:
@@ -45,9 +45,9 @@
 - name: Install the new binary
   when: k3s_upgrades
   block:
-    - name: Drain the node
-      import_tasks: k3s/drain.yml
-      when: role == 'agent' and drain | default(true) | bool
+    - name: Take the node out of service
+      import_tasks: maintenance-start.yml
+      vars: {maintenance_drains: true}
     # A marker is stale if the node runs well on a binary other than the target: `up` finished that upgrade, or it was
     # abandoned.
     - name: Keep the previous binary
@@ -171,9 +171,9 @@
     path: "{{ layout.binary }}.upgrading"
     state: absent
   when: binary_installed is defined and upgrade_failure is not defined
-- name: Uncordon the node
-  import_tasks: k3s/uncordon.yml
-  when: role == 'agent'
+- name: Return the node to service
+  import_tasks: maintenance-finish.yml
+  vars: {maintenance_failed: "{{ upgrade_failure is defined }}"}
 # This is the last step because a failure stops the whole batch: the other hosts must have finished by then.
 - name: Report the failed upgrade
   fail:

@@ -1,5 +1,5 @@
 # Implements `k3sup-rs upgrade` for `distribution: k3s`: upgrades servers one at a time with quorum checks, then agents
-# in batches. Agents are drained before and uncordoned after. Nodes that already have the target version are skipped.
+# in batches. Each node is drained first. Nodes that already have the target version are skipped.
 
 # The first upgraded server rolls out new system pods, and they may be scheduled on any node.
 - name: Copy the air-gap images to all nodes
@@ -20,7 +20,7 @@
 
 - name: Upgrade agents in batches
   hosts: agents
-  serial: "25%"
+  serial: "{{ rollout.batch | default('25%') }}"
   any_errors_fatal: true
   tasks:
     - name: Upgrade the node

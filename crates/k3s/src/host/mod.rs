@@ -7,7 +7,6 @@
 
 pub mod authorities;
 mod disk;
-pub mod pods;
 mod settings;
 pub mod snapshots;
 mod store;

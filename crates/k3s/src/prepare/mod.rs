@@ -2,8 +2,6 @@
 //! the K3s to install on it.
 
 mod cgroups;
-mod download;
-mod elf;
 mod installed;
 mod source;
 mod supervisor;
@@ -83,6 +81,7 @@ impl<'a> ReleasePlanner<'a> {
         }
         let external = self.uses_external_datastore(&hosts);
         let mut preparation = Preparation {
+            manifests: Vec::new(),
             differences: differences(&hosts),
             has_external_datastore: external,
             hosts: Vec::new(),

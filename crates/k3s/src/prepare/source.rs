@@ -2,14 +2,14 @@
 //! to the control node, or a release that the host downloads itself.
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_distribution::release::{
+    DownloadError, ReleaseDownloader, check_architecture, expand_path,
+};
 use serde_json::{Value as Json, json};
 
-use super::download::{DownloadError, ReleaseDownloader};
-use super::elf;
 use super::versions::VersionChoice;
 
 /// The default for `k3s_artifact_url`.
@@ -227,7 +227,7 @@ impl K3sSourceResolver {
     fn downloader(&mut self) -> Result<&ReleaseDownloader, DownloadError> {
         let downloader = match self.downloader.take() {
             Some(downloader) => downloader,
-            None => ReleaseDownloader::new()?,
+            None => ReleaseDownloader::new("k3s")?,
         };
         Ok(self.downloader.insert(downloader))
     }
@@ -349,24 +349,6 @@ pub(super) fn files(
         paths.insert((*name).to_owned(), path.into());
     }
     Ok(Json::Object(paths))
-}
-
-/// Makes a path absolute, expanding `~/` to the current user's home directory.
-fn expand_path(path: &str) -> PathBuf {
-    let path = match (path.strip_prefix("~/"), etcetera::home_dir()) {
-        (Some(rest), Ok(home)) => home.join(rest),
-        _ => PathBuf::from(path),
-    };
-    std::path::absolute(&path).unwrap_or(path)
-}
-
-/// Checks that the program at `path` runs on `architecture`.
-fn check_architecture(path: &Path, architecture: &str) -> Result<(), String> {
-    let mut header = Vec::new();
-    let read = std::fs::File::open(path)
-        .and_then(|file| file.take(elf::HEADER_BYTES as u64).read_to_end(&mut header));
-    read.map_err(|error| error.to_string())?;
-    elf::architecture_mismatch(&header, architecture).map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

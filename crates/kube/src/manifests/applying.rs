@@ -16,6 +16,9 @@ use crate::discovery::Discovery;
 /// The time that an early pass waits, which is enough for new definitions to be served.
 const EARLY_PATIENCE: Duration = Duration::from_secs(5);
 
+/// The time that an early pass waits for K3s to define `HelmChart`, which it does after its start.
+const CHART_PATIENCE: Duration = Duration::from_secs(60);
+
 /// Applies all objects, retrying for up to `timeout` those that depend on something else, such as a
 /// webhook. Without a timeout, this is an early pass that applies what it can and deletes nothing.
 pub(crate) async fn apply(
@@ -25,7 +28,7 @@ pub(crate) async fn apply(
 ) -> Result<(), ApiError> {
     let desired = in_order(manifests);
     let mut entries = retry(|| record(client, &desired)).await?;
-    let deadline = Instant::now() + timeout.unwrap_or(EARLY_PATIENCE);
+    let started = Instant::now();
     let (mut pending, mut uids): (Vec<&Desired<'_>>, _) =
         (desired.iter().collect(), BTreeSet::new());
     while !pending.is_empty() {
@@ -37,6 +40,9 @@ pub(crate) async fn apply(
                 Err(error) => failures.push((desired, error)),
             }
         }
+        let awaits_k3s = failures.iter().any(|(desired, _)| desired.name.kind == "HelmChart");
+        let patience = if awaits_k3s { CHART_PATIENCE } else { EARLY_PATIENCE };
+        let deadline = started + timeout.unwrap_or(patience);
         let is_hopeless =
             failures.iter().all(|(_, error)| is_invalid(error)) || Instant::now() >= deadline;
         if is_hopeless && !failures.is_empty() {

@@ -9,7 +9,7 @@ mod ledger;
 mod parsing;
 mod planning;
 
-use k3sup_rs_cluster::protocol::{ApiError, Manifest};
+use k3sup_rs_cluster::protocol::{ApiError, Manifest, ObjectChange, ObjectChangeKind};
 use serde_json::Value as Json;
 
 pub(crate) use self::applying::apply;
@@ -48,6 +48,21 @@ fn in_order(manifests: &[Manifest]) -> Vec<Desired<'_>> {
     }
     desired.sort_by_key(|desired| creation_rank(&desired.name.kind));
     desired
+}
+
+/// Returns the changes that `manifests` make to a cluster that does not exist yet.
+pub fn creations(manifests: &[Manifest]) -> Vec<ObjectChange> {
+    let creation = |desired: &Desired<'_>| {
+        let (before, after) =
+            display::sides(None, Some(&desired.object), desired.manifest.is_secret);
+        ObjectChange {
+            object: desired.name.to_string(),
+            kind: ObjectChangeKind::Create,
+            before,
+            after,
+        }
+    };
+    in_order(manifests).iter().map(creation).collect()
 }
 
 /// Returns the position of `kind` in the order of creation.

@@ -23,16 +23,20 @@ impl Run<'_> {
 
     /// Has the distribution validate the hosts' settings, and records the result.
     pub(crate) async fn prepare_distribution(&mut self) -> Result<(), Failure> {
-        let installs = self.installs_k3s;
+        let installs = self.installs_release;
         let preparation = self.provisioner().prepare(self, installs).await?;
         self.cluster.differences = preparation.differences;
         self.cluster.has_external_datastore = preparation.has_external_datastore;
+        self.cluster.own_manifests = preparation.manifests;
         for host in preparation.hosts {
             if let Some(location) = self.cluster.locations.get_mut(&host.name) {
                 if let Some(supervisor) = host.supervisor {
                     location.supervisor = supervisor;
                 }
                 if let Some(node) = &mut location.k3s {
+                    node.has_kubelet &= !host.disables_kubelet;
+                }
+                if let Some(node) = &mut location.kubernetes {
                     node.has_kubelet &= !host.disables_kubelet;
                 }
             }

@@ -225,7 +225,7 @@ pub(crate) struct TaskContext<'a, 'c> {
     pub(crate) hosts: &'a [HostRun],
 }
 
-/// Makes `ready`, `member`, `token` and `pod_probe` default to the host's own node.
+/// Makes the modules that manage the cluster default to the host's own node.
 pub(crate) fn fill_node_defaults(
     cluster: &ClusterState,
     host: &HostRun,
@@ -233,7 +233,25 @@ pub(crate) fn fill_node_defaults(
     input: &mut ModuleInput,
 ) {
     let Some(location) = cluster.locations.get(host.name()) else { return };
-    if matches!(step.task.module.name, "ready" | "member" | "token" | "pod_probe") {
+    let module = step.task.module.name;
+    if module == "pod_probe" || module.starts_with("kube_") {
+        let mut set = |key: &str, value: Json| input.args.insert(key.to_owned(), value);
+        set("api", json!(location.kubernetes.as_ref().and_then(|node| node.api.as_ref())));
+        match (module, &cluster.workloads) {
+            ("kube_nodes", Some(workloads)) => drop(set("metadata", json!(workloads.nodes))),
+            ("kube_manifests", Some(workloads)) => {
+                set("manifests", json!(workloads.manifests));
+                if !cluster.has_working_api() {
+                    set(
+                        "creations",
+                        json!(k3sup_rs_kube::manifests::creations(&workloads.manifests)),
+                    );
+                }
+            }
+            _ => {}
+        }
+    }
+    if matches!(module, "ready" | "member" | "token") {
         let mut default = |key: &str, value: &str| {
             input.args.entry(key).or_insert_with(|| value.into());
         };

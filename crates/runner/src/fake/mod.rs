@@ -187,7 +187,6 @@ impl FakeWorld {
                 })
             }
             Read::K3sDisk { .. } => ReadResult::Disk(None),
-            Read::K3sSandboxFailures { .. } => ReadResult::Names(None),
             Read::Kubernetes { query, .. } => kubernetes::answer(query),
             Read::K3sCluster { .. } => ReadResult::Cluster(None),
             Read::K3sReady { .. } => ReadResult::Ready(Err("the fakes run no K3s".to_owned())),
@@ -304,7 +303,6 @@ impl FakeWorld {
             | Change::HandOverK3s { .. }
             | Change::SaveK3sSnapshot { .. }
             | Change::DeleteK3sSnapshot { .. }
-            | Change::ProbeK3sPods { .. }
             | Change::Kubernetes { .. }
             | Change::MaintainStore { .. }
             | Change::RotateK3sToken { .. }

@@ -67,6 +67,10 @@ impl Run<'_> {
         {
             if let Some(location) = self.cluster.locations.get(host.name()) {
                 planned_reads.extend(location.state_reads());
+                if self.installs_release {
+                    planned_reads
+                        .extend(crate::distribution::node_reads(location).installed_release());
+                }
                 if host.fleet.role == Some(Role::Server) {
                     planned_reads.push(fence_read(&location.layout.data_dir));
                 }

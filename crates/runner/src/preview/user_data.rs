@@ -17,12 +17,15 @@ use crate::hosts::host::HostRun;
 pub(super) const NODE_FILES: &str = "node_files";
 
 /// The settings that `up` applies by other means than files of text.
-const NOT_IN_USER_DATA: [&str; 6] = [
+const NOT_IN_USER_DATA: [&str; 9] = [
+    "charts",
+    "files",
     "firewall",
     "k3s_airgap_images",
     "k3s_bin_dir",
     "k3s_binary",
     "k3s_selinux_rpm",
+    "manifests",
     "snapshot.s3.config_secret",
 ];
 
@@ -46,6 +49,10 @@ impl Run<'_> {
             self.context.engine.condition(&format!("{name} | default(false) is truthy"), vars)
                 == Ok(true)
         };
+        if is_set("kubernetes_version") {
+            return Err(bad_input("user data cannot install Kubernetes for the built-in node".to_owned())
+                .hint("render it with `-e kubernetes_version=`, and run `up` once the machines have booted"));
+        }
         for name in NOT_IN_USER_DATA.into_iter().filter(|name| is_set(name)) {
             self.context.warn(format!(
                 "user data cannot apply `{name}`; run `up` once the machine has booted"

@@ -2,8 +2,8 @@
 //! `UPDATE_REFERENCE=1`, which rewrites `docs/reference/variables.md`.
 
 use super::description::Form::{
-    self, Arguments, Boolean, Choice, Integer, Joined, KubeletConfig, List, Mapping,
-    OptionalRecord, Pairs, PerArchitecture, Record, Registries, Seconds, Settings, Text,
+    self, Arguments, Boolean, Choice, Document, Entry, Integer, Joined, KubeletConfig, List,
+    Mapping, OptionalRecord, Pairs, PerArchitecture, Record, Registries, Seconds, Settings, Text,
 };
 use super::description::{AGENTS, ALL_ROLES, BALANCERS, SERVERS, Variable, variable};
 use super::syntax::Syntax;
@@ -19,6 +19,8 @@ const POSITIVE: Form = Integer(1, u32::MAX);
 /// The variables under their headings in the reference page.
 pub(super) const SECTIONS: &[(&str, &[Variable])] = &[
     ("Cluster", CLUSTER),
+    ("Kubernetes", KUBERNETES),
+    ("Kubernetes on the built-in node", BUILT_IN_KUBERNETES),
     ("K3s", K3S),
     ("K3s installation", K3S_INSTALLATION),
     ("Load balancers", LOAD_BALANCERS),
@@ -41,7 +43,7 @@ pub(super) fn find(name: &str) -> Option<&'static Variable> {
 #[rustfmt::skip]
 const CLUSTER: &[Variable] = &[
     variable("distribution", Choice(&["embedded", "k3s"]),
-        "The software to install: K3s, or the built-in node, which does not run Kubernetes")
+        "The software to install: K3s, or the built-in node")
         .default("`embedded`").identity(),
     variable("cluster_name", LINE,
         "The name of the cluster's files on the control node, and of its kubeconfig context")
@@ -59,6 +61,8 @@ const CLUSTER: &[Variable] = &[
         .on(SERVERS).example("[api.example.com]"),
     variable("service_environment", Mapping(Syntax::EnvironmentName),
         "Environment variables of the built-in node's service").embedded(),
+    variable("files", List(&Record(FILE_KEYS)),
+        "Files to write before the node starts; a change restarts it").lenient(),
     variable("firewall", Boolean, "Open the ports that the nodes need in ufw or firewalld")
         .default("`false`").example("true").lenient(),
     variable("firewall_open", List(&Text(Syntax::FirewallPort)), "Ports to open to any source")
@@ -68,17 +72,52 @@ const CLUSTER: &[Variable] = &[
 ];
 
 #[rustfmt::skip]
-const K3S: &[Variable] = &[
+const KUBERNETES: &[Variable] = &[
     variable("api_endpoint", Text(Syntax::Endpoint),
-        "The address that clients and joining nodes use").k3s().example("api.example.com"),
-    variable("api_port", PORT, "The port of `api_endpoint`")
-        .default("The port in `api_endpoint`, or else the servers' port").k3s(),
-    variable("node_labels", Pairs(&Joined(Syntax::Label)),
-        "Labels that the node gets when it registers").k3s().example("{zone: a}"),
+        "The address that clients and joining K3s nodes use").kubernetes().example("api.example.com"),
+    variable("api_port", PORT,
+        "The port of `api_endpoint`; without one, the port on which built-in servers listen")
+        .default("The port in `api_endpoint`, or else the servers' port").kubernetes(),
+    variable("node_labels", Pairs(&Joined(Syntax::NodeLabel)),
+        "Labels that `up` sets on the node, and removes when they leave the inventory")
+        .kubernetes().example("{zone: a}"),
     variable("node_taints", Pairs(&Joined(Syntax::Taint)),
-        "Taints that the node gets when it registers").k3s(),
+        "Taints that `up` sets on the node, and removes when they leave the inventory").kubernetes(),
     variable("dedicated_control_plane", Boolean, "Keep ordinary pods off the servers")
-        .default("`false`").k3s().on(SERVERS).example("true"),
+        .default("`false`").kubernetes().on(SERVERS).example("true"),
+    variable("manifests", List(&Entry(MANIFEST_KEYS)),
+        "Manifests that `up` applies; objects that leave them are deleted")
+        .kubernetes().on(SERVERS).lenient(),
+    variable("manifests_timeout", Seconds,
+        "How long to retry an object that the cluster cannot accept yet")
+        .default("`120`").kubernetes(),
+    variable("kubeconfig", LINE, "The file that `k3sup-rs kubeconfig` writes")
+        .default("The file that kubectl uses").kubernetes().on(SERVERS).lenient(),
+];
+
+#[rustfmt::skip]
+const BUILT_IN_KUBERNETES: &[Variable] = &[
+    variable("kubernetes_version", Text(Syntax::KubernetesVersion), "The release to run")
+        .default("No Kubernetes").embedded().example("v1.34.3"),
+    variable("kubernetes_bin_dir", PerArchitecture(&LINE),
+        "A directory with the release's programs, on the control node")
+        .default("The programs are downloaded").embedded().kubernetes(),
+    variable("kubernetes_artifact_url", URL, "A mirror of the release files")
+        .default("`https://dl.k8s.io/release`").embedded().kubernetes(),
+    variable("kubernetes_images", PerArchitecture(&List(&LINE)),
+        "Image archives on the control node, for air-gapped hosts").embedded().kubernetes(),
+    variable("cni", Choice(&["bridge", "none"]), "The pod network; `none` leaves it to you")
+        .default("`bridge`").embedded().kubernetes(),
+    variable("kubernetes_dns", Boolean, "Run CoreDNS")
+        .default("`true`").embedded().kubernetes().on(SERVERS),
+    variable("coredns_image", WORD, "The image of CoreDNS")
+        .default("`registry.k8s.io/coredns/coredns:v1.12.1`").embedded().kubernetes().on(SERVERS),
+];
+
+#[rustfmt::skip]
+const K3S: &[Variable] = &[
+    variable("charts", List(&Record(CHART_KEYS)), "Helm charts that K3s installs")
+        .k3s().on(SERVERS).lenient(),
     variable("server_role", Choice(&["all", "etcd", "control-plane"]),
         "The components that a server runs").default("`all`").k3s().on(SERVERS),
     variable("kubelet_config", KubeletConfig,
@@ -88,8 +127,6 @@ const K3S: &[Variable] = &[
         "Environment variables of the service, such as proxy settings").k3s(),
     variable("extra_manifests", List(&LINE), "Manifests on the control node for K3s to apply")
         .k3s().on(SERVERS),
-    variable("kubeconfig", LINE, "The file that `k3sup-rs kubeconfig` writes")
-        .default("The file that kubectl uses").k3s().on(SERVERS).lenient(),
     variable("datastore_endpoint", LINE, "The URL of an external PostgreSQL, MySQL or etcd")
         .default("Embedded etcd").k3s().on(SERVERS),
     variable("datastore_cafile", LINE, "The datastore's CA certificate, on the control node")
@@ -174,17 +211,35 @@ const OPERATIONS: &[Variable] = &[
     variable("k3s_start_timeout", Seconds, "How long a node may take to start")
         .default("300 for a server, 900 when all start together, 180 for an agent").k3s(),
     variable("pod_check", Boolean, "Start a test pod on each node that was started or restarted")
-        .default("`true`").k3s(),
+        .default("`true`").kubernetes(),
     variable("pod_check_timeout", Seconds, "How long the test pod may take to start")
-        .default("`180`").k3s(),
-    variable("drain", Boolean, "Drain a node before it is upgraded, rebooted or removed")
+        .default("`180`").kubernetes(),
+    variable("doctor_image", WORD, "An image with BusyBox, with which `doctor` tests the pod network")
+        .default("No test").kubernetes().on(SERVERS),
+    variable("drain", Boolean, "Drain a node before it is upgraded, rebooted, replaced or removed")
         .default("`true`").on(ALL_ROLES),
-    variable("drain_timeout", Text(Syntax::Duration), "How long a drain may take")
+    variable("drain_timeout", Text(Syntax::Duration), "How long a drain may take; 0 sets no limit")
         .default("`120s`").on(ALL_ROLES),
+    variable("drain_selector", LINE, "A label selector for the pods to evict")
+        .default("All pods").on(ALL_ROLES),
+    variable("drain_force", Boolean, "Also evict pods that no controller would recreate")
+        .default("`false`; `true` for `remove` and `replace`").on(ALL_ROLES),
+    variable("drain_grace_period", Seconds, "How long an evicted pod may take to stop")
+        .default("The pod's own").on(ALL_ROLES),
+    variable("drain_ready_timeout", Seconds,
+        "How long to wait for a node's workloads to be ready again; 0 does not wait")
+        .default("`300`").on(ALL_ROLES),
+    variable("hooks", Record(HOOK_KEYS), "Commands that run around each restart or reboot of a node")
+        .lenient(),
+    variable("agent_batch", POSITIVE, "The number of running agents to restart or upgrade at once")
+        .default("`1`; without Kubernetes, a quarter of them").on(AGENTS),
     variable("reboot_timeout", Seconds, "How long a host may take to reboot")
         .default("`900`").on(ALL_ROLES),
     variable("reencrypt_timeout", Seconds, "How long the re-encryption of Secrets may take")
         .default("`3600`").k3s(),
+    variable("upgrade_snapshot", Boolean, "Save a snapshot before an upgrade").default("`true`"),
+    variable("upgrade_check_apis", Boolean, "Refuse an upgrade that removes an API that is in use")
+        .default("`true`").kubernetes(),
     variable("upgrade_timeout", Seconds, "How long an upgraded built-in node may take to start")
         .default("`120`").embedded(),
 ];
@@ -216,6 +271,45 @@ const K3S_ANSIBLE: &[Variable] = &[
         .on(AGENTS),
     variable("use_external_database", Boolean, "Warn if no datastore endpoint is set")
         .default("`false`").k3s().on(SERVERS),
+];
+
+#[rustfmt::skip]
+const MANIFEST_KEYS: &[Variable] = &[
+    variable("src", LINE, "A file or a directory on the control node").required(),
+    variable("template", Boolean, "Render the files as templates").default("`true`"),
+];
+
+#[rustfmt::skip]
+const CHART_KEYS: &[Variable] = &[
+    variable("name", WORD, "The name of the release").required(),
+    variable("chart", WORD, "The chart's name in `repo`, or its URL").required(),
+    variable("repo", URL, "The chart repository"),
+    variable("version", LINE, "The chart's version").default("The latest"),
+    variable("namespace", WORD, "The namespace to install into, which is created")
+        .default("`kube-system`"),
+    variable("values", Document, "The chart's values"),
+    variable("bootstrap", Boolean, "Install before nodes are Ready, as a CNI plugin needs")
+        .default("`false`"),
+];
+
+#[rustfmt::skip]
+const FILE_KEYS: &[Variable] = &[
+    variable("dest", Text(Syntax::AbsolutePath), "The path on the host").required(),
+    variable("src", LINE, "A file on the control node"),
+    variable("content", Text(Syntax::Any), "The text of the file, instead of `src`"),
+    variable("template", Boolean, "Render `src` as a template").default("If it ends in `.j2`"),
+    variable("mode", Text(Syntax::FileMode), "The permissions").default("`0600`"),
+    variable("owner", WORD, "The owner").default("The user who writes it"),
+    variable("group", WORD, "The group").default("That user's group"),
+];
+
+#[rustfmt::skip]
+const HOOK_KEYS: &[Variable] = &[
+    variable("before", Text(Syntax::Any), "A shell command that must succeed before the drain"),
+    variable("after", Text(Syntax::Any), "A shell command that must succeed before the next node"),
+    variable("run_on", Choice(&["node", "control"]), "The machine that runs the commands")
+        .default("`node`"),
+    variable("timeout", Seconds, "How long a command may take").default("`600`"),
 ];
 
 #[rustfmt::skip]

@@ -1,6 +1,5 @@
 //! Normalizes lists and mappings.
 
-use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, did_you_mean};
 use serde_json::{Map, Value as Json};
 
@@ -34,7 +33,7 @@ impl Normalizer<'_> {
             _ => vec![this.normalize(form, item)],
         });
         if matches!(form, Form::Joined(Syntax::Taint))
-            && self.node.distribution == Distribution::K3s
+            && self.node.has_kubernetes
             && !contains_template(&pairs)
         {
             let texts = as_list(&pairs).iter().filter_map(Json::as_str);
@@ -158,7 +157,19 @@ impl Normalizer<'_> {
                 }
             }
         }
+        for key in keys.iter().filter(|key| key.is_required && !record.contains_key(key.name)) {
+            self.reject(input, &format!("has no `{}`", key.name));
+        }
         record.into()
+    }
+
+    pub(super) fn entry(&mut self, keys: &[Variable], input: &Input<'_>) -> Json {
+        match keys.first().filter(|_| !input.value.is_object()) {
+            Some(key) => {
+                Map::from_iter([(key.name.to_owned(), self.normalize(key.form, input))]).into()
+            }
+            None => self.record(keys, input),
+        }
     }
 
     pub(super) fn per_architecture(&mut self, form: Form, input: &Input<'_>) -> Json {
@@ -224,7 +235,7 @@ fn unknown_key(
 /// Splits a string that holds several items of `form`.
 fn split_items(form: Form, text: &str) -> impl Iterator<Item = &str> {
     let is_separator = move |c: char| match form {
-        Form::Text(Syntax::Line) => c == '\n',
+        Form::Text(Syntax::Line) | Form::Entry(_) => c == '\n',
         _ => c == ',' || c == ' ',
     };
     text.split(is_separator).map(str::trim).filter(|item| !item.is_empty())

@@ -1,7 +1,10 @@
 //! The types that describe a cluster variable.
 
 use k3sup_rs_cluster::layout::{Distribution, Role};
+use serde_json::Value as Json;
 
+use super::super::model::{Host, Inventory};
+use super::references::template_of;
 use super::syntax::Syntax;
 
 /// The type of a value, and the ways in which it may be written.
@@ -28,6 +31,10 @@ pub(super) enum Form {
     Record(&'static [Variable]),
     /// A boolean, or a mapping with fixed keys, which implies `true`.
     OptionalRecord(&'static [Variable]),
+    /// A mapping with fixed keys, or the value of its first key alone.
+    Entry(&'static [Variable]),
+    /// Any mapping, or YAML text.
+    Document,
     /// A value, or a mapping with one value per CPU architecture.
     PerArchitecture(&'static Form),
     /// The fields of a `KubeletConfiguration`.
@@ -64,6 +71,10 @@ pub(super) struct Variable {
     pub(super) example: Option<&'static str>,
     /// The only distribution on which the variable has an effect.
     pub(super) distribution: Option<Distribution>,
+    /// Whether the variable has an effect on the built-in node only with `kubernetes_version`.
+    pub(super) needs_kubernetes: bool,
+    /// Whether a mapping must have this key.
+    pub(super) is_required: bool,
     /// The roles on which the variable has an effect.
     pub(super) roles: &'static [Role],
     pub(super) strictness: Strictness,
@@ -84,6 +95,8 @@ pub(super) const fn variable(name: &'static str, form: Form, help: &'static str)
         default: None,
         example: None,
         distribution: None,
+        needs_kubernetes: false,
+        is_required: false,
         roles: NODES,
         strictness: Strictness::Error,
     }
@@ -106,6 +119,14 @@ impl Variable {
         Self { distribution: Some(Distribution::Embedded), ..self }
     }
 
+    pub(super) const fn kubernetes(self) -> Self {
+        Self { needs_kubernetes: true, ..self }
+    }
+
+    pub(super) const fn required(self) -> Self {
+        Self { is_required: true, ..self }
+    }
+
     pub(super) const fn on(self, roles: &'static [Role]) -> Self {
         Self { roles, ..self }
     }
@@ -123,7 +144,9 @@ impl Variable {
     }
 
     pub(super) fn applies_to(&self, node: NodeKind) -> bool {
-        self.is_for(node.distribution) && self.roles.contains(&node.role)
+        self.is_for(node.distribution)
+            && (node.has_kubernetes || !self.needs_kubernetes)
+            && self.roles.contains(&node.role)
     }
 }
 
@@ -132,6 +155,18 @@ impl Variable {
 pub(super) struct NodeKind {
     pub(super) distribution: Distribution,
     pub(super) role: Role,
+    pub(super) has_kubernetes: bool,
+}
+
+/// Returns whether the cluster of `inventory` runs Kubernetes.
+pub(super) fn has_kubernetes(inventory: &Inventory) -> bool {
+    let is_empty = |value: &Json| value.is_null() || value == "";
+    let sets_version = |host: &Host| {
+        host.vars
+            .get("kubernetes_version")
+            .is_some_and(|var| !template_of(var).is_some_and(is_empty))
+    };
+    inventory.distribution == Distribution::K3s || inventory.hosts.iter().any(sets_version)
 }
 
 /// Returns a distribution's value of the variable `distribution`.

@@ -31,22 +31,31 @@ const NAME_RULE: &str = "at most 63 letters, digits, `-`, `_` and `.`, with a le
 
 /// Checks a `key=value` label as the kubelet does for `--node-labels`.
 pub(super) fn check_label(label: &str) -> Result<(), String> {
+    check_label_syntax(label)?;
+    if is_reserved_label(label) {
+        return Err("is a reserved label, with which the kubelet does not start: set it in \
+            `node_labels` instead"
+            .to_owned());
+    }
+    Ok(())
+}
+
+/// Checks a `key=value` label as the API server does.
+pub(super) fn check_label_syntax(label: &str) -> Result<(), String> {
     let (key, value) = label.split_once('=').ok_or("is not a label: write `key=value`")?;
-    let key = key.trim();
-    check_key_and_value(key, value.trim())?;
+    check_key_and_value(key.trim(), value.trim())
+}
+
+/// Returns whether a kubelet may not give its own node the `key=value` label.
+pub(crate) fn is_reserved_label(label: &str) -> bool {
+    let key = label.split_once('=').map_or(label, |(key, _)| key).trim();
     let domain = key.split_once('/').map_or("", |(domain, _)| domain);
     let is_in = |parent: &&str| {
         domain.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
     };
-    if RESERVED_DOMAINS.iter().any(is_in)
+    RESERVED_DOMAINS.iter().any(is_in)
         && !KUBELET_DOMAINS.iter().any(is_in)
         && !KUBELET_LABELS.contains(&key)
-    {
-        return Err("is a reserved label, with which the kubelet does not start: use another \
-            prefix, or set it with `kubectl label node`"
-            .to_owned());
-    }
-    Ok(())
 }
 
 /// Checks a taint: `key=value:effect` or `key:effect`.

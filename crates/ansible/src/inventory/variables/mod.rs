@@ -27,10 +27,12 @@ mod syntax;
 mod usage;
 
 pub(super) use definitions::Definitions;
+pub(crate) use labels::is_reserved_label;
 pub use outline::{InventoryOutline, OutlineHost};
 pub use schema::{SchemaSubject, json_schema};
 pub(super) use stages::normalize_inventory;
 pub use stages::{Completion, complete};
+pub(crate) use syntax::seconds_in;
 pub(super) use usage::warn_about_unused;
 
 #[cfg(test)]

@@ -59,6 +59,8 @@ impl Normalizer<'_> {
             Form::Pairs(item) => self.or_parsed(input, |this, input| this.pairs(*item, input)),
             Form::Mapping(keys) => self.or_parsed(input, |this, input| this.mapping(keys, input)),
             Form::Record(keys) => self.or_parsed(input, |this, input| this.record(keys, input)),
+            Form::Entry(keys) => self.entry(keys, input),
+            Form::Document => self.yaml_mapping(input, |_, input| input.value.clone()),
             Form::OptionalRecord(keys) if input.value.is_object() => self.record(keys, input),
             Form::Boolean | Form::OptionalRecord(_) => self.boolean(input),
             Form::PerArchitecture(form) => self.per_architecture(*form, input),
@@ -165,7 +167,7 @@ impl Normalizer<'_> {
             );
             return self.reject(input, &predicate);
         }
-        match syntax.normalize(&text, self.node.distribution) {
+        match syntax.normalize(&text, self.node) {
             // The built-in node refuses a mode that is a number.
             Ok(mode)
                 if syntax == Syntax::FileMode && self.node.distribution != Distribution::K3s =>

@@ -44,7 +44,9 @@ impl InventoryOutline {
             lines.extend(catalog::find(name).map(|variable| format!("    # {}.", variable.help)));
             lines.push(format!("    {name}: {}", scalar(value)));
         }
-        for variable in catalog::all().filter(|variable| variable.is_for(self.distribution)) {
+        let is_k3s = self.distribution == Distribution::K3s;
+        let variables = catalog::all().filter(|variable| variable.is_for(self.distribution));
+        for variable in variables.filter(|variable| is_k3s || !variable.needs_kubernetes) {
             let is_set = self.variables.iter().any(|(name, _)| *name == variable.name);
             if let Some(example) = variable.example.filter(|_| !is_set) {
                 lines.push(format!(

@@ -61,13 +61,19 @@ fn add_rows(lines: &mut Vec<String>, prefix: &str, variable: &Variable) {
         variable.default.unwrap_or("None"),
         scope(variable),
     ));
-    if let Form::Record(keys) | Form::OptionalRecord(keys) = variable.form {
+    let form = if let Form::List(item) = variable.form { *item } else { variable.form };
+    if let Form::Record(keys) | Form::OptionalRecord(keys) | Form::Entry(keys) = form {
         for key in keys {
             let distribution = key.distribution.or(variable.distribution);
             add_rows(
                 lines,
                 &format!("{name}."),
-                &Variable { roles: variable.roles, distribution, ..*key },
+                &Variable {
+                    roles: variable.roles,
+                    distribution,
+                    needs_kubernetes: variable.needs_kubernetes,
+                    ..*key
+                },
             );
         }
     }
@@ -80,6 +86,10 @@ fn scope(variable: &Variable) -> String {
         roles => alternatives(roles.iter().map(|role| role_group(*role))),
     };
     match variable.distribution {
+        Some(Distribution::Embedded) if variable.needs_kubernetes => {
+            format!("{hosts}, built-in with Kubernetes")
+        }
+        None if variable.needs_kubernetes => format!("{hosts}, Kubernetes"),
         Some(Distribution::K3s) => format!("{hosts}, K3s"),
         Some(Distribution::Embedded) => format!("{hosts}, built-in"),
         None => hosts,
@@ -100,7 +110,8 @@ fn describe(form: Form) -> String {
         Form::Mapping(_) | Form::Record(_) | Form::KubeletConfig => "mapping".to_owned(),
         Form::OptionalRecord(_) => "boolean or mapping".to_owned(),
         Form::PerArchitecture(form) => format!("{}; or a mapping by architecture", describe(*form)),
-        Form::Registries | Form::Settings => "mapping or YAML text".to_owned(),
+        Form::Entry(_) => "text or mapping".to_owned(),
+        Form::Registries | Form::Settings | Form::Document => "mapping or YAML text".to_owned(),
         Form::Arguments => "text or list".to_owned(),
     }
 }

@@ -105,12 +105,15 @@ fn literal_schema(form: Form) -> Json {
             json!({ "type": ["array", "object", "string"] })
         }
         Form::Record(keys) => record(keys),
+        Form::Entry(keys) => any_of([record(keys), scalar]),
         Form::OptionalRecord(keys) => any_of([record(keys), literal_schema(Form::Boolean)]),
         Form::PerArchitecture(form) => any_of([
             literal_schema(*form),
             json!({ "type": "object", "additionalProperties": value_schema(*form) }),
         ]),
-        Form::KubeletConfig | Form::Registries => json!({ "type": ["object", "string"] }),
+        Form::KubeletConfig | Form::Registries | Form::Document => {
+            json!({ "type": ["object", "string"] })
+        }
         Form::Settings => {
             let setting = |name: &str| (name.to_owned(), value_schema(setting_form(name)));
             let settings: Map<String, Json> = flags::setting_names().map(setting).collect();

@@ -64,9 +64,10 @@ pub(in crate::inventory) fn normalize_inventory(
     let engine = Engine::new();
     let mut host_vars = inventory.host_vars.as_ref().clone();
     let mut extra = inventory.extra.as_ref().clone();
+    let has_kubernetes = super::description::has_kubernetes(inventory);
     for host in &mut inventory.hosts {
         let Some(role) = host.role else { continue };
-        let node = NodeKind { distribution: inventory.distribution, role };
+        let node = NodeKind { distribution: inventory.distribution, role, has_kubernetes };
         let mut assignments = assignments(host, node, definitions);
         let checker = HostChecker { engine: &engine, vars: &host.vars, node, has_facts: false };
         let mut check = checker.check(&mut assignments);

@@ -8,7 +8,8 @@ use k3sup_rs_core::limits::SUPERVISOR_PORT;
 
 use super::super::names::is_variable_name;
 use super::address::{Endpoint, address_with_prefix, is_host, without_brackets};
-use super::labels::{check_label, check_taint};
+use super::description::NodeKind;
+use super::labels::{check_label, check_label_syntax, check_taint};
 
 /// A syntax of text. [`Syntax::noun`] describes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,13 +34,17 @@ pub(super) enum Syntax {
     PortRange,
     FirewallPort,
     Label,
+    /// A label that is set through the API, and so may be one that a kubelet must not set.
+    NodeLabel,
     Taint,
     Argument,
     FileMode,
     Duration,
     BalancerTime,
     Schedule,
+    AbsolutePath,
     K3sVersion,
+    KubernetesVersion,
     K3sChannel,
 }
 
@@ -63,13 +68,15 @@ impl Syntax {
             Self::CertificateName => "a host name, `*.domain` or an IP address",
             Self::PortRange => "a port range such as `30000-32767`",
             Self::FirewallPort => "a port such as 443/tcp or 30000-32767/tcp",
-            Self::Label => "a label, `key=value`",
+            Self::Label | Self::NodeLabel => "a label, `key=value`",
             Self::Taint => "a taint, `key=value:effect`",
             Self::Argument => "an argument, `name=value`",
             Self::FileMode => "an octal file mode such as `0640`",
             Self::Duration => "a duration such as `90s` or `1h30m`",
             Self::BalancerTime => "a time such as `500ms`, `2s` or `1h`",
             Self::Schedule => "a cron schedule",
+            Self::AbsolutePath => "an absolute path",
+            Self::KubernetesVersion => "a Kubernetes release such as `v1.34.3`",
             Self::K3sVersion => "a K3s release such as `v1.33.5+k3s1`",
             Self::K3sChannel => "a channel such as `stable` or `v1.33`",
         }
@@ -77,24 +84,24 @@ impl Syntax {
 
     /// Returns whether a value may contain spaces, so that a space does not separate values.
     pub(super) fn allows_spaces(self) -> bool {
-        matches!(self, Self::Any | Self::Line | Self::Label | Self::Taint | Self::Argument)
+        matches!(
+            self,
+            Self::Any | Self::Line | Self::Label | Self::NodeLabel | Self::Taint | Self::Argument
+        )
     }
 
     /// Validates `text` and returns its normal form. The error is a predicate about the text, and
     /// quotes it only for a schedule.
-    pub(super) fn normalize(
-        self,
-        text: &str,
-        distribution: Distribution,
-    ) -> Result<String, String> {
+    pub(super) fn normalize(self, text: &str, node: NodeKind) -> Result<String, String> {
         let unchanged = |is_valid: bool| is_valid.then(|| text.to_owned());
         let is_word = !text.is_empty() && !text.contains(char::is_whitespace);
         let host = without_brackets(text);
-        let is_k3s = distribution == Distribution::K3s;
+        let is_k3s = node.distribution == Distribution::K3s;
         let normal = match self {
             Self::Any | Self::Line => unchanged(true),
             Self::Url => unchanged(is_word && text.contains("://")),
             Self::UrlPath => unchanged(is_word && text.starts_with('/')),
+            Self::AbsolutePath => unchanged(text.starts_with('/') && !text.ends_with('/')),
             Self::Sha256 => unchanged(text.len() == 64 && hex::decode(text).is_ok()),
             Self::EnvironmentName => unchanged(is_variable_name(text)),
             Self::Interface => unchanged(is_word && text.len() <= 15 && !text.contains('/')),
@@ -117,8 +124,9 @@ impl Syntax {
                     is_port_range(ports) && matches!(protocol, "tcp" | "udp")
                 }))
             }
-            // The built-in node only stores labels and taints.
-            Self::Label | Self::Taint if !is_k3s => unchanged(true),
+            // Without Kubernetes, the built-in node only stores labels and taints.
+            Self::Label | Self::Taint if !node.has_kubernetes => unchanged(true),
+            Self::NodeLabel => unchanged(check_label_syntax(text).map(|()| true)?),
             Self::Label => unchanged(check_label(text).map(|()| true)?),
             Self::Taint => unchanged(check_taint(text).map(|()| true)?),
             Self::Argument => unchanged(is_argument(text)),
@@ -132,6 +140,7 @@ impl Syntax {
                 unchanged(checked.map(|()| true).map_err(|why| format!("is invalid: {why}"))?)
             }
             Self::K3sVersion => k3s_version(text)?,
+            Self::KubernetesVersion => kubernetes_version(text)?,
             Self::K3sChannel if is_minor_version(text) => Some(format!("v{text}")),
             Self::K3sChannel if k3s_version(text).is_ok_and(|version| version.is_some()) => {
                 return Err("is a release, not a channel: set `k3s_version` instead".to_owned());
@@ -191,7 +200,7 @@ fn quantities(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Returns the length of a duration in the syntax of Go's `time.ParseDuration`.
-pub(super) fn seconds_in(text: &str) -> Option<f64> {
+pub(crate) fn seconds_in(text: &str) -> Option<f64> {
     let seconds = |(number, unit): (&str, &str)| {
         let factor = match unit {
             "ns" => 1e-9,
@@ -230,4 +239,24 @@ fn k3s_version(text: &str) -> Result<Option<String>, &'static str> {
         && build.starts_with("k3s")
         && version.chars().all(|c| c.is_ascii_alphanumeric() || ".+-".contains(c));
     Ok(is_valid.then(|| format!("v{version}")))
+}
+
+/// The oldest minor version of Kubernetes that the built-in node runs.
+const KUBERNETES_MINOR_MIN: u32 = 32;
+
+/// Returns a release of Kubernetes with its leading `v`.
+fn kubernetes_version(text: &str) -> Result<Option<String>, String> {
+    let version = text.trim_start_matches('v');
+    if version.contains("k3s") {
+        return Err("is a release of K3s: set `distribution: k3s` and `k3s_version`".to_owned());
+    }
+    let (numbers, suffix) = version.split_once('-').unwrap_or((version, ""));
+    let ["1", minor, patch] = numbers.split('.').collect::<Vec<_>>()[..] else { return Ok(None) };
+    let is_suffix = suffix.chars().all(|c| c.is_ascii_alphanumeric() || c == '.');
+    match minor.parse::<u32>().ok().filter(|_| is_digits(patch) && is_suffix) {
+        Some(minor) if minor < KUBERNETES_MINOR_MIN => Err(format!(
+            "is too old: the built-in node runs Kubernetes 1.{KUBERNETES_MINOR_MIN} or later"
+        )),
+        minor => Ok(minor.map(|_| format!("v{version}"))),
+    }
 }

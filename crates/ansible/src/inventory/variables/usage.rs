@@ -12,29 +12,35 @@ use super::super::k3s_ansible::{ALIASES, GROUP};
 use super::super::model::{Host, Inventory};
 use super::super::resolve::role_group;
 use super::definitions::Definitions;
-use super::description::{Variable, alternatives, distribution_name};
+use super::description::{Variable, alternatives, distribution_name, has_kubernetes};
 use super::input::scalar_text;
 use super::node_settings::CONFIG;
 use super::references::{direct_references, template_of};
 use super::{catalog, foreign};
 
 /// The variables that a run computes for the built-in playbooks, and that an inventory overrides.
-const RESERVED: [&str; 16] = [
+const RESERVED: [&str; 22] = [
+    "api_host",
+    "api_servers",
     "bootstrap",
     "cluster",
     "doors",
     "entry_address",
     "entry_names",
     "entry_url",
+    "host_files",
     "k3s_config",
     "k3s_datastore",
     "k3s_external",
     "k3s_kept",
     "k3s_source",
+    "kubernetes_node",
+    "kubernetes_source",
     "layout",
     "loadbalancers",
     "node",
     "peers",
+    "rollout",
     "servers",
 ];
 
@@ -80,7 +86,7 @@ pub(in crate::inventory) fn warn_about_unused(
         if RESERVED.contains(&usage.name) {
             warnings.push(reserved(usage));
         } else if let Some(variable) = catalog::find(usage.name) {
-            warnings.extend(misplaced(usage, variable, distribution).filter(|_| !is_referenced));
+            warnings.extend(misplaced(usage, variable, inventory).filter(|_| !is_referenced));
         } else if let Some((index, entry)) =
             foreign::find(usage.name).filter(|_| is_k3s && may_be_foreign)
         {
@@ -135,14 +141,19 @@ fn reserved(usage: &Usage<'_>) -> SourceDiagnostic {
 fn misplaced(
     usage: &Usage<'_>,
     variable: &Variable,
-    distribution: Distribution,
+    inventory: &Inventory,
 ) -> Option<SourceDiagnostic> {
+    let distribution = inventory.distribution;
     // k3s-ansible inventories often list empty variables for groups that have no hosts.
     if usage.value.is_some_and(|value| value.is_null() || value == "") {
         return None;
     }
     if let Some(required) = variable.distribution.filter(|required| *required != distribution) {
         return Some(wrong_distribution(usage, distribution, required));
+    }
+    if variable.needs_kubernetes && !has_kubernetes(inventory) {
+        let hint = "set `kubernetes_version`, or `distribution: k3s`";
+        return Some(usage.no_effect(" without Kubernetes").hint(hint));
     }
     if !usage.reaches(variable.roles) {
         let groups = alternatives(variable.roles.iter().map(|role| role_group(*role)));

@@ -2,6 +2,11 @@
 
 pub(crate) mod authorities;
 pub(crate) mod binary;
+mod kube_api;
+pub(crate) mod kube_maintenance;
+pub(crate) mod kube_manifests;
+pub(crate) mod kube_nodes;
+pub(crate) mod kube_object;
 pub(crate) mod labels;
 pub(crate) mod member;
 pub(crate) mod pod_probe;
@@ -13,4 +18,5 @@ use super::ModuleSpec;
 /// Returns whether `module` needs the full program on the host, instead of the small executor.
 pub fn needs_full_program(module: &ModuleSpec) -> bool {
     matches!(module.name, "authorities" | "binary" | "member" | "pod_probe" | "ready" | "token")
+        || module.name.starts_with("kube_")
 }

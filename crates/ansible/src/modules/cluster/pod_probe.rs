@@ -1,13 +1,15 @@
-//! The `pod_probe` module: checks, through a K3s server, whether pods can start on nodes.
+//! The `pod_probe` module: checks, through a server, whether pods can start on nodes.
 //!
 //! The result has `failures` and `inconclusive`, each a mapping of node names to reasons. The task
 //! itself does not fail, so that a playbook can fail the affected hosts.
 
-use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, PodProbe, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{
+    ApiAction, ApiAnswer, ApiQuery, ChangeResult, PodProbe, ReadResult,
+};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
+use super::kube_api::Api;
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
     unexpected_response,
@@ -29,19 +31,15 @@ struct Args {
     #[serde(default)]
     if_stuck: Vec<String>,
     timeout: Option<u64>,
-    /// The host's K3s node. The runner sets this field.
-    k3s: Option<K3sNode>,
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
-    let Args { nodes: mut targets, if_stuck, timeout, k3s } = input.decode()?;
-    let Some(node) = k3s.filter(|node| node.is_server) else {
-        return Err(PlanError::failed("`pod_probe` must run on a K3s server"));
-    };
+    let Args { nodes: mut targets, if_stuck, timeout } = input.decode()?;
+    let api = Api::of(input, host_state)?;
     let candidates: Vec<String> =
         if_stuck.into_iter().filter(|name| !targets.contains(name)).collect();
     if !candidates.is_empty() {
-        match host_state.get(&Read::K3sSandboxFailures { node: node.clone() })? {
+        match host_state.get(&api.read(ApiQuery::SandboxFailures))? {
             ReadResult::Names(stuck) => {
                 targets.extend(
                     stuck.iter().flatten().filter(|name| candidates.contains(name)).cloned(),
@@ -57,13 +55,13 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if !targets.is_empty() {
         let timeout_ms = timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT).saturating_mul(1000);
         let reason = format!("checking whether pods can start on {}", targets.join(", "));
-        plan.change(Change::ProbeK3sPods { node, targets, timeout_ms }, reason);
+        plan.change(api.change(ApiAction::ProbePods { nodes: targets, timeout_ms }), reason);
     }
     Ok(plan)
 }
 
 fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
-    let [ChangeResult::PodProbes(probes)] = change_results else { return };
+    let [ChangeResult::Kubernetes(ApiAnswer::PodProbes(probes))] = change_results else { return };
     for (node, probe) in probes {
         let (key, reason) = match probe {
             PodProbe::Started => continue,

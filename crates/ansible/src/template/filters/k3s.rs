@@ -12,12 +12,14 @@ use serde_json::{Map, Value as Json};
 
 use super::super::json::{from_json, to_json};
 use super::{add_filter, invalid, items_of, text_of};
+use crate::inventory::variables::is_reserved_label;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "k3s_settings", |arguments, _| settings_from_arguments(arguments));
     add_filter(env, "k3s_changes", |desired, args| {
         changed_settings(desired, &args.required("there")?)
     });
+    add_filter(env, "without_reserved_labels", |labels, _| without_reserved_labels(labels));
     add_filter(env, "without_flags", |text, args| {
         without_flags(&text_of(text)?, &args.required("names")?).map(Value::from)
     });
@@ -46,6 +48,18 @@ fn changed_settings(desired: &Value, current: &Value) -> Result<Value, Error> {
         invalid("the host's current K3s settings must map each name to a list of strings")
     })?;
     Ok(from_json(&Json::Object(installed::changes(&to_json_map(desired)?, &current))))
+}
+
+/// Removes the labels that a kubelet may not register with. An item may hold several labels.
+fn without_reserved_labels(labels: &Value) -> Result<Value, Error> {
+    let mut items = Vec::new();
+    for item in items_of(labels)? {
+        let text = text_of(&item)?;
+        let allowed: Vec<&str> =
+            text.split(',').filter(|label| !is_reserved_label(label)).collect();
+        items.extend((!allowed.is_empty()).then(|| allowed.join(",")));
+    }
+    Ok(Value::from(items))
 }
 
 /// Removes the named flags from the command line in a unit file.

@@ -1,4 +1,4 @@
-# Marks the node for k3s/pod-check.yml before it is started. The marker stays until the check has passed, so that a run
+# Marks the node for pod-check.yml before it is started. The marker stays until the check has passed, so that a run
 # after a failed or a killed one checks again.
 
 - name: Request a pod check

@@ -1,4 +1,4 @@
-//! Downloads K3s releases once to `$XDG_CACHE_HOME/k3sup-rs/k3s/VERSION`. A file is never used
+//! Downloads releases once to `$XDG_CACHE_HOME/k3sup-rs/PRODUCT/VERSION`. A file is never used
 //! until its SHA-256 matches the release's checksum list.
 
 use std::fmt::Write as _;
@@ -25,7 +25,7 @@ const SUMS_BYTES_MAX: usize = 1024 * 1024;
 
 /// A download error.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DownloadError {
+pub enum DownloadError {
     /// There are no trusted certificates, or there is no cache directory.
     #[error("{0}")]
     Setup(String),
@@ -62,8 +62,8 @@ fn http_error(url: &str, reason: impl ToString) -> DownloadError {
     DownloadError::Http { url: url.to_owned(), reason: reason.to_string() }
 }
 
-/// Downloads and caches K3s releases.
-pub(super) struct ReleaseDownloader {
+/// Downloads and caches the releases of one product.
+pub struct ReleaseDownloader {
     client: Client,
     cache: PathBuf,
 }
@@ -71,7 +71,7 @@ pub(super) struct ReleaseDownloader {
 impl ReleaseDownloader {
     /// Creates a downloader that trusts the system's root certificates, which `SSL_CERT_FILE` can
     /// override.
-    pub(super) fn new() -> Result<Self, DownloadError> {
+    pub fn new(product: &str) -> Result<Self, DownloadError> {
         let (roots, errors) = k3sup_rs_http::system_roots();
         if roots.is_empty() {
             let mut reason = "the control node has no trusted root certificates".to_owned();
@@ -85,7 +85,7 @@ impl ReleaseDownloader {
                 "cannot find the home directory for the download cache: {error}"
             ))
         })?;
-        Self::with_roots(roots, base.cache_dir().join("k3sup-rs/k3s"))
+        Self::with_roots(roots, base.cache_dir().join("k3sup-rs").join(product))
     }
 
     fn with_roots(roots: RootCertStore, cache: PathBuf) -> Result<Self, DownloadError> {
@@ -102,7 +102,7 @@ impl ReleaseDownloader {
     }
 
     /// Resolves a channel to a version, which is the last path segment of its redirect target.
-    pub(super) async fn resolve_channel(&self, url: &str) -> Result<String, DownloadError> {
+    pub async fn resolve_channel(&self, url: &str) -> Result<String, DownloadError> {
         let response = self.request(url).await?;
         let location = location(&response).ok_or_else(|| {
             http_error(
@@ -119,7 +119,7 @@ impl ReleaseDownloader {
 
     /// Returns the path of a release file, downloading it unless it is cached. With `check`,
     /// nothing is downloaded, and `None` means that a real run would download it.
-    pub(super) async fn fetch_release_file(
+    pub async fn fetch_release_file(
         &self,
         version: &str,
         file: &str,
@@ -128,7 +128,7 @@ impl ReleaseDownloader {
         check: bool,
     ) -> Result<Option<PathBuf>, DownloadError> {
         if !is_safe_version(version) {
-            return Err(DownloadError::Setup(format!("{version:?} is not a valid K3s version")));
+            return Err(DownloadError::Setup(format!("{version:?} is not a valid version")));
         }
         let dir = self.cache.join(version);
         let path = dir.join(file);
@@ -155,8 +155,9 @@ impl ReleaseDownloader {
         Ok(Some(path))
     }
 
-    /// Returns the SHA-256 of `file` from a list in `sha256sum` format.
-    async fn checksum(&self, url: &str, file: &str) -> Result<String, DownloadError> {
+    /// Returns the SHA-256 of `file` from a list in `sha256sum` format, or from a file with only
+    /// that checksum.
+    pub async fn checksum(&self, url: &str, file: &str) -> Result<String, DownloadError> {
         let mut response = self.follow_redirects(url).await?;
         let read = async {
             let mut bytes = Vec::new();
@@ -178,7 +179,9 @@ impl ReleaseDownloader {
             .map_err(|_| http_error(url, "the request timed out"))??;
         let text = String::from_utf8_lossy(&bytes);
         let checksum_in_line = |line: &str| {
-            let (sum, name) = line.split_once(char::is_whitespace)?;
+            let Some((sum, name)) = line.trim().split_once(char::is_whitespace) else {
+                return (line.trim() == text.trim()).then(|| line.trim().to_owned());
+            };
             (name.trim().trim_start_matches('*') == file).then(|| sum.to_owned())
         };
         text.lines()

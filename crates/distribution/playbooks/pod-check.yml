@@ -16,7 +16,7 @@
     if_stuck: "{{ ansible_play_hosts | map('extract', hostvars, 'pod_check_nodes') | flatten }}"
     timeout: "{{ pod_check_timeout | default(180) }}"
   run_once: true
-  delegate_to: "{{ pod_check_servers | first }}"
+  delegate_to: "{{ workload_servers | first }}"
   register: pod_probes
 - name: Check that pods can start
   fail:

@@ -1,0 +1,75 @@
+//! The `kube_manifests` module: makes the cluster's objects equal to the inventory's manifests.
+
+use k3sup_rs_cluster::protocol::{ApiAction, ApiQuery, Manifest, ObjectChange, ObjectChangeKind};
+use serde::Deserialize;
+
+use super::kube_api::{Api, describe_changes};
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
+
+const TIMEOUT_SECONDS_DEFAULT: u64 = 120;
+
+pub(crate) static KUBE_MANIFESTS: ModuleSpec =
+    module_spec("kube_manifests", &["state", "timeout"], &["state"], no_reads, plan);
+
+#[derive(Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+enum State {
+    /// Only checks that the API server accepts the objects.
+    Valid,
+    /// Applies the objects that the cluster can accept now, and deletes none.
+    Started,
+    /// Applies all objects, and deletes those that have left the inventory.
+    Applied,
+}
+
+#[derive(Deserialize)]
+struct Args {
+    state: State,
+    timeout: Option<u64>,
+    /// The inventory's objects. The runner sets this field.
+    manifests: Option<Vec<Manifest>>,
+    /// The changes to a cluster that does not exist yet. The runner sets this field.
+    creations: Option<Vec<ObjectChange>>,
+}
+
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
+    let Args { state, timeout, manifests, creations } = input.decode()?;
+    let api = Api::of(input, host_state)?;
+    // An empty list would delete every object.
+    let manifests = manifests
+        .ok_or_else(|| PlanError::failed("`kube_manifests` works only in the playbooks of `up`"))?;
+    let mut plan = ModulePlan::default();
+    if let Some(creations) = creations.filter(|_| input.check) {
+        describe_changes(&mut plan, &creations, input.diff);
+        return Ok(plan);
+    }
+    if manifests.is_empty() && state != State::Applied {
+        return Ok(plan);
+    }
+    let mut changes = api.changes(ApiQuery::Manifests(manifests.clone()))?.to_vec();
+    let rejections = changes.iter().filter_map(|change| match &change.kind {
+        ObjectChangeKind::Invalid(reason) => Some(reason.as_str()),
+        _ => None,
+    });
+    let rejections: Vec<&str> = rejections.collect();
+    if !rejections.is_empty() && state != State::Started {
+        return Err(PlanError::failed(format!("invalid manifests:\n{}", rejections.join("\n"))));
+    }
+    let timeout_ms = match state {
+        State::Valid => return Ok(plan),
+        State::Started => {
+            let is_applied =
+                |kind: &_| matches!(kind, ObjectChangeKind::Create | ObjectChangeKind::Update);
+            changes.retain(|change| is_applied(&change.kind));
+            None
+        }
+        State::Applied => Some(timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT).saturating_mul(1000)),
+    };
+    if !changes.is_empty() {
+        describe_changes(&mut plan, &changes, input.diff);
+        plan.changes.push(api.change(ApiAction::ApplyManifests { manifests, timeout_ms }));
+    }
+    Ok(plan)
+}

@@ -1,0 +1,12 @@
+# Deletes the records of `leaving_node`, through a server that remains.
+
+- name: Delete the node
+  member:
+    state: forgotten
+    node: "{{ leaving_node }}"
+  when: inventory_hostname == (doors | difference([leaving_host]) | first)
+- name: Delete the Kubernetes Node
+  kube_object:
+    path: "/api/v1/nodes/{{ leaving_node | urlencode }}"
+    state: absent
+  when: inventory_hostname == api_servers | default([]) | difference([leaving_host]) | first | default('')

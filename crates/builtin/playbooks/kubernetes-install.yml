@@ -1,0 +1,64 @@
+# Puts the programs of `kubernetes_source` and the packages that pods need on the host. This disturbs no running node.
+
+- name: Install the packages for pods
+  when: kubernetes_node.runs_pods
+  block:
+    # A package is not installed if its program is there, which may come from another package, such as containerd.io.
+    - name: Look for missing programs
+      command:
+        argv:
+          - /bin/sh
+          - -c
+          - |
+            PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
+            has() { command -v "$1" >/dev/null; }
+            has iptables || echo iptables
+            has ip || if has dnf; then echo iproute; else echo iproute2; fi
+            [ "$0" = own ] || for program in containerd runc; do has $program || echo $program; done
+            for directory in /usr/lib/cni /usr/libexec/cni /opt/cni/bin; do [ -x $directory/bridge ] && exit; done
+            if has apt-get || has dnf; then echo containernetworking-plugins; else echo cni-plugins; fi
+          - "{{ 'own' if 'container-runtime-endpoint' in config | default({}) else 'containerd' }}"
+      changed_when: false
+      check_mode: false
+      register: missing_packages
+    - name: Install the missing packages
+      package:
+        name: "{{ missing_packages.stdout_lines }}"
+        state: present
+      when: missing_packages.stdout_lines | length > 0
+    - name: Install the killall script
+      template:
+        src: killall.sh.j2
+        dest: "{{ layout.bin_dir }}/k3sup-killall.sh"
+        mode: "0755"
+- name: Create the directory of the release
+  file:
+    path: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}"
+    state: directory
+    mode: "0755"
+- name: Copy the Kubernetes programs
+  copy:
+    src: "{{ item.path }}"
+    dest: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}/{{ item.name }}"
+    mode: "0755"
+  loop: "{{ kubernetes_source.programs }}"
+  loop_control:
+    label: "{{ item.name }}"
+  when: not ansible_facts.lab_root
+- name: Link the Kubernetes programs of a lab host
+  file:
+    src: "{{ item.path }}"
+    path: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}/{{ item.name }}"
+    state: link
+  loop: "{{ kubernetes_source.programs }}"
+  loop_control:
+    label: "{{ item.name }}"
+  when: ansible_facts.lab_root
+# The control node cannot run the programs of another architecture.
+- name: Check the version of the programs
+  command:
+    argv: ["{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}/{{ kubernetes_source.programs[0].name }}", --version]
+  changed_when: false
+  register: program_version
+  failed_when: program_version.stdout | trim != 'Kubernetes ' ~ kubernetes_source.version
+  when: kubernetes_source.programs | length > 0 and kubernetes_source.version != kubernetes_source.current and not ansible_check_mode

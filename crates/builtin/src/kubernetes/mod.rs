@@ -1,0 +1,180 @@
+//! Prepares a run on a cluster whose built-in nodes run Kubernetes.
+//!
+//! A host keeps each release in a directory of its own. The link `current` names the one to run.
+
+mod network;
+mod release;
+mod versions;
+
+use std::collections::BTreeMap;
+
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+use k3sup_rs_cluster::protocol::{KubernetesApi, Read};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_distribution::{HostPreparation, KubernetesNode, NodeInputs, Preparation, RunState};
+use k3sup_rs_node::node::config::ClusterNetwork;
+use serde_json::json;
+
+use self::release::{ReleaseResolver, ReleaseSettings};
+
+const VERSION: &str = "kubernetes_version";
+
+/// The labels of a server's Node, from which `kubectl get nodes` shows its roles.
+const SERVER_LABELS: [&str; 2] =
+    ["node-role.kubernetes.io/control-plane=true", "node-role.kubernetes.io/etcd=true"];
+
+/// A server or agent that takes part in the run.
+struct NodeSettings {
+    name: String,
+    role: Role,
+    is_read_only: bool,
+    is_lab: bool,
+    layout: Layout,
+    architecture: String,
+    runs_pods: bool,
+    release: ReleaseSettings,
+    /// The networks, on a server.
+    network: Option<ClusterNetwork>,
+}
+
+impl NodeSettings {
+    /// Returns the programs that the node runs.
+    fn programs(&self) -> Vec<&'static str> {
+        let control_plane = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
+        let control_plane = control_plane.into_iter().filter(|_| self.role == Role::Server);
+        control_plane
+            .chain(["kubelet", "kube-proxy"].into_iter().filter(|_| self.runs_pods))
+            .collect()
+    }
+}
+
+/// Returns the directory with a host's releases.
+fn releases_dir(layout: &Layout) -> String {
+    let prefix = layout.bin_dir.rsplit_once('/').map_or("", |(prefix, _)| prefix);
+    format!("{prefix}/lib/k3sup/kubernetes")
+}
+
+/// Returns the read of the link to the release that a host runs.
+pub(crate) fn current_release_read(layout: &Layout) -> Read {
+    Read::Path { path: format!("{}/current", releases_dir(layout)), follow: false, hash: false }
+}
+
+/// Returns whether a host with these variables runs Kubernetes.
+fn is_enabled(engine: &Engine, vars: &Vars) -> bool {
+    eval_host_var(engine, vars, VERSION).is_some()
+}
+
+/// Describes the node's part in Kubernetes. Lab hosts share one machine, so they run no pods.
+pub(crate) fn describe(node: NodeInputs<'_>) -> Option<KubernetesNode> {
+    if node.role == Role::LoadBalancer || !is_enabled(node.engine, node.vars) {
+        return None;
+    }
+    let kubeconfig = node.layout.admin_kubeconfig(Distribution::Embedded);
+    Some(KubernetesNode {
+        api: (node.role == Role::Server).then_some(KubernetesApi { kubeconfig, k3s: None }),
+        has_kubelet: node.facts.lab_root.is_none() && !disables_agent(node.engine, node.vars),
+    })
+}
+
+fn disables_agent(engine: &Engine, vars: &Vars) -> bool {
+    let setting = "(config | default({}))['disable-agent'] | default(false) | bool";
+    engine.condition(setting, vars) == Ok(true)
+}
+
+fn bad_input(reason: impl Into<String>) -> Failure {
+    Failure::new(ExitCode::BadInput, reason.into())
+}
+
+/// Returns the reachable nodes, or none if the inventory has no Kubernetes.
+fn node_settings(run: &dyn RunState) -> Result<Vec<NodeSettings>, Failure> {
+    if !run.hosts().iter().any(|host| host.inventory_vars.get(VERSION).is_some()) {
+        return Ok(Vec::new());
+    }
+    let (engine, mut nodes, mut without) = (run.engine(), Vec::new(), Vec::new());
+    for (host, vars) in run.hosts_with_vars() {
+        let (Some(role @ (Role::Server | Role::Agent)), Some(facts), Some(layout)) =
+            (host.role, host.facts, host.layout)
+        else {
+            continue;
+        };
+        let invalid = |reason: String| bad_input(format!("{}: {reason}", host.name));
+        let Some(release) = ReleaseSettings::from_vars(engine, &vars).map_err(invalid)? else {
+            without.push(host.name);
+            continue;
+        };
+        let network = (role == Role::Server).then(|| network::configured(engine, &vars));
+        nodes.push(NodeSettings {
+            name: host.name.to_owned(),
+            role,
+            is_read_only: host.is_read_only,
+            is_lab: facts.lab_root.is_some(),
+            layout: layout.clone(),
+            architecture: facts.architecture.clone(),
+            runs_pods: facts.lab_root.is_none() && !disables_agent(engine, &vars),
+            release,
+            network: network.transpose().map_err(invalid)?,
+        });
+    }
+    if !nodes.is_empty() && !without.is_empty() {
+        return Err(bad_input(format!("`{VERSION}` is not set for {}", without.join(", ")))
+            .hint("set it for all servers and agents, in `all`"));
+    }
+    Ok(nodes)
+}
+
+/// Validates the settings. If the run `installs`, also selects and fetches each node's release.
+pub(crate) async fn prepare(
+    run: &mut dyn RunState,
+    installs: bool,
+) -> Result<Preparation, Failure> {
+    let nodes = node_settings(run)?;
+    let mut preparation =
+        Preparation { differences: network::differences(&nodes), ..Preparation::default() };
+    // `replace` must know that the new node can join before the old one leaves.
+    let installs = (installs || run.extra_var("k3s_install_on").is_some()) && !nodes.is_empty();
+    let versions = if installs { versions::choose(run, &nodes).await? } else { BTreeMap::new() };
+    let mut releases = ReleaseResolver::new(run.is_check_mode());
+    let network = nodes.iter().find_map(|node| node.network.as_ref());
+    let nodes_without_pods = nodes.iter().filter(|node| !node.runs_pods).count();
+    for node in &nodes {
+        let values = json!({
+            "releases_dir": releases_dir(&node.layout),
+            "runs_pods": node.runs_pods,
+            "nodes_without_pods": nodes_without_pods,
+            "cluster_cidr": network.map(|network| &network.cluster_cidr),
+            "dns_address": network.map(|network| network.dns_address),
+            "domain": network.map(|network| &network.domain),
+        });
+        let mut vars = BTreeMap::from([("kubernetes_node".to_owned(), Var::Plain(values))]);
+        if let Some(choice) = versions.get(&node.name) {
+            let source = releases.resolve(node, choice).await?;
+            vars.insert("kubernetes_source".to_owned(), Var::Plain(source));
+        }
+        if node.role == Role::Server {
+            vars.insert("role_labels".to_owned(), Var::Plain(json!(SERVER_LABELS)));
+        }
+        let name = node.name.clone();
+        preparation.hosts.push(HostPreparation {
+            name,
+            supervisor: None,
+            disables_kubelet: false,
+            vars,
+        });
+    }
+    if releases.would_download() {
+        run.warn("without --check, a run would download Kubernetes first".to_owned());
+    }
+    if nodes.iter().any(|node| node.runs_pods) {
+        preparation.manifests.push("coredns.yaml.j2");
+    }
+    Ok(preparation)
+}
+
+/// Refuses changes that `up` cannot make to a cluster that exists.
+pub(crate) fn check_changes(run: &dyn RunState) -> Result<(), Failure> {
+    let nodes = node_settings(run)?;
+    versions::check_unchanged(run, !nodes.is_empty())?;
+    network::check_unchanged(run, &nodes)
+}

@@ -1,0 +1,108 @@
+//! Decides which version of Kubernetes each node runs after a run.
+
+use std::collections::BTreeMap;
+
+use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::ReadResult;
+use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore, Version, check_version_skew};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_distribution::{RunHost, RunState};
+
+use super::{NodeSettings, VERSION, bad_input, current_release_read};
+
+/// A node's version before and after the run.
+pub(super) struct VersionChoice {
+    pub(super) current: Option<String>,
+    pub(super) target: String,
+    /// Whether the run leaves the installed programs alone.
+    pub(super) is_kept: bool,
+}
+
+fn installed_version(run: &dyn RunState, host: &RunHost<'_>) -> Option<String> {
+    match run.observed(host.name, &current_release_read(host.layout?))? {
+        ReadResult::Path(Some(link)) => {
+            let target = link.target.as_deref()?;
+            // The name becomes part of paths, and a host is not trusted to supply one.
+            let is_name = target.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
+            (is_name && Version::parse(target).is_some()).then(|| target.to_owned())
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether `name` is among the hosts that join, if the run is part of `replace` or `remove`.
+fn joins(run: &dyn RunState, name: &str) -> Option<bool> {
+    match run.extra_var("k3s_install_on")? {
+        Var::Plain(hosts) => Some(hosts.as_array()?.iter().any(|host| host == name)),
+        _ => None,
+    }
+}
+
+/// Returns the versions of the nodes that have programs, after checking the version skew.
+pub(super) async fn choose(
+    run: &mut dyn RunState,
+    nodes: &[NodeSettings],
+) -> Result<BTreeMap<String, VersionChoice>, Failure> {
+    let reads = run
+        .hosts()
+        .iter()
+        .map(|host| Vec::from_iter(host.layout.map(current_release_read)))
+        .collect();
+    run.read_hosts(reads).await;
+    let (mut choices, mut versions) = (BTreeMap::new(), Vec::new());
+    for node in nodes.iter().filter(|node| !node.programs().is_empty()) {
+        let current = run.host(&node.name).and_then(|host| installed_version(run, &host));
+        // A restore changes versions only on request, because the inventory may lag behind.
+        let keeps_version = node.is_read_only
+            || joins(run, &node.name) == Some(false)
+            || (run.is_past_fence() && run.extra_var(VERSION).is_none());
+        let kept = current.clone().filter(|_| keeps_version);
+        let is_kept = kept.is_some() || node.is_read_only;
+        let target = kept.unwrap_or_else(|| node.release.version.clone());
+        versions.push(NodeVersion {
+            node: node.name.clone(),
+            is_server: node.role == Role::Server,
+            now: current.clone(),
+            to: (!is_kept).then(|| target.clone()),
+        });
+        choices.insert(node.name.clone(), VersionChoice { current, target, is_kept });
+    }
+    if let (Err(finding), false) =
+        (check_version_skew(SkewDatastore::Own, &versions), run.is_past_fence())
+    {
+        run.refuse_run(finding)?;
+    }
+    Ok(choices)
+}
+
+/// Refuses to turn Kubernetes off, or to change its version without the drains of an upgrade.
+pub(super) fn check_unchanged(run: &dyn RunState, is_enabled: bool) -> Result<(), Failure> {
+    for host in run.hosts().iter().filter(|host| joins(run, host.name).is_none()) {
+        let Some(current) = installed_version(run, host) else { continue };
+        let name = host.name;
+        if !is_enabled {
+            return Err(bad_input(format!(
+                "{name} runs Kubernetes {current}, but the inventory has no `{VERSION}`"
+            ))
+            .hint(format!(
+                "set `{VERSION}: {current}`; only `k3sup-rs reset` removes Kubernetes"
+            )));
+        }
+        let Some(Var::Plain(source)) = run.prepared_var(name, "kubernetes_source") else {
+            continue;
+        };
+        if let Some(target) = source
+            .get("version")
+            .and_then(|version| version.as_str())
+            .filter(|target| *target != current)
+        {
+            let message =
+                format!("{name} runs Kubernetes {current}, but the inventory has {target}");
+            return Err(Failure::new(ExitCode::Refused, message).hint(
+                "`k3sup-rs upgrade` changes the version, with a snapshot and drains; nothing was changed",
+            ));
+        }
+    }
+    Ok(())
+}

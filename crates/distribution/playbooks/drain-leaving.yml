@@ -1,0 +1,17 @@
+# Drains `leaving_node` through a server that remains, and waits until its workloads are ready on other nodes. A node
+# that is down cannot stop its pods, so it is not drained.
+
+- name: Drain the node
+  kube_maintenance:
+    node: "{{ leaving_node }}"
+    state: started
+    leaves: true
+    timeout: "{{ hostvars[leaving_host].drain_timeout | default(omit) }}"
+    selector: "{{ hostvars[leaving_host].drain_selector | default(omit) }}"
+    force: "{{ hostvars[leaving_host].drain_force | default(true) }}"
+    grace_period: "{{ hostvars[leaving_host].drain_grace_period | default(omit) }}"
+    ready_timeout: "{{ hostvars[leaving_host].drain_ready_timeout | default(omit) }}"
+  when:
+    - inventory_hostname == api_servers | default([]) | difference([leaving_host]) | first | default('')
+    - leaving_host in groups.all and hostvars[leaving_host].node.ready and hostvars[leaving_host].node.has_kubelet
+    - hostvars[leaving_host].drain | default(true) | bool

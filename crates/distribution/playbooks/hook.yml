@@ -1,0 +1,19 @@
+# Runs the command `hook_command` of the variable `hooks`, on the node or on the control node.
+
+- name: "Run the {{ hook_name }} hook"
+  shell:
+    cmd: "{{ hook_command }}"
+    timeout: "{{ hooks.timeout | default(600) }}"
+  environment: &hook_environment
+    K3SUP_HOST: "{{ inventory_hostname }}"
+    K3SUP_NODE: "{{ node_name }}"
+    K3SUP_ROLE: "{{ role }}"
+  when: hooks.run_on | default('node') == 'node'
+- name: "Run the {{ hook_name }} hook on the control node"
+  shell:
+    cmd: "{{ hook_command }}"
+    timeout: "{{ hooks.timeout | default(600) }}"
+  environment: *hook_environment
+  connection: local
+  become: false
+  when: hooks.run_on | default('node') == 'control'

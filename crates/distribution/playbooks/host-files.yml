@@ -1,0 +1,30 @@
+# Writes the files of the variable `files`. The run has rendered them into `host_files`.
+
+- name: Write the inventory's files
+  when: host_files is defined
+  block:
+    - name: Look for the directories of the files
+      stat:
+        path: "{{ item }}"
+        follow: true
+        get_checksum: false
+      loop: "{{ host_files | default([]) | map(attribute='dest') | map('dirname') | unique }}"
+      register: file_directories
+    - name: Create the directories of the files
+      file:
+        path: "{{ item }}"
+        state: directory
+        mode: "0755"
+      loop: "{{ file_directories.results | rejectattr('stat.exists') | map(attribute='item') }}"
+    - name: Write the files
+      copy:
+        src: "{{ item.src | default(omit) }}"
+        content: "{{ item.content | default(omit) }}"
+        dest: "{{ item.dest }}"
+        mode: "{{ item.mode | default('0600', true) }}"
+        owner: "{{ item.owner | default(omit, true) }}"
+        group: "{{ item.group | default(omit, true) }}"
+      loop: "{{ host_files | default([]) }}"
+      loop_control:
+        label: "{{ item.dest }}"
+      notify: restart the node

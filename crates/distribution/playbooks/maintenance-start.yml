@@ -1,0 +1,37 @@
+# Prepares the host's node for a disruption: runs the `before` hook, records the node's workloads and, if
+# `maintenance_drains` is true, drains it. Callers import maintenance-finish.yml afterwards, also on failure.
+
+- name: Run the hooks
+  when: hooks is defined and hooks is mapping and role != 'loadbalancer'
+  block:
+    # The marker outlives a killed run, so that the next run still undoes what the `before` hook did.
+    - name: Schedule the after hook
+      copy:
+        content: ""
+        dest: "{{ layout.data_dir }}/k3sup-after-hook"
+        mode: "0600"
+      when: hooks.after is defined
+    - name: Run the before hook
+      import_tasks: hook.yml
+      vars: {hook_name: before, hook_command: "{{ hooks.before }}"}
+      when: hooks.before is defined
+- name: Drain the node
+  kube_maintenance:
+    node: "{{ node_name }}"
+    state: started
+    timeout: "{{ drain_timeout | default(omit) }}"
+    selector: "{{ drain_selector | default(omit) }}"
+    force: "{{ drain_force | default(omit) }}"
+    grace_period: "{{ drain_grace_period | default(omit) }}"
+    ready_timeout: "{{ drain_ready_timeout | default(omit) }}"
+  delegate_to: "{{ api_host }}"
+  when: node.has_kubelet and maintenance_drains | default(false) and drain | default(true) | bool
+- name: Record the node's workloads
+  kube_maintenance:
+    node: "{{ node_name }}"
+    state: started
+    drain: false
+  delegate_to: "{{ api_host }}"
+  when: >-
+    node.has_kubelet and api_servers | length > 0
+    and not (maintenance_drains | default(false) and drain | default(true) | bool)

@@ -1,0 +1,33 @@
+//! Finds the files of a release on the control node, or downloads them.
+
+mod download;
+mod elf;
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+pub use download::{DownloadError, ReleaseDownloader};
+
+/// Makes a path absolute, expanding `~/` to the current user's home directory.
+pub fn expand_path(path: &str) -> PathBuf {
+    let path = match (path.strip_prefix("~/"), etcetera::home_dir()) {
+        (Some(rest), Ok(home)) => home.join(rest),
+        _ => PathBuf::from(path),
+    };
+    std::path::absolute(&path).unwrap_or(path)
+}
+
+/// Checks that the program at `path` runs on `architecture`, as `uname -m` names it.
+pub fn check_architecture(path: &Path, architecture: &str) -> Result<(), String> {
+    let mut header = Vec::new();
+    let read = std::fs::File::open(path)
+        .and_then(|file| file.take(elf::HEADER_BYTES as u64).read_to_end(&mut header));
+    read.map_err(|error| error.to_string())?;
+    elf::architecture_mismatch(&header, architecture).map_or(Ok(()), Err)
+}
+
+/// Returns the version of the Kubernetes program at `path`, if the control node can run it.
+pub fn program_version(path: &Path) -> Option<String> {
+    let output = std::process::Command::new(path).arg("--version").output().ok()?;
+    Some(String::from_utf8(output.stdout).ok()?.strip_prefix("Kubernetes ")?.trim().to_owned())
+}

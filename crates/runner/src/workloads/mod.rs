@@ -1,0 +1,146 @@
+//! Reads what the inventory puts on the nodes and into the cluster, before anything is changed:
+//! files, manifests, charts, labels and taints.
+
+mod files;
+mod manifests;
+mod nodes;
+mod sources;
+
+use std::sync::Arc;
+
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{Manifest, NodeMetadata};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_distribution::RunState as _;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use crate::Run;
+
+/// The inventory's Kubernetes objects.
+#[derive(Debug, Default)]
+pub(crate) struct Workloads {
+    pub(crate) manifests: Vec<Manifest>,
+    pub(crate) nodes: Vec<NodeMetadata>,
+}
+
+/// Evaluates the list in the variable `name`. Also returns whether it holds a secret.
+fn list<T: DeserializeOwned>(
+    engine: &Engine,
+    vars: &Vars,
+    name: &str,
+) -> Result<(Vec<T>, bool), String> {
+    if vars.get(name).is_none() {
+        return Ok((Vec::new(), false));
+    }
+    let template = json!(format!("{{{{ {name} | default([]) }}}}"));
+    let evaluated =
+        engine.evaluate(&template, vars).map_err(|error| format!("`{name}`: {error}"))?;
+    // The inventory's warning has the position and the cause, and this error could quote a secret.
+    let items = serde_json::from_value(evaluated.value).map_err(|_| {
+        format!("`{name}` is invalid: see the warning, and docs/guide/workloads.md")
+    })?;
+    Ok((items, evaluated.secret))
+}
+
+impl Run<'_> {
+    /// Renders and validates everything, and sets each node's variable `host_files`.
+    pub(crate) fn prepare_workloads(&mut self) -> Result<(), Failure> {
+        let refusal = |reason: String| {
+            Failure::new(ExitCode::BadInput, self.context.masker.mask(&reason))
+                .hint("nothing was changed")
+        };
+        let is_node = |host: &crate::hosts::host::HostRun| {
+            matches!(host.fleet.role, Some(Role::Server | Role::Agent))
+        };
+        let has_kubernetes = self.cluster.has_kubernetes();
+        if !has_kubernetes
+            && !self
+                .hosts
+                .iter()
+                .any(|host| is_node(host) && host.fleet.vars.get("files").is_some())
+        {
+            return Ok(());
+        }
+        let engine = &self.context.engine;
+        let mut hosts = self.hosts_with_vars();
+        hosts.retain(|(host, _)| matches!(host.role, Some(Role::Server | Role::Agent)));
+        // A template may need facts, so it is rendered for a host that has them.
+        hosts.sort_by_key(|(host, _)| host.facts.is_none());
+        let (mut workloads, mut host_files) = (Workloads::default(), Vec::new());
+        for (host, vars) in hosts.iter().filter(|(host, _)| !host.is_read_only) {
+            let Some(facts) = host.facts else { continue };
+            let invalid = |reason: String| refusal(format!("{}: {reason}", host.name));
+            let root = facts.lab_root.as_deref().unwrap_or_default();
+            host_files
+                .push((host.name.to_owned(), files::read(engine, vars, root).map_err(invalid)?));
+            if self.cluster.has_kubelet(host.name) {
+                let name = self.cluster.node_name(host.name);
+                workloads.nodes.push(nodes::metadata(engine, vars, name).map_err(invalid)?);
+            }
+        }
+        if has_kubernetes && !self.context.options.past_fence {
+            let servers = hosts.iter().filter(|(host, _)| host.role == Some(Role::Server));
+            let servers: Vec<&Vars> = servers.map(|(_, vars)| vars).collect();
+            workloads.manifests = self.read_manifests(&servers).map_err(refusal)?;
+        }
+        self.cluster.workloads = Some(Arc::new(workloads));
+        for (host, files) in host_files {
+            self.cluster
+                .extra_host_vars
+                .entry(host)
+                .or_default()
+                .insert("host_files".to_owned(), files);
+        }
+        Ok(())
+    }
+
+    /// Sets the variable `rollout`, which has the sizes of the batches in which agents restart.
+    pub(crate) fn plan_rollout(&mut self) {
+        let agents = self.hosts.iter().filter(|host| host.fleet.role == Some(Role::Agent));
+        let agents: Vec<_> = agents.filter(|host| !host.is_out && !host.observe_only).collect();
+        let Some(first) = agents.first() else { return };
+        let configured = k3sup_rs_distribution::settings::eval_host_var(
+            &self.context.engine,
+            &first.fleet.vars,
+            "agent_batch",
+        );
+        let default = self.cluster.has_kubernetes().then_some(1);
+        let Some(batch) = configured.and_then(|batch| batch.parse().ok()).or(default) else {
+            return;
+        };
+        let running = agents.iter().map(|host| self.cluster.is_ready(host.name()));
+        let rollout = json!({ "batch": batch, "batches_of_up": batches_of_up(running, batch) });
+        Arc::make_mut(&mut self.special_vars).insert("rollout".to_owned(), Var::Plain(rollout));
+    }
+}
+
+/// Splits the agents into batches with at most `batch` running ones. New agents join in parallel.
+fn batches_of_up(running: impl Iterator<Item = bool>, batch: usize) -> Vec<usize> {
+    let (mut sizes, mut size, mut running_count) = (Vec::new(), 0, 0);
+    for is_running in running {
+        if is_running && running_count == batch {
+            sizes.push(std::mem::take(&mut size));
+            running_count = 0;
+        }
+        size += 1;
+        running_count += usize::from(is_running);
+    }
+    sizes.push(size);
+    sizes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_running_agents_count_toward_a_batch() {
+        let batches =
+            |agents: &str, batch| batches_of_up(agents.chars().map(|agent| agent == 'R'), batch);
+        assert_eq!(batches("nnnn", 1), [4]);
+        assert_eq!(batches("RRnnR", 1), [1, 3, 1]);
+        assert_eq!(batches("RRRRR", 2), [2, 2, 1]);
+    }
+}
