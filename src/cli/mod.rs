@@ -28,6 +28,7 @@ pub mod lab;
 pub mod listing;
 pub mod nodes;
 mod observer;
+mod options;
 pub mod os;
 pub mod output;
 pub mod play;

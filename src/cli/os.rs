@@ -2,6 +2,7 @@
 
 use k3sup_rs_core::error::Failure;
 
+use super::options::DrainArgs;
 use super::playbook::{self, RunArgs};
 use crate::ops::maintenance::{OsUpgradeRequest, upgrade_os};
 
@@ -29,11 +30,17 @@ pub struct Upgrade {
     /// Run options
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    drain: DrainArgs,
 }
 
 /// Asks for confirmation, then upgrades the hosts.
 pub async fn run(command: Command) -> Result<(), Failure> {
     let Command::Upgrade(args) = command;
-    upgrade_os(&args.run.context(), OsUpgradeRequest { no_reboot: args.no_reboot }).await?;
+    upgrade_os(
+        &args.drain.apply(&args.run.context()),
+        OsUpgradeRequest { no_reboot: args.no_reboot },
+    )
+    .await?;
     playbook::print_next_step(&args.run, "The nodes are up. To check them:", "status")
 }

@@ -2,6 +2,7 @@
 
 use k3sup_rs_core::error::Failure;
 
+use super::options::DrainArgs;
 use super::playbook::{self, RunArgs};
 use crate::ops::maintenance::{RebootRequest, reboot};
 
@@ -15,7 +16,8 @@ Examples:
 
 A host needs a reboot if the system says so (`/run/reboot-required`, `needs-restarting`) or a newer
 kernel is installed. A server is rebooted only if the others keep quorum without it, and the next
-one waits until it is voting again.")]
+one waits until it is voting again. Each node is drained first, and the next one waits until the
+evicted pods are ready again. `--check` names the disruption budgets and pods that would block.")]
 pub struct Args {
     /// Also reboot hosts that do not need it
     #[arg(long)]
@@ -23,10 +25,12 @@ pub struct Args {
     /// Run options
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    drain: DrainArgs,
 }
 
 /// Asks for confirmation, then reboots the hosts.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    reboot(&args.run.context(), RebootRequest { all: args.all }).await?;
+    reboot(&args.drain.apply(&args.run.context()), RebootRequest { all: args.all }).await?;
     playbook::print_next_step(&args.run, "The nodes are up. To check them:", "status")
 }

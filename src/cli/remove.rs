@@ -3,6 +3,7 @@
 use k3sup_rs_ansible::inventory::HostMention;
 use k3sup_rs_core::error::Failure;
 
+use super::options::DrainArgs;
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use crate::ops::membership::remove;
@@ -30,11 +31,13 @@ pub struct Args {
     /// Run options
     #[command(flatten)]
     pub run: RunArgs,
+    #[command(flatten)]
+    drain: DrainArgs,
 }
 
 /// Asks for confirmation, then removes the node.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let lines = remove(&args.run.context(), &args.node).await?.inventory_lines;
+    let lines = remove(&args.drain.apply(&args.run.context()), &args.node).await?.inventory_lines;
     if lines.is_empty() {
         return Ok(());
     }

@@ -2,6 +2,7 @@
 
 use k3sup_rs_core::error::Failure;
 
+use super::options::DrainArgs;
 use super::playbook::RunArgs;
 use super::remove::{REJOIN_WARNING, print_inventory_edit};
 use crate::ops::Preflight;
@@ -35,13 +36,15 @@ pub struct Args {
     /// Run options
     #[command(flatten)]
     pub run: RunArgs,
+    #[command(flatten)]
+    drain: DrainArgs,
 }
 
 /// Replaces the node and prints what must change in the inventory.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let preflight = Preflight { skip: args.skip_preflight, force: args.force };
     let request = ReplaceRequest { node: args.node, with: args.with, preflight };
-    let outcome = replace(&args.run.context(), &request).await?;
+    let outcome = replace(&args.drain.apply(&args.run.context()), &request).await?;
     let node = request.node;
     let (heading, advice) = match outcome.replacement {
         Replacement::SameHost => return Ok(()),

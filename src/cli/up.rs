@@ -4,10 +4,14 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::Failure;
 
+use k3sup_rs_ansible::inventory::Connection;
+use k3sup_rs_cluster::layout::Distribution;
+
 use super::bundle;
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use crate::ops::Preflight;
+use crate::ops::kubernetes;
 use crate::ops::up::{ClientCredentials, UpOutcome, up};
 use crate::report::checks;
 
@@ -62,7 +66,19 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             )
         }
     };
-    output::line(&format!("\n{} {next}", success_message(&inventory)))
+    output::line(&format!("\n{} {next}", success_message(&inventory)))?;
+    let is_lab =
+        inventory.servers().any(|host| matches!(host.connection(), Connection::Lab { .. }));
+    if is_lab
+        && inventory.distribution == Distribution::Embedded
+        && kubernetes::is_enabled(&inventory)
+    {
+        output::line(
+            "\nLab hosts share this machine, so they run only the control plane: kubectl works, but \
+             there are no nodes, and pods need real hosts.",
+        )?;
+    }
+    Ok(())
 }
 
 /// Returns the success message with the number of hosts per role.

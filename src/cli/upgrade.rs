@@ -2,6 +2,7 @@
 
 use k3sup_rs_core::error::Failure;
 
+use super::options::DrainArgs;
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use crate::ops::upgrade::{FollowUp, UpgradeRequest, upgrade};
@@ -12,31 +13,50 @@ use crate::ops::upgrade::{FollowUp, UpgradeRequest, upgrade};
 Examples:
   k3sup-rs upgrade -i inventory.yaml                         to the version of this binary
   k3sup-rs upgrade -i inventory.yaml --to ./k3sup-rs-0.2.0   to another build of k3sup-rs
+  k3sup-rs upgrade -i inventory.yaml --to v1.34.3            to a Kubernetes version, with `kubernetes_version`
   k3sup-rs upgrade -i inventory.yaml --to v1.36.3+k3s1       to a K3s version, with `distribution: k3s`
   k3sup-rs upgrade -i inventory.yaml --to v1.36              to the newest K3s in a channel, such as `stable`
   k3sup-rs upgrade -i inventory.yaml --to ./k3s --check      show the order
 
-Servers are upgraded one at a time with health checks, the leader last and after a leader transfer.
-Agents follow in batches; K3s agents are drained first. The previous binary is kept next to the new
-one and restored if a node fails to start. Skipping a minor version and downgrading are refused, and
-the error names the version to install first. If the command is interrupted, run it again.")]
+A snapshot is saved first. Servers are upgraded one at a time, the leader last, and agents follow.
+Each node is drained, and the next one waits until the evicted pods are ready again. A node that fails
+to start gets its previous version back. Skipping a minor version, downgrading and removing an API
+that is still in use are refused. If the command is interrupted, run it again.")]
 pub struct Args {
-    /// Upgrade target: a local binary, or a K3s version or channel [default for K3s: the
-    /// inventory's version, or the newest in its channel]
+    /// Upgrade target: a local binary, a version, a K3s channel, or a directory of Kubernetes
+    /// programs [default: the inventory's version, or the newest in its channel]
     #[arg(long, value_name = "BINARY|VERSION|CHANNEL")]
     pub to: Option<String>,
+    /// Do not save a snapshot first
+    #[arg(long)]
+    no_snapshot: bool,
+    /// Upgrade even if clients have used an API that the new version removes
+    #[arg(long)]
+    allow_removed_apis: bool,
     /// Run options
     #[command(flatten)]
     pub run: RunArgs,
+    #[command(flatten)]
+    drain: DrainArgs,
 }
 
 /// Validates the versions, asks for confirmation, and upgrades.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let follow_up = upgrade(&args.run.context(), &UpgradeRequest { to: args.to }).await?;
+    let switches = [
+        (args.no_snapshot, "upgrade_snapshot=false"),
+        (args.allow_removed_apis, "upgrade_check_apis=false"),
+    ];
+    let variables =
+        switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, variable)| variable.to_owned());
+    let context = args
+        .drain
+        .apply(&args.run.context())
+        .with_options(|options| options.extra_vars.extend(variables));
+    let follow_up = upgrade(&context, &UpgradeRequest { to: args.to }).await?;
     match follow_up.filter(|_| args.run.output == Format::Text) {
         Some(FollowUp::UpdateInventory) => output::line(
-            "\nUpdate the inventory too (k3s_version or k3s_binary), because `k3sup-rs \
-                 up` installs the version set there.",
+            "\nUpdate the inventory too (k3s_version, k3s_binary or kubernetes_version), because \
+                 `k3sup-rs up` expects the version set there.",
         ),
         Some(FollowUp::UpdateControlNode { version }) => output::line(&format!(
             "\nThe nodes now run {version}, but this program is {}: upgrade it on this \

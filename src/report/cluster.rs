@@ -18,6 +18,9 @@ const CERTIFICATE_WARN_DAYS: u64 = 30;
 /// Renders the output of `status`: summary, members, nodes, certificates and warnings.
 pub fn status(view: &ClusterView, now_unix_s: u64) -> String {
     let mut text = summary(view);
+    if let Some(kubernetes) = &view.kubernetes {
+        let _ = write!(text, "\nKubernetes {}", kubernetes.version);
+    }
     if !view.members.is_empty() {
         let _ = write!(text, "\n\n{}", members(view));
     }
@@ -181,6 +184,8 @@ fn snapshots(view: &ClusterView, now_unix_s: u64) -> String {
 fn warnings(view: &ClusterView, now_unix_s: u64) -> Vec<String> {
     let mut warnings: Vec<String> =
         view.alarms.iter().map(|alarm| format!("alarm {alarm}")).collect();
+    let problem = view.kubernetes.as_ref().and_then(|kubernetes| kubernetes.problem.as_ref());
+    warnings.extend(problem.map(|problem| format!("Kubernetes on {}: {problem}", view.node_name)));
     let voters = view.members.iter().filter(|member| member.voter).count();
     if voters > 0 && voters.is_multiple_of(2) {
         warnings.push(format!(

@@ -1,4 +1,4 @@
-//! Fetches the administrator's kubeconfig from a K3s server and merges it into the user's.
+//! Fetches the administrator's kubeconfig from a server and merges it into the user's.
 
 mod files;
 
@@ -18,7 +18,7 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
 pub use self::files::{merge_into, merge_into_list};
-use crate::{Context, cluster_state, distribution, server};
+use crate::{Context, cluster_state, kubernetes, server};
 
 /// Largest kubeconfig, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -56,10 +56,11 @@ impl Kubeconfig {
 /// Fetches the kubeconfig of the cluster.
 pub async fn get(context: &Context, request: &KubeconfigRequest) -> Result<Kubeconfig, Failure> {
     let inventory = context.inventory()?;
-    if !distribution::describe(inventory.distribution).has_kubernetes {
-        let reason = "only a cluster with `distribution: k3s` has a kubeconfig";
+    if !kubernetes::is_enabled(&inventory) {
+        let reason =
+            "only a cluster with `kubernetes_version` or `distribution: k3s` has a kubeconfig";
         return Err(Failure::new(ExitCode::BadInput, reason).hint(
-            "the built-in node has no Kubernetes API; connect to its store with the \
+            "this cluster has no Kubernetes API; connect to its store with the \
                  etcdctl.env whose path `up` prints",
         ));
     }
@@ -78,10 +79,8 @@ pub async fn fetch(
     server: Option<&str>,
 ) -> Result<Json, Failure> {
     let mut reasons = Vec::new();
-    let engine = Engine::new();
-    let has_api = |host: &&Host| k3sup_rs_k3s::server_components(&engine, &host.vars).api;
-    for host in inventory.servers().filter(has_api) {
-        match read(connector, host).await {
+    for host in kubernetes::api_servers(inventory) {
+        match read(connector, inventory.distribution, host).await {
             Ok(server_config) => {
                 let url = server.map_or_else(|| api_url(inventory, host), str::to_owned);
                 let to_failure =
@@ -95,11 +94,14 @@ pub async fn fetch(
     Err(Failure::new(ExitCode::Unreachable, message).hint("bring the cluster up: `k3sup-rs up`"))
 }
 
-async fn read(connector: &InventoryConnector, host: &Host) -> Result<Json, String> {
+async fn read(
+    connector: &InventoryConnector,
+    distribution: Distribution,
+    host: &Host,
+) -> Result<Json, String> {
     let mut session = server::session(connector, host).await.map_err(|failure| failure.message)?;
     let facts = server::facts(session.as_mut()).await?;
-    let layout = Layout::on_host(Distribution::K3s, Role::Server, &facts);
-    let path = layout.k3s_node(Role::Server, &host.name).kubeconfig;
+    let path = Layout::on_host(distribution, Role::Server, &facts).admin_kubeconfig(distribution);
     let read = Read::File { path: path.clone(), bytes_max: FILE_BYTES_MAX };
     match session.read(vec![read]).await.map_err(|error| error.to_string())?.pop() {
         Some(Ok(ReadResult::File(Some(bytes)))) => parse(&path, &String::from_utf8_lossy(&bytes)),
@@ -111,7 +113,7 @@ async fn read(connector: &InventoryConnector, host: &Host) -> Result<Json, Strin
 
 /// Returns the API URL for clients: the inventory's endpoint, else the only load balancer, else the
 /// server.
-fn api_url(inventory: &Inventory, host: &Host) -> String {
+pub(crate) fn api_url(inventory: &Inventory, host: &Host) -> String {
     let engine = Engine::new();
     let eval = |expression: &str| settings::eval_host_var(&engine, &host.vars, expression);
     let balancers: Vec<&Host> = inventory.load_balancers().collect();
@@ -132,6 +134,13 @@ fn api_url(inventory: &Inventory, host: &Host) -> String {
         ),
     };
     settings::server_url(&name, port)
+}
+
+/// Returns whether `url` names `host` itself.
+pub(crate) fn is_address_of(url: &str, host: &Host) -> bool {
+    let node_ip = settings::eval_host_var(&Engine::new(), &host.vars, "node_ip | first_address");
+    let mut addresses = node_ip.into_iter().chain([connection_address(host), host.name.clone()]);
+    addresses.any(|address| url.starts_with(&format!("https://{}:", settings::bracketed(&address))))
 }
 
 /// Returns the address used to connect to `host`.

@@ -43,6 +43,7 @@ pub mod inventory_source;
 pub mod journal;
 mod kube_api;
 pub mod kubeconfig;
+pub mod kubernetes;
 pub mod local_node;
 pub mod maintenance;
 pub mod membership;

@@ -72,8 +72,7 @@ fn require_kubernetes(inventory: &Inventory) -> Result<(), Failure> {
     if distribution::describe(inventory.distribution).has_kubernetes {
         return Ok(());
     }
-    let message =
-        "secrets-encrypt is for `distribution: k3s`: the built-in node has no Kubernetes Secrets";
+    let message = "secrets-encrypt is for `distribution: k3s`: the built-in node always encrypts Secrets, and cannot rotate their key";
     Err(Failure::new(ExitCode::BadInput, message))
 }
 

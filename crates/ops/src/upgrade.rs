@@ -3,7 +3,7 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::rolling::skew;
-use k3sup_rs_cluster::rolling::skew::NodeVersion;
+use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
@@ -11,12 +11,17 @@ use k3sup_rs_runner::reach::fleet;
 
 use crate::membership::refused;
 use crate::playbook_run::{PlaybookRun, Purpose};
-use crate::{Context, distribution, server};
+use crate::snapshot::{SaveRequest, SaveTarget};
+use crate::{Context, distribution, kubernetes, server, snapshot};
+
+/// The start of the name of the snapshot that is saved first.
+const SNAPSHOT_NAME: &str = "pre-upgrade";
 
 /// The version to upgrade to.
 #[derive(Clone, Debug, Default)]
 pub struct UpgradeRequest {
-    /// A binary on the control node, or a version or channel of K3s. `None` selects this program's
+    /// A binary on the control node, a version or channel of K3s, or a version or
+    /// directory of Kubernetes. `None` selects this program's
     /// own build, or the K3s that the inventory names.
     pub to: Option<String>,
 }
@@ -33,7 +38,7 @@ pub enum FollowUp {
     },
 }
 
-/// Checks the version skew, asks for confirmation, and upgrades the nodes.
+/// Checks the version skew and the APIs in use, asks for confirmation, saves a snapshot, and upgrades the nodes.
 pub async fn upgrade(
     context: &Context,
     request: &UpgradeRequest,
@@ -56,16 +61,48 @@ pub async fn upgrade(
         skew::check_version_skew(distribution.datastore(&inventory), &nodes)
             .map_err(|finding| refused(&finding))?;
     }
+    let is_enabled = |name: &str| {
+        kubernetes::server_variable(&inventory, &format!("'on' if {name} | default(true) | bool"))
+            .is_some()
+    };
+    if let Some(version) = target.kubernetes.as_ref().filter(|_| is_enabled("upgrade_check_apis")) {
+        kubernetes::removed_apis::check(context, &inventory, &connector, version).await?;
+    }
     if !options.check {
         let target_nodes = options.limit.as_deref().unwrap_or("all nodes");
-        let target_version = target.version.as_deref().unwrap_or("the inventory's K3s version");
+        let target_version = target
+            .kubernetes
+            .as_ref()
+            .or(target.version.as_ref())
+            .map_or("the inventory's K3s version", String::as_str);
         context.confirm(&format!(
             "Upgrade {target_nodes} of cluster {} to {target_version}?",
             inventory.cluster_name
         ))?;
+        if is_enabled("upgrade_snapshot") {
+            save_snapshot(context, &view, distribution.datastore(&inventory)).await?;
+        }
     }
     PlaybookRun::new("upgrade.yml", Purpose::Tend).on(inventory).run_to_success(context).await?;
     Ok(target.follow_up.filter(|_| !options.check && request.to.is_some()))
+}
+
+/// Saves the snapshot that a failed upgrade can be restored from.
+async fn save_snapshot(
+    context: &Context,
+    view: &ClusterView,
+    datastore: SkewDatastore,
+) -> Result<(), Failure> {
+    if datastore == SkewDatastore::Other || view.members.is_empty() {
+        context.warning(
+            "warning: no snapshot is saved of SQLite or an external datastore; back it up yourself",
+        );
+        return Ok(());
+    }
+    let request = SaveRequest { name: SNAPSHOT_NAME.to_owned(), target: SaveTarget::Any };
+    snapshot::save(context, &request).await.map(drop).map_err(|failure| {
+        failure.hint("nothing was upgraded; `--no-snapshot` upgrades without a snapshot")
+    })
 }
 
 /// Returns the versions of the ready nodes. Those selected by `--limit` are upgraded to `target`.

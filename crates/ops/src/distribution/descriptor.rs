@@ -19,7 +19,7 @@ pub struct Descriptor {
     /// Whether the members' hashes may differ briefly, because each compacts at its own time, or be
     /// unavailable in a healthy cluster.
     pub store_hash_is_best_effort: bool,
-    /// Whether the cluster serves the Kubernetes API.
+    /// Whether every cluster serves the Kubernetes API, whatever its inventory says.
     pub has_kubernetes: bool,
     /// Whether a node joins only with a token that contains the hash of the cluster's CA.
     pub(crate) joins_with_ca_hash: bool,

@@ -13,6 +13,8 @@ use crate::upgrade::FollowUp;
 pub(crate) struct UpgradeTarget {
     /// The version, if it can be known before the hosts are read.
     pub(crate) version: Option<String>,
+    /// The version of Kubernetes that the cluster will run, if it is known.
+    pub(crate) kubernetes: Option<String>,
     /// The action that the user must take after an upgrade to an explicitly requested version.
     pub(crate) follow_up: Option<FollowUp>,
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::checks::{Check, Finding, refusal};
+use k3sup_rs_cluster::checks::{Check, Finding, Severity, refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
 use k3sup_rs_runner::event::{Event, EventSink};
@@ -14,7 +14,7 @@ use k3sup_rs_runner::reach::{InventoryConnector, fleet};
 use k3sup_rs_runner::{Job, Library, Options, SurveyPurpose, examine};
 use k3sup_rs_ssh::Progress;
 
-use crate::{Context, cluster_state, journal};
+use crate::{Context, cluster_state, journal, kubernetes};
 
 /// Options for the preflight checks.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,14 +41,24 @@ pub async fn preflight(
 /// Runs the preflight checks and the checks of a running cluster.
 pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
     let (inventory, connector) = open(context, SurveyPurpose::Doctor)?;
-    run_checks(
-        context,
-        &inventory,
-        context.options.limit.as_deref(),
-        &connector,
-        SurveyPurpose::Doctor,
-    )
-    .await
+    let limit = context.options.limit.as_deref();
+    let mut findings =
+        run_checks(context, &inventory, limit, &connector, SurveyPurpose::Doctor).await?;
+    if kubernetes::is_enabled(&inventory) {
+        let surveyed: Vec<String> =
+            findings.iter().filter_map(|finding| finding.host.clone()).collect();
+        for mut finding in kubernetes::doctor::examine(&inventory, &connector).await {
+            // An adopted node may have another name than its host.
+            if let Some(node) = finding.host.take_if(|node| !surveyed.contains(node)) {
+                if limit.is_some() || finding.severity < Severity::Warning {
+                    continue;
+                }
+                finding.message = format!("node {node}: {}", finding.message);
+            }
+            findings.push(finding);
+        }
+    }
+    Ok(findings)
 }
 
 /// Returns the inventory and a connector to its hosts.

@@ -15,7 +15,7 @@ use crate::certificate::{CaRotation, RotateCaRequest};
 use crate::distribution::credentials::Credentials;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose};
 use crate::up::ClientCredentials;
-use crate::{Context, bundle, cluster_state};
+use crate::{Context, bundle, cluster_state, kubeconfig, kubernetes};
 
 const TRUST: &str = "certificate-rotate-ca-trust.yml";
 const SIGN: &str = "certificate-rotate-ca-sign.yml";
@@ -31,6 +31,10 @@ impl Credentials for Builtin {
         if outcome.summary.changed || !env.exists() {
             bundle::refresh(&outcome.inventory, &outcome.reach).await?;
         }
+        if kubernetes::is_enabled(&outcome.inventory) {
+            let path = kubeconfig::save_to_state_dir(&outcome.inventory, &outcome.reach).await?;
+            return Ok(ClientCredentials::Kubeconfig(path));
+        }
         Ok(ClientCredentials::EtcdBundle)
     }
 
@@ -40,7 +44,7 @@ impl Credentials for Builtin {
     }
 
     async fn certificates_rotated(&self, outcome: &PlaybookOutcome) -> Result<(), Failure> {
-        bundle::refresh(&outcome.inventory, &outcome.reach).await
+        refresh(outcome).await
     }
 
     async fn rotate_ca(
@@ -101,5 +105,14 @@ impl Credentials for Builtin {
 /// Runs one stage on all nodes, and fetches the resulting client bundle.
 async fn run_stage(context: &Context, playbook: &str) -> Result<(), Failure> {
     let outcome = PlaybookRun::new(playbook, Purpose::Tend).run_to_success(context).await?;
-    bundle::refresh(&outcome.inventory, &outcome.reach).await
+    refresh(&outcome).await
+}
+
+/// Fetches the client bundle and the kubeconfig again.
+async fn refresh(outcome: &PlaybookOutcome) -> Result<(), Failure> {
+    bundle::refresh(&outcome.inventory, &outcome.reach).await?;
+    if kubernetes::is_enabled(&outcome.inventory) {
+        kubeconfig::save_to_state_dir(&outcome.inventory, &outcome.reach).await?;
+    }
+    Ok(())
 }

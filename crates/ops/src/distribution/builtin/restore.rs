@@ -7,7 +7,7 @@
 use async_trait::async_trait;
 use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, backup_dir_name};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read};
+use k3sup_rs_cluster::protocol::{ApiAction, Change, CommandSpec, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -224,7 +224,10 @@ impl RestoreSteps for Builtin {
             supervisor: server.location.supervisor.clone(),
             name: name.to_owned(),
         };
-        server.change(vec![forget]).await.map(drop)
+        let api = server.location.kubernetes.as_ref().and_then(|node| node.api.clone());
+        let action = ApiAction::Delete(format!("/api/v1/nodes/{}", k3sup_rs_kube::escape(name)));
+        let delete = api.map(|api| Change::Kubernetes { api, action });
+        server.change([forget].into_iter().chain(delete).collect()).await.map(drop)
     }
 }
 

@@ -1,15 +1,18 @@
-//! Upgrades of the built-in node, which is a build of this program.
+//! Upgrades of the built-in node, which is a build of this program, and of its Kubernetes.
+
+use std::path::Path;
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_distribution::release::program_version;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::Builtin;
-use crate::Context;
 use crate::distribution::upgrade::{Upgrade, UpgradeTarget};
 use crate::upgrade::FollowUp;
+use crate::{Context, kubernetes};
 
 #[async_trait(?Send)]
 impl Upgrade for Builtin {
@@ -20,13 +23,25 @@ impl Upgrade for Builtin {
         to: Option<&str>,
     ) -> Result<UpgradeTarget, Failure> {
         let own_version = k3sup_rs_core::version::current_version();
+        let mut kubernetes = kubernetes::version(inventory);
+        if let Some(to) = to.filter(|to| kubernetes.is_some() && !Path::new(to).is_file()) {
+            let release = select_kubernetes(inventory, to)?;
+            let follow_up =
+                (kubernetes.as_ref() != Some(&release)).then_some(FollowUp::UpdateInventory);
+            kubernetes = Some(release);
+            return Ok(UpgradeTarget {
+                version: Some(own_version.to_owned()),
+                kubernetes,
+                follow_up,
+            });
+        }
         let version = match to {
             Some(binary) => select_binary(inventory, binary)?,
             None => own_version.to_owned(),
         };
         let follow_up = (version != own_version)
             .then(|| FollowUp::UpdateControlNode { version: version.clone() });
-        Ok(UpgradeTarget { version: Some(version), follow_up })
+        Ok(UpgradeTarget { version: Some(version), kubernetes, follow_up })
     }
 
     fn datastore(&self, _inventory: &Inventory) -> SkewDatastore {
@@ -41,6 +56,29 @@ impl Upgrade for Builtin {
     ) -> Result<(), Failure> {
         Ok(())
     }
+}
+
+/// Makes the playbook install the Kubernetes release `to`, a version or a directory, and returns
+/// its version.
+fn select_kubernetes(inventory: &mut Inventory, to: &str) -> Result<String, Failure> {
+    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
+    let is_name = to.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
+    let version = if Path::new(to).is_dir() {
+        let dir = std::fs::canonicalize(to).map_err(|error| bad_input(format!("{to}: {error}")))?;
+        inventory.set_extra("kubernetes_bin_dir", dir.to_string_lossy());
+        program_version(&dir.join("kube-apiserver")).ok_or_else(|| {
+            bad_input(format!("{to} has no kube-apiserver that runs on this machine"))
+                .hint("name the version instead: `--to VERSION -e kubernetes_bin_dir=DIRECTORY`")
+        })?
+    } else if is_name && Version::parse(to).is_some() {
+        format!("v{}", to.trim_start_matches('v'))
+    } else {
+        return Err(bad_input(format!(
+            "{to} is not a file, a directory or a version such as v1.34.3"
+        )));
+    };
+    inventory.set_extra("kubernetes_version", version.as_str());
+    Ok(version)
 }
 
 /// Makes the playbook install the build at the path `to`, and returns its version.

@@ -42,7 +42,11 @@ impl Upgrade for K3s {
             );
         }
         let version = select_release(inventory, to).await?;
-        Ok(UpgradeTarget { version, follow_up: is_pinned.then_some(FollowUp::UpdateInventory) })
+        Ok(UpgradeTarget {
+            kubernetes: version.clone(),
+            version,
+            follow_up: is_pinned.then_some(FollowUp::UpdateInventory),
+        })
     }
 
     fn datastore(&self, inventory: &Inventory) -> SkewDatastore {

@@ -1,0 +1,47 @@
+//! Refuses an upgrade that would take away an API that clients still use.
+
+use std::collections::BTreeSet;
+
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::rolling::skew::Version;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_kube::removed_apis::in_use;
+use k3sup_rs_runner::reach::InventoryConnector;
+
+use crate::Context;
+
+/// Asks every API server which of the APIs that `version` removes it has served since its start.
+pub(crate) async fn check(
+    context: &Context,
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+    version: &str,
+) -> Result<(), Failure> {
+    let Some((_, minor)) = Version::parse(version).map(Version::major_minor) else { return Ok(()) };
+    let mut apis = BTreeSet::new();
+    for host in super::api_servers(inventory) {
+        let used = match super::connect_to(inventory, connector, host).await {
+            Ok(client) => {
+                in_use(&client, minor).await.map_err(|error| format!("{}: {error}", host.name))
+            }
+            Err(reason) => Err(reason),
+        };
+        match used {
+            Ok(used) => apis.extend(used),
+            Err(reason) => {
+                context.warning(&format!("warning: cannot check for removed APIs: {reason}"))
+            }
+        }
+    }
+    if apis.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "clients still use APIs that {version} removes:\n{}",
+        Vec::from_iter(apis).join("\n")
+    );
+    Err(Failure::new(ExitCode::Refused, message).hint(
+        "migrate those clients. An API server remembers a request until it restarts, so then run \
+         `k3sup-rs restart --limit servers`, or pass `--allow-removed-apis`. Nothing was changed",
+    ))
+}

@@ -1,0 +1,41 @@
+//! The options of the commands that drain nodes.
+
+use serde_json::{Map, Value as Json, json};
+
+use crate::ops::Context;
+
+/// Overrides for the inventory's `drain` variables.
+#[derive(Debug, Default, clap::Args)]
+#[command(next_help_heading = "Drain options")]
+pub(in crate::cli) struct DrainArgs {
+    /// Do not drain: pods stop with their node, whatever their disruption budgets say
+    #[arg(long, conflicts_with_all = ["drain_timeout", "drain_selector", "drain_force"])]
+    no_drain: bool,
+    /// How long a node's drain may take; 0 sets no limit [default: 120s]
+    #[arg(long, value_name = "DURATION")]
+    drain_timeout: Option<String>,
+    /// Evict only the pods that this label selector matches
+    #[arg(long, value_name = "SELECTOR")]
+    drain_selector: Option<String>,
+    /// Also evict pods that no controller would recreate
+    #[arg(long)]
+    drain_force: bool,
+}
+
+impl DrainArgs {
+    /// Returns `context` with these options as extra variables.
+    pub(in crate::cli) fn apply(&self, context: &Context) -> Context {
+        let variables = [
+            ("drain", self.no_drain.then_some(json!(false))),
+            ("drain_timeout", self.drain_timeout.as_deref().map(Json::from)),
+            ("drain_selector", self.drain_selector.as_deref().map(Json::from)),
+            ("drain_force", self.drain_force.then_some(json!(true))),
+        ];
+        let given =
+            variables.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        let given = Some(Map::from_iter(given)).filter(|given| !given.is_empty());
+        context.with_options(|options| {
+            options.extra_vars.extend(given.map(|given| Json::Object(given).to_string()))
+        })
+    }
+}

@@ -1,0 +1,5 @@
+//! Options that several commands share.
+
+mod drain;
+
+pub(super) use drain::DrainArgs;
