@@ -3,6 +3,7 @@
 mod data_formats;
 mod defrag;
 mod join;
+mod kubernetes;
 mod load_balancers;
 mod members;
 mod restore;

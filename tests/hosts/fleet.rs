@@ -152,6 +152,17 @@ impl Fleet {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
+    /// Like [`Self::run`], for a command that reboots machines.
+    pub fn run_with_reboots(&mut self, args: &[&str]) -> Output {
+        let mut command = self.command(args);
+        let run = std::thread::spawn(move || command.output().expect("the binary runs"));
+        while !run.is_finished() {
+            self.machines.values_mut().for_each(|machine| self.network.finish_reboot(machine));
+            std::thread::sleep(std::time::Duration::from_millis(100));
+        }
+        run.join().expect("no panic")
+    }
+
     /// Reboots a machine, either cleanly or by cutting its power.
     #[track_caller]
     pub fn reboot(&mut self, name: &str, orderly: bool) {

@@ -223,6 +223,13 @@ impl Network {
         self.wait(machine);
     }
 
+    /// Starts a machine again if it has rebooted by itself.
+    pub fn finish_reboot(&self, machine: &mut Machine) {
+        if machine.process.try_wait().expect("a machine that ran").is_some() {
+            self.switch_on(machine);
+        }
+    }
+
     /// Starts a machine that is off, without waiting for it to boot.
     pub fn switch_on(&self, machine: &mut Machine) {
         // systemd-nspawn exits on a reboot and leaves the restart to its caller.

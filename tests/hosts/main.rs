@@ -12,6 +12,7 @@
     reason = "tests fail by panicking, and print diagnostics"
 )]
 
+mod built_in_kubernetes;
 mod cgroups;
 mod faults;
 mod fleet;

@@ -35,7 +35,7 @@ END
 ";
 
 const KUBELET_UNIT: &str = "[Unit]
-Before=k3s.service k3s-agent.service
+Before=k3s.service k3s-agent.service k3sup.service k3sup-agent.service
 [Service]
 Type=oneshot
 RemainAfterExit=yes
@@ -108,7 +108,7 @@ pub fn application() -> String {
 pub const SERVICE_ADDRESS: &str = "10.43.0.80";
 
 /// Prepares a booted machine for a kubelet and its pods.
-pub fn prepare(fleet: &Fleet, host: &str) {
+pub fn prepare_kubelet(fleet: &Fleet, host: &str) {
     let root = &fleet.machine(host).root;
     for (name, text) in [("prepare-kubelet", KUBELET), ("runc", RUNC), ("flannel", FLANNEL)] {
         let path = root.join("usr/local/sbin").join(name);
@@ -117,48 +117,68 @@ pub fn prepare(fleet: &Fleet, host: &str) {
     }
     std::fs::write(root.join("etc/systemd/system/prepare-kubelet.service"), KUBELET_UNIT)
         .expect("written");
+    fleet.on(host, "systemctl --quiet enable --now prepare-kubelet");
+}
+
+/// Prepares a booted machine, which has the packages for pods, for K3s.
+pub fn prepare(fleet: &Fleet, host: &str) {
+    prepare_kubelet(fleet, host);
     // K3s starts its own containerd, and looks for CNI plugins next to `host-local`.
     fleet.on(
         host,
-        "set -e; systemctl --quiet disable --now containerd; systemctl --quiet enable --now prepare-kubelet; \
+        "set -e; systemctl --quiet disable --now containerd; \
          for plugin in bridge host-local loopback portmap; do ln -s /usr/lib/cni/$plugin /usr/local/sbin; done",
     );
 }
 
-/// Writes [`IMAGE`] as an archive in Docker's format into `directory`, and returns its path.
+/// Writes [`IMAGE`] as an archive into `directory`, and returns its path.
 pub fn image_archive(tree: &Path, directory: &Path) -> PathBuf {
+    let files = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| files.path().join(name);
+    std::fs::copy(tree.join("bin/busybox"), path("busybox")).expect("the tree has busybox-static");
+    std::fs::write(path("index.html"), "served\n").expect("written");
+    for name in ["bin", "tmp"] {
+        std::fs::create_dir(path(name)).expect("a directory");
+    }
+    for program in ["sh", "dd", "httpd", "nslookup", "sleep", "timeout", "wget"] {
+        std::os::unix::fs::symlink("/busybox", path("bin").join(program)).expect("a link");
+    }
+    let archive = directory.join("busybox.tar");
+    pack_image(IMAGE, files.path(), &["/busybox", "sleep", "2147483647"], &archive);
+    archive
+}
+
+/// Writes the image `name` with the contents of `files` as an `archive` in Docker's format.
+pub fn pack_image(name: &str, files: &Path, entry_point: &[&str], archive: &Path) {
     let work = tempfile::tempdir().expect("a directory");
     let write =
         |name: &str, text: &str| std::fs::write(work.path().join(name), text).expect("written");
-    let tar = |archive: &Path, names: &[&str]| {
-        let status = Command::new("tar")
-            .arg("-cf")
-            .arg(archive)
-            .args(names)
-            .current_dir(work.path())
-            .status();
-        assert!(status.expect("tar runs").success());
+    let tar = |archive: &Path, directory: &Path, names: &[&str]| {
+        let mut tar = Command::new("tar");
+        assert!(
+            tar.arg("-cf")
+                .arg(archive)
+                .args(names)
+                .current_dir(directory)
+                .status()
+                .expect("tar runs")
+                .success()
+        );
     };
-    std::fs::copy(tree.join("bin/busybox"), work.path().join("busybox"))
-        .expect("the tree has busybox-static");
-    write("index.html", "served\n");
     let layer = work.path().join("layer.tar");
-    tar(&layer, &["busybox", "index.html"]);
+    std::fs::set_permissions(files, std::fs::Permissions::from_mode(0o755)).expect("a mode");
+    tar(&layer, files, &["."]);
     let digest = hex::encode(Sha256::digest(std::fs::read(&layer).expect("the layer")));
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let config = json!({
         "architecture": architecture,
         "os": "linux",
-        "config": { "Entrypoint": ["/busybox", "sleep", "2147483647"] },
+        "config": { "Entrypoint": entry_point, "Env": ["PATH=/bin"] },
         "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{digest}")] },
     });
     write("config.json", &config.to_string());
-    write(
-        "manifest.json",
-        &json!([{ "Config": "config.json", "RepoTags": [IMAGE], "Layers": ["layer.tar"] }])
-            .to_string(),
-    );
-    let archive = directory.join("busybox.tar");
-    tar(&archive, &["manifest.json", "config.json", "layer.tar"]);
-    archive
+    let manifest =
+        json!([{ "Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"] }]);
+    write("manifest.json", &manifest.to_string());
+    tar(archive, work.path(), &["manifest.json", "config.json", "layer.tar"]);
 }

@@ -20,6 +20,7 @@ pub mod drill;
 pub mod etcd;
 pub mod k3s;
 pub mod k3s_lifecycle;
+pub mod kubernetes;
 pub mod member;
 pub mod namespace;
 pub mod prerequisites;

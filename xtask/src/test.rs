@@ -16,6 +16,9 @@ const DEFAULTS: [(&str, &str); 3] = [
     ("K3SUP_TEST_TROUBLE_SECONDS", "120"),
 ];
 
+/// The module of the tests on real hosts that run pods.
+const KUBERNETES_TESTS: &str = "built_in_kubernetes::";
+
 /// Installs the tools and runs all tests.
 pub(crate) fn install_tools_and_run(sh: &Shell) -> Result<()> {
     ensure!(process::is_root(sh)?, "the full test suite needs root; `cargo test` does not");
@@ -34,7 +37,12 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     let hosts = cargo_test()
         .env("K3SUP_TEST_HOSTS", tools::host_image::install_default(sh)?)
         .args(["--test", "hosts", "--", "--include-ignored", "--skip", "manual_"])
-        .arg("--test-threads=1");
+        .args(["--skip", KUBERNETES_TESTS, "--test-threads=1"]);
+    // A Kubernetes cluster needs all processors of a small machine, so these tests run alone.
+    let kubernetes = cargo_test()
+        .env("K3SUP_TEST_HOSTS", tools::kubernetes::install_hosts(sh)?)
+        .args(["--test", "hosts", "--", "--include-ignored", "--skip", "manual_"])
+        .args([KUBERNETES_TESTS, "--test-threads=1"]);
     let hosts = Job::spawn(sh, "hosts", hosts)?;
     // `--tests` leaves out doc tests, where `ignore` marks code that is not meant to compile.
     let ignored = cargo_test().args(["--tests", "--", "--ignored", "--skip", "manual_"]);
@@ -42,5 +50,6 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
         step("quick tests", || Ok(cargo_test().run()?)),
         step("slow tests and tests with external tools", || Ok(ignored.run()?)),
         step("tests on real hosts", || hosts.wait()),
+        step("tests of Kubernetes on real hosts", || Ok(kubernetes.run()?)),
     ])
 }

@@ -9,6 +9,7 @@ pub(crate) mod conda;
 pub(crate) mod etcd;
 mod etcd_client;
 pub(crate) mod host_image;
+pub(crate) mod kubernetes;
 pub(crate) mod python;
 
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ use crate::workspace::target_dir;
 type Installer = fn(&Shell) -> Result<Option<PathBuf>>;
 
 /// The tools of the full test suite.
-const TEST_TOOLS: [(&str, Installer); 10] = [
+const TEST_TOOLS: [(&str, Installer); 12] = [
     ("etcd-tools", |sh| etcd::install(sh).map(|clients| Some(clients.into()))),
     ("s3", |sh| s3_servers(sh).map(Some)),
     ("ssh-tools", |sh| ssh_tools(sh).map(|()| None)),
@@ -35,6 +36,8 @@ const TEST_TOOLS: [(&str, Installer); 10] = [
     ("ansible", |sh| ansible(sh).map(Some)),
     ("hosts", |sh| host_image::install_default(sh).map(Some)),
     ("etcd-client", |sh| etcd_client::install(sh).map(Some)),
+    ("kubernetes", |sh| kubernetes::install(sh).map(Some)),
+    ("kubernetes-hosts", |sh| kubernetes::install_hosts(sh).map(Some)),
 ];
 
 /// The tools that only benchmarks need.

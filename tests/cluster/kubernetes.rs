@@ -1,0 +1,139 @@
+//! Kubernetes on the built-in node, in the lab: the control plane without pods.
+
+use crate::support::kubernetes::{self, OLDER_VERSION, VERSION, kubectl, try_kubectl};
+use crate::support::store::Store;
+use crate::support::{Lab, wait_for};
+
+const SETTINGS: &str =
+    "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings}\ndata: {site: '{{ site }}'}\n";
+const PASSWORD: &str =
+    "apiVersion: v1\nkind: Secret\nmetadata: {name: login}\nstringData: {password: hunter2}\n";
+
+fn write(lab: &Lab, name: &str, text: &str) {
+    let path = lab.dir.path().join(name);
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::write(path, text).unwrap();
+}
+
+#[test]
+fn bad_input_is_refused_before_anything_is_installed() {
+    let lab = Lab::new(1, 0);
+    let refused = |variables: &[&str], expected: &str| {
+        let arguments: Vec<&str> = variables.iter().flat_map(|variable| ["-e", variable]).collect();
+        let output = lab.refused("up", &arguments, 5);
+        assert!(output.contains(expected), "{output}");
+        assert!(!lab.host_dir("server1").join("etc/k3sup").exists());
+    };
+    refused(&["kubernetes_version=1.34"], "is not a Kubernetes release such as `v1.34.3`");
+    lab.add_vars("    kubernetes_version: v1.34.3\n    kubernetes_bin_dir: bin\n");
+    refused(&["node_labels=a/b/c=d"], "has an invalid key");
+    refused(&[], "bin/kube-apiserver (`kubernetes_bin_dir`): No such file");
+    for program in ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] {
+        write(&lab, &format!("bin/{program}"), "");
+    }
+    write(&lab, "bad.yaml", &format!("{PASSWORD}---\nkind: Service\n"));
+    refused(&["manifests=bad.yaml"], "bad.yaml:6:1");
+    refused(&["manifests=missing.yaml"], "missing.yaml is neither next to the inventory");
+    refused(&[r#"{"files": [{"dest": "/etc/a"}]}"#], "needs either `src` or `content`");
+    refused(&[r#"{"config": {"service-cidr": "10.42.0.0/24"}}"#], "overlap");
+    write(&lab, "bin/kube-scheduler.sha256", "00\n");
+    refused(&[], "but its .sha256 file says 00");
+}
+
+#[test]
+fn files_and_hooks_work_without_kubernetes() {
+    let lab = Lab::new(1, 0);
+    let log = lab.dir.path().join("hooks.log");
+    let hook = |name: &str| format!("'echo {name} $K3SUP_NODE >>{}'", log.display());
+    lab.add_vars(&format!(
+        "    site: one\n    files: [{{src: policy.j2, dest: /etc/app/policy}}]\n    \
+         hooks: {{before: {}, after: {}, run_on: control}}\n",
+        hook("before"),
+        hook("after")
+    ));
+    write(&lab, "policy.j2", "site {{ site }}\n");
+    lab.up(&[]);
+    let policy =
+        || std::fs::read_to_string(lab.host_dir("server1").join("etc/app/policy")).unwrap();
+    assert_eq!((policy().as_str(), log.exists()), ("site one\n", false));
+    assert!(lab.up(&[]).contains("nothing to change"));
+    assert!(lab.up(&["-e", "site=two"]).contains("Restart"));
+    assert_eq!(policy(), "site two\n");
+    assert_eq!(std::fs::read_to_string(&log).unwrap(), "before server1\nafter server1\n");
+    let output = lab.operate(&["restart", "-e", r#"{"hooks": {"before": "false"}}"#]);
+    assert!(
+        !output.status.success()
+            && !String::from_utf8_lossy(&output.stdout).contains("Restart the service")
+    );
+}
+
+/// The steps share one control plane, which takes long to start.
+#[test]
+#[ignore = "needs Kubernetes: run `cargo xtask tools kubernetes`"]
+fn a_running_store_becomes_a_control_plane_that_the_inventory_owns() {
+    let lab = Lab::new(1, 1);
+    lab.up(&[]);
+    Store::of(&lab, &[1]).put("/earlier", "data").unwrap();
+    lab.add_vars(&format!(
+        "{}    manifests: [manifests]\n    site: one\n",
+        kubernetes::variables(OLDER_VERSION)
+    ));
+    write(&lab, "manifests/settings.yaml", SETTINGS);
+    write(&lab, "manifests/login.yaml", PASSWORD);
+    let check = lab.up(&["--check", "--diff"]);
+    assert!(check.contains("site: one") && !check.contains("hunter2"), "{check}");
+    assert!(lab.up(&[]).contains("pods need real hosts"));
+    assert!(lab.up(&[]).contains("nothing to change"));
+    let stored = |key: &str| lab.operate_ok(&["etcdctl", "get", key]);
+    assert!(stored("/earlier").contains("data"));
+    assert!(
+        stored("/registry/secrets/default/login").contains("k8s:enc:"),
+        "Secrets are encrypted"
+    );
+    assert_eq!(try_kubectl(&lab, "auth can-i get secrets --as nobody").stdout, b"no\n");
+
+    manifests_follow_the_inventory(&lab);
+    lab.operate_ok(&["certificate", "rotate"]);
+    assert_eq!(kubectl(&lab, "get secret login -o jsonpath={.data.password}"), "aHVudGVyMg==");
+    assert!(
+        lab.refused("up", &["-e", "kubernetes_version="], 5)
+            .contains("only `k3sup-rs reset` removes Kubernetes")
+    );
+    upgrade_refuses_an_api_in_use(&lab);
+}
+
+fn manifests_follow_the_inventory(lab: &Lab) {
+    kubectl(lab, "create configmap foreign");
+    lab.up(&["-e", "site=two"]);
+    assert_eq!(kubectl(lab, "get configmap settings -o jsonpath={.data.site}"), "two");
+    write(lab, "manifests/settings.yaml", &SETTINGS.replace("data:", "date:"));
+    let output = lab.operate(&["up"]);
+    let text = crate::support::shown(&output);
+    assert!(
+        !output.status.success() && text.contains("settings.yaml:1:1") && text.contains(".date"),
+        "{text}"
+    );
+    std::fs::remove_file(lab.dir.path().join("manifests/settings.yaml")).unwrap();
+    lab.up(&[]);
+    let names = kubectl(lab, "get configmaps -o name");
+    assert!(names.contains("foreign") && !names.contains("settings"), "{names}");
+}
+
+fn upgrade_refuses_an_api_in_use(lab: &Lab) {
+    let enable = r#"{"config": {"kube-apiserver-arg": ["runtime-config=admissionregistration.k8s.io/v1beta1=true"]}}"#;
+    lab.up(&["-e", enable]);
+    kubectl(
+        lab,
+        "get --raw /apis/admissionregistration.k8s.io/v1beta1/validatingadmissionpolicies",
+    );
+    let programs = kubernetes::programs(VERSION);
+    let upgrade = ["--to", programs.to_str().unwrap()];
+    let output = lab.refused("upgrade", &upgrade, 6);
+    assert!(output.contains("validatingadmissionpolicies"), "{output}");
+    // The restart makes the API server forget the request.
+    lab.up(&[]);
+    lab.operate_ok(&[&["upgrade"], &upgrade[..]].concat());
+    wait_for("the new version", || {
+        kubectl(lab, "get --raw /version").contains(VERSION).then_some(())
+    });
+}

@@ -1,0 +1,190 @@
+//! The life of a Kubernetes cluster on the built-in node, with an application that must keep serving.
+
+mod cluster;
+
+use serde_json::Value as Json;
+
+use self::cluster::{Cluster, HOSTS, SINGLE, WEB, application};
+use crate::pods::IMAGE;
+use crate::support::kubernetes::{self, OLDER_VERSION, VERSION};
+use crate::support::wait_for;
+
+const KUBELET_VERSIONS: &str = "get nodes -o jsonpath={..kubeletVersion}";
+
+/// The steps share one cluster, which takes minutes to create.
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
+fn applications_keep_serving_through_the_life_of_a_cluster() {
+    let mut cluster = Cluster::boot(OLDER_VERSION);
+    comes_up(&mut cluster);
+    cluster.start_clients();
+    labels_change_without_a_restart(&mut cluster);
+    restart_leaves_the_pods_running(&mut cluster);
+    a_blocked_drain_is_predicted_and_undone(&mut cluster);
+    cluster.ok("reboot", &["--all", "--yes"]);
+    cluster.assert_no_call_failed("reboot");
+    upgrades(&mut cluster);
+    cluster.stop_clients();
+    a_power_cut_does_what_doctor_predicted(&mut cluster);
+    replaces_the_server(&mut cluster);
+    restores(&mut cluster);
+    reset_ends_the_pods(&mut cluster);
+}
+
+fn comes_up(cluster: &mut Cluster) {
+    cluster.ok("up", &["--yes"]);
+    let nodes = cluster.kubectl("get nodes --no-headers");
+    assert_eq!(
+        (nodes.matches(" Ready ").count(), nodes.matches("control-plane,etcd").count()),
+        (4, 3),
+        "{nodes}"
+    );
+    cluster.wait_for_replicas("web", "3");
+    cluster.wait_for_replicas("coredns -n kube-system", "2");
+    assert_eq!(cluster.kubectl("exec deployment/web -- /busybox cat /index.html"), "served\n");
+    assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
+}
+
+fn node_process(cluster: &Cluster) -> String {
+    cluster.fleet.on("agent1", "systemctl show --property=MainPID k3sup-agent")
+}
+
+fn labels_change_without_a_restart(cluster: &mut Cluster) {
+    let process = node_process(cluster);
+    let labels = |cluster: &Cluster| {
+        cluster.kubectl("get node agent1 -o jsonpath={.metadata.labels}{.spec.taints}")
+    };
+    cluster.kubectl("label node agent1 foreign=kept");
+    let variables = "{node_labels: {node-role.kubernetes.io/worker: 'true'}, node_taints: ['slow:PreferNoSchedule']}";
+    cluster.fleet.vars.insert("agents", variables.to_owned());
+    assert!(cluster.ok("up", &["--check", "--diff"]).contains("+taint slow:PreferNoSchedule"));
+    assert!(!labels(cluster).contains("slow"));
+    cluster.ok("up", &["--yes"]);
+    assert!(labels(cluster).contains("/worker") && labels(cluster).contains("slow"));
+    cluster.fleet.vars.remove("agents");
+    cluster.ok("up", &["--yes"]);
+    let labels = labels(cluster);
+    assert!(
+        labels.contains("foreign") && !labels.contains("/worker") && !labels.contains("slow"),
+        "{labels}"
+    );
+    assert_eq!(node_process(cluster), process);
+}
+
+fn restart_leaves_the_pods_running(cluster: &mut Cluster) {
+    let containers = "get pods -l app=web -o jsonpath={..containerID}";
+    let (before, process) = (cluster.kubectl(containers), node_process(cluster));
+    cluster.ok("restart", &["--yes"]);
+    assert_eq!(cluster.kubectl(containers), before);
+    assert_ne!(node_process(cluster), process);
+    cluster.assert_no_call_failed("restart");
+}
+
+fn a_blocked_drain_is_predicted_and_undone(cluster: &mut Cluster) {
+    let boot =
+        |cluster: &Cluster| cluster.fleet.on("server3", "cat /proc/sys/kernel/random/boot_id");
+    let before = boot(cluster);
+    let on_server3 = r#"'{"spec":{"nodeName":"server3","terminationGracePeriodSeconds":1}}'"#;
+    cluster.kubectl(&format!("run lone --image={IMAGE} --overrides={on_server3}"));
+    cluster.kubectl("create poddisruptionbudget strict --selector=run=lone --min-available=1");
+    cluster.wait_for_output("get pdb strict -o jsonpath={.status.currentHealthy}", "1");
+    let reboot = ["--all", "--yes", "--limit", "server3"];
+    let check = cluster.ok("reboot", &[&reboot[..], &["--check"]].concat());
+    assert!(check.contains("default/strict") && check.contains("default/lone"), "{check}");
+
+    let blocked = ["--drain-force", "--drain-timeout", "3s", "--drain-selector", "run=lone"];
+    let (code, output) = cluster.run("reboot", &[&reboot[..], &blocked].concat());
+    assert!(code != Some(0) && output.contains("the host was not rebooted"), "{output}");
+    assert_eq!(cluster.kubectl("get node server3 -o jsonpath={.spec.unschedulable}"), "");
+    assert_eq!(boot(cluster), before);
+    cluster.kubectl("delete pod/lone pdb/strict");
+}
+
+fn upgrades(cluster: &mut Cluster) {
+    let programs = kubernetes::programs(VERSION);
+    cluster.ok("upgrade", &["--to", programs.to_str().unwrap(), "--yes"]);
+    cluster.assert_no_call_failed("upgrade");
+    assert_eq!(cluster.kubectl(KUBELET_VERSIONS), [VERSION; 4].join(" "));
+    assert!(cluster.ok("snapshot", &["list"]).contains("pre-upgrade"));
+    let (code, output) = cluster.run("up", &["--yes"]);
+    assert!(code != Some(0) && output.contains("downgrades are not supported"), "{output}");
+    let common = &mut cluster.fleet.common;
+    *common =
+        common.replace(&kubernetes::variables(OLDER_VERSION), &kubernetes::variables(VERSION));
+}
+
+fn a_power_cut_does_what_doctor_predicted(cluster: &mut Cluster) {
+    std::fs::write(cluster.file("single.json"), application("single", SINGLE, 1).to_string())
+        .unwrap();
+    cluster.kubectl("apply -f single.json");
+    wait_for("the single replica", || cluster.is_serving("agent1", SINGLE).then_some(()));
+    let inventory = cluster.fleet.inventory();
+    let report = cluster.fleet.run(&["doctor", "-i", &inventory, "--output", "json"]).stdout;
+    let report: Json = serde_json::from_slice(&report).unwrap();
+    let problems = |check: &str| -> Vec<(&str, &str)> {
+        let findings = report["findings"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|finding| finding["check"] == check);
+        assert_ne!(findings.clone().count(), 0, "no {check} in {report:#}");
+        let problems = findings.filter(|finding| finding["severity"] != "ok");
+        problems
+            .map(|finding| {
+                (finding["host"].as_str().unwrap_or(""), finding["message"].as_str().unwrap())
+            })
+            .collect()
+    };
+    assert_eq!((problems("pod-network"), problems("dns")), (vec![], vec![]));
+    let prediction = "if this node dies, these Services lose their last ready pod: default/single";
+    assert_eq!(problems("workloads"), [("server3", prediction)]);
+
+    cluster.fleet.switch_off("server3");
+    assert!(!cluster.is_serving("agent1", SINGLE));
+    cluster.wait_for_output(
+        "get node server3 -o jsonpath={.status.conditions[?(@.type==\\'Ready\\')].status}",
+        "Unknown",
+    );
+    for address in [WEB, SINGLE] {
+        wait_for("the Service to recover", || cluster.is_serving("agent1", address).then_some(()));
+    }
+    cluster.wait_for_replicas("web", "3");
+    cluster.kubectl("delete -f single.json --wait=false");
+}
+
+fn replaces_the_server(cluster: &mut Cluster) {
+    let node_uid = "get node server3 -o jsonpath={.metadata.uid}";
+    let (before, process) = (cluster.kubectl(node_uid), node_process(cluster));
+    cluster.fleet.switch_on("server3");
+    cluster.ok("replace", &["server3", "--yes", "--force"]);
+    assert_ne!(cluster.kubectl(node_uid), before);
+    assert_eq!(cluster.kubectl("get nodes --no-headers").matches(" Ready ").count(), 4);
+    assert_eq!(node_process(cluster), process);
+    wait_for("pods to be reachable", || cluster.is_serving("server3", WEB).then_some(()));
+}
+
+fn restores(cluster: &mut Cluster) {
+    cluster.kubectl("create secret generic kept --from-literal=key=value");
+    cluster.ok("snapshot", &["save", "--name", "known"]);
+    cluster.kubectl("delete secret kept");
+    let create = "create configmap late -o jsonpath={.metadata.resourceVersion}";
+    let lost: u64 = cluster.kubectl(create).parse().unwrap();
+    cluster.ok("restore", &["--snapshot", "latest", "--yes"]);
+    assert_eq!(cluster.kubectl("get secret kept -o jsonpath={.data.key}"), "dmFsdWU=");
+    assert!(
+        cluster.kubectl(create).parse::<u64>().unwrap() > lost + 1_000_000,
+        "the revision is bumped"
+    );
+    for (host, ..) in HOSTS {
+        wait_for("the Service to serve", || cluster.is_serving(host, WEB).then_some(()));
+    }
+}
+
+fn reset_ends_the_pods(cluster: &mut Cluster) {
+    cluster.ok("reset", &["--yes"]);
+    for (host, ..) in HOSTS {
+        let remains = "pgrep -a '^(httpd|coredns|kube|containerd-shim)'; ip route | grep 10.42; iptables-save | grep KUBE; \
+                       ls /usr/local/lib | grep k3sup; true";
+        assert_eq!(cluster.fleet.on(host, remains), "", "{host}");
+    }
+}

@@ -1,0 +1,48 @@
+//! Upstream Kubernetes for the built-in node, and labs that run its control plane.
+
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+use super::{Lab, prerequisites, shown};
+
+/// The release that the tests run.
+pub const VERSION: &str = "v1.34.3";
+
+/// The release that they upgrade from.
+pub const OLDER_VERSION: &str = "v1.33.4";
+
+/// Returns the directory with the programs of a release, or of `coredns`.
+#[track_caller]
+pub fn programs(release: &str) -> PathBuf {
+    let releases = prerequisites::tool("K3SUP_TEST_KUBERNETES", "kubernetes");
+    releases.join(release.trim_start_matches('v')).join("bin")
+}
+
+/// Returns the inventory's lines that select `version`.
+pub fn variables(version: &str) -> String {
+    let dir = programs(version);
+    format!("    kubernetes_version: {version}\n    kubernetes_bin_dir: {}\n", dir.display())
+}
+
+/// Creates a lab whose servers run Kubernetes once it is brought up.
+pub fn lab(servers: usize) -> Lab {
+    let lab = Lab::new(servers, 0);
+    lab.add_vars(&variables(VERSION));
+    lab
+}
+
+/// Runs kubectl with the kubeconfig that `up` has stored.
+pub fn try_kubectl(lab: &Lab, line: &str) -> Output {
+    let mut kubectl = Command::new(programs(VERSION).join("kubectl"));
+    kubectl.arg("--kubeconfig").arg(lab.bundle().join("kubeconfig"));
+    kubectl.arg("--cache-dir").arg(lab.dir.path().join("kubectl"));
+    kubectl.args(shell_words::split(line).expect("balanced quotes")).output().expect("kubectl runs")
+}
+
+/// Runs kubectl, asserts that it succeeds, and returns standard output.
+#[track_caller]
+pub fn kubectl(lab: &Lab, line: &str) -> String {
+    let output = try_kubectl(lab, line);
+    assert!(output.status.success(), "kubectl {line}: {}", shown(&output));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
