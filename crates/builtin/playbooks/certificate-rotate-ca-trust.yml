@@ -13,7 +13,7 @@
           ["{{ layout.binary }}", certificate, rotate-ca, --stage, trust, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
 
 - name: Trust the new CAs on agents
   hosts: agents
@@ -24,4 +24,4 @@
         argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"

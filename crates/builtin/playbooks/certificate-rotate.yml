@@ -11,7 +11,7 @@
         argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
 
 - name: Rotate agent certificates
   hosts: agents
@@ -21,4 +21,4 @@
         argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"

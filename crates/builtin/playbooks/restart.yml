@@ -23,7 +23,7 @@
         state: restarted
     - name: Wait until the node is ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
     - name: Wait until the member has caught up
       member:
         state: caught_up
@@ -45,6 +45,6 @@
         state: restarted
     - name: Wait until the node is ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
     - name: Return the node to service
       import_tasks: maintenance-finish.yml

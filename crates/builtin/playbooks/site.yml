@@ -24,7 +24,7 @@
 # With Kubernetes, it also gets these:
 #   api_servers         the servers whose API worked when the run started
 #   api_host            the server through which to reach the API while this host is maintained
-#   kubernetes_node     releases_dir, runs_pods, nodes_without_pods, cluster_cidr, dns_address and domain
+#   kubernetes_node     releases_dir, runs_pods, nodes_without_pods, start_timeout, cluster_cidr, dns_address and domain
 #   kubernetes_source   the release: version, current (the installed version), programs (name and path on the control
 #                       node) and images
 
@@ -205,7 +205,7 @@
         enabled: true
     - name: Wait until the server is a ready voter
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
     # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
     # a second cluster.
     - name: Write the rejoin configuration
@@ -236,7 +236,7 @@
     - name: Wait until the node is ready again
       listen: restart the node
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
       when: not started.changed
     - name: Return the node to service
       listen: restart the node
@@ -370,7 +370,7 @@
         enabled: true
     - name: Wait until the node is ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
   handlers:
     - name: Schedule a pod check after the restart
       listen: restart the node
@@ -392,7 +392,7 @@
     - name: Wait until the node is ready again
       listen: restart the node
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
       when: not started.changed
     - name: Return the node to service
       listen: restart the node

@@ -11,7 +11,7 @@
         state: started
     - name: Ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
     - name: Votes, and has caught up
       member:
         state: caught_up
@@ -38,7 +38,7 @@
         state: started
     - name: Ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
     - name: Back
       tags: [verify_recovered]
       member:

@@ -9,7 +9,7 @@
         state: started
     - name: Ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
 
 - name: All load balancers run
   hosts: loadbalancers

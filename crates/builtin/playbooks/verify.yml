@@ -12,7 +12,7 @@
         state: started
     - name: Ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
     - name: Votes, and has caught up
       member:
         state: caught_up
@@ -54,7 +54,7 @@
         state: started
     - name: Ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
     - name: Back
       tags: [verify_recovered]
       member:
@@ -89,7 +89,7 @@
         state: started
     - name: Ready
       ready:
-        timeout: 120
+        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
     - name: Back
       tags: [verify_recovered]
       member:

@@ -34,7 +34,7 @@ pub struct Args {
     /// Name of the cluster
     #[arg(long, alias = "cluster-name")]
     name: Option<String>,
-    /// Software to install: K3s, or the built-in node, which does not run Kubernetes
+    /// Software to install: K3s, or the built-in node
     #[arg(long, default_value = "k3s", value_parser = ["k3s", "embedded"])]
     distribution: String,
     /// K3s release to install [default: the latest stable one]

@@ -128,7 +128,7 @@ fn a_power_cut_does_what_doctor_predicted(cluster: &mut Cluster) {
             .iter()
             .filter(|finding| finding["check"] == check);
         assert_ne!(findings.clone().count(), 0, "no {check} in {report:#}");
-        let problems = findings.filter(|finding| finding["severity"] != "ok");
+        let problems = findings.filter(|finding| finding["severity"] != "good");
         problems
             .map(|finding| {
                 (finding["host"].as_str().unwrap_or(""), finding["message"].as_str().unwrap())

@@ -21,6 +21,9 @@ use self::release::{ReleaseResolver, ReleaseSettings};
 
 const VERSION: &str = "kubernetes_version";
 
+/// The time that a node may take to start, which includes importing images on a slow host.
+const START_TIMEOUT_SECONDS: u32 = 300;
+
 /// The labels of a server's Node, from which `kubectl get nodes` shows its roles.
 const SERVER_LABELS: [&str; 2] =
     ["node-role.kubernetes.io/control-plane=true", "node-role.kubernetes.io/etcd=true"];
@@ -141,6 +144,7 @@ pub(crate) async fn prepare(
     for node in &nodes {
         let values = json!({
             "releases_dir": releases_dir(&node.layout),
+            "start_timeout": START_TIMEOUT_SECONDS,
             "runs_pods": node.runs_pods,
             "nodes_without_pods": nodes_without_pods,
             "cluster_cidr": network.map(|network| &network.cluster_cidr),

@@ -241,7 +241,7 @@ const OPERATIONS: &[Variable] = &[
     variable("upgrade_check_apis", Boolean, "Refuse an upgrade that removes an API that is in use")
         .default("`true`").kubernetes(),
     variable("upgrade_timeout", Seconds, "How long an upgraded built-in node may take to start")
-        .default("`120`").embedded(),
+        .default("`120`; with Kubernetes, `300`").embedded(),
 ];
 
 #[rustfmt::skip]
