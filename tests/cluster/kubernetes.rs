@@ -80,7 +80,7 @@ fn a_running_store_becomes_a_control_plane_that_the_inventory_owns() {
     ));
     write(&lab, "manifests/settings.yaml", SETTINGS);
     write(&lab, "manifests/login.yaml", PASSWORD);
-    let check = lab.up(&["--check", "--diff"]);
+    let check = lab.refused("up", &["--check", "--diff"], 7);
     assert!(check.contains("site: one") && !check.contains("hunter2"), "{check}");
     assert!(lab.up(&[]).contains("pods need real hosts"));
     assert!(lab.up(&[]).contains("nothing to change"));

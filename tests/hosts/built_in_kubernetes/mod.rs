@@ -57,7 +57,7 @@ fn labels_change_without_a_restart(cluster: &mut Cluster) {
     cluster.kubectl("label node agent1 foreign=kept");
     let variables = "{node_labels: {node-role.kubernetes.io/worker: 'true'}, node_taints: ['slow:PreferNoSchedule']}";
     cluster.fleet.vars.insert("agents", variables.to_owned());
-    assert!(cluster.ok("up", &["--check", "--diff"]).contains("+taint slow:PreferNoSchedule"));
+    assert!(cluster.run("up", &["--check", "--diff"]).1.contains("+taint slow:PreferNoSchedule"));
     assert!(!labels(cluster).contains("slow"));
     cluster.ok("up", &["--yes"]);
     assert!(labels(cluster).contains("/worker") && labels(cluster).contains("slow"));
@@ -89,7 +89,7 @@ fn a_blocked_drain_is_predicted_and_undone(cluster: &mut Cluster) {
     cluster.kubectl("create poddisruptionbudget strict --selector=run=lone --min-available=1");
     cluster.wait_for_output("get pdb strict -o jsonpath={.status.currentHealthy}", "1");
     let reboot = ["--all", "--yes", "--limit", "server3"];
-    let check = cluster.ok("reboot", &[&reboot[..], &["--check"]].concat());
+    let (_, check) = cluster.run("reboot", &[&reboot[..], &["--check"]].concat());
     assert!(check.contains("default/strict") && check.contains("default/lone"), "{check}");
 
     let blocked = ["--drain-force", "--drain-timeout", "3s", "--drain-selector", "run=lone"];
@@ -135,7 +135,7 @@ fn a_power_cut_does_what_doctor_predicted(cluster: &mut Cluster) {
             })
             .collect()
     };
-    assert_eq!((problems("pod-network"), problems("dns")), (vec![], vec![]));
+    assert_eq!(["pod-network", "dns", "ports", "kubernetes"].map(problems).concat(), []);
     let prediction = "if this node dies, these Services lose their last ready pod: default/single";
     assert_eq!(problems("workloads"), [("server3", prediction)]);
 

@@ -199,8 +199,13 @@ fn ports(
     service: &ServiceFacts,
     host_state: &HostState,
 ) -> Vec<PortObservation> {
+    // The built-in node runs these as processes of their own.
+    let is_component = |port_listener: &PortListener| {
+        let name = port_listener.process.as_deref();
+        location.k3s.is_none() && matches!(name, Some("kubelet" | "kube-apiserver"))
+    };
     let is_node_process = |port_listener: &PortListener| match (port_listener.pid, service.pid) {
-        (Some(pid), Some(is_node_process)) => pid == is_node_process,
+        (Some(pid), Some(node_pid)) => pid == node_pid || is_component(port_listener),
         // If the listener cannot be identified, assume that it is the node, provided that it is
         // running.
         _ => service.active || service.starting,
@@ -242,6 +247,7 @@ mod tests {
             port: 6443,
             listeners: vec![("10.0.0.1".to_owned(), 2380)],
             k3s: None,
+            kubernetes: None,
         }
     }
 
