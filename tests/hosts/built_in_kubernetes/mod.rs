@@ -1,5 +1,6 @@
 //! The life of a Kubernetes cluster on the built-in node, with an application that must keep serving.
 
+mod benchmark;
 mod cluster;
 
 use serde_json::Value as Json;
