@@ -33,9 +33,9 @@ impl DrainArgs {
         ];
         let given =
             variables.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-        let given = Some(Map::from_iter(given)).filter(|given| !given.is_empty());
+        let given = Some(given.collect::<Map<_, _>>()).filter(|given| !given.is_empty());
         context.with_options(|options| {
-            options.extra_vars.extend(given.map(|given| Json::Object(given).to_string()))
+            options.extra_vars.extend(given.map(|given| Json::Object(given).to_string()));
         })
     }
 }

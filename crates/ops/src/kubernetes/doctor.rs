@@ -33,7 +33,7 @@ pub(crate) async fn examine(inventory: &Inventory, connector: &InventoryConnecto
         match network_test::run(&client, &image, &nodes).await {
             Ok(results) => facts.network = results,
             Err(error) => {
-                findings.push(workloads::unreadable(Check::PodNetwork, &error.to_string()))
+                findings.push(workloads::unreadable(Check::PodNetwork, &error.to_string()));
             }
         }
     }

@@ -29,7 +29,7 @@ pub(crate) async fn check(
         match used {
             Ok(used) => apis.extend(used),
             Err(reason) => {
-                context.warning(&format!("warning: cannot check for removed APIs: {reason}"))
+                context.warning(&format!("warning: cannot check for removed APIs: {reason}"));
             }
         }
     }

@@ -168,7 +168,7 @@ impl Component {
                 }
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 }
 
