@@ -41,8 +41,10 @@ const TEST_TOOLS: [(&str, Installer); 12] = [
 ];
 
 /// The tools that only benchmarks need.
-const BENCHMARK_TOOLS: [(&str, Installer); 1] =
-    [("ansible-bench", |sh| ansible_benchmark(sh).map(Some))];
+const BENCHMARK_TOOLS: [(&str, Installer); 2] = [
+    ("ansible-bench", |sh| ansible_benchmark(sh).map(Some)),
+    ("etcd-bench", |sh| etcd::install_newest(sh).map(Some)),
+];
 
 /// The release of Ansible that the tests and benchmarks compare with.
 const ANSIBLE_CORE: &str = "ansible-core==2.19.15";
