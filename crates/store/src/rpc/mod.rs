@@ -36,6 +36,7 @@ mod pings;
 mod server;
 mod session;
 mod watch;
+mod write_batching;
 
 pub use caller::{LoginSettings, TokenProvider};
 pub use gateway::HttpAccess;

@@ -44,6 +44,7 @@ use super::pb::grpc::health::v1::health_server::HealthServer;
 use super::pb::{etcdserverpb as pb, v3electionpb, v3lockpb};
 use super::ping_limited_stream::PingLimitedStream;
 use super::watch::{self, WatchService};
+use super::write_batching::batch_writes;
 
 /// The timeout for a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -219,17 +220,20 @@ where
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .keep_alive_interval(limits.keepalive_interval)
         .keep_alive_timeout(limits.keepalive_timeout);
+    let (stream, batcher) = batch_writes(stream);
     let stream = TokioIo::new(PingLimitedStream::new(stream, limits.ping_interval));
     let mut connection =
         std::pin::pin!(builder.serve_connection_with_upgrades(stream, api).into_owned());
-    let result = tokio::select! {
-        result = connection.as_mut() => result,
-        () = shutdown.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            timeout(STOP_GRACE, connection).await.unwrap_or(Ok(()))
+    let serving = async {
+        tokio::select! {
+            result = connection.as_mut() => result,
+            () = shutdown.cancelled() => {
+                connection.as_mut().graceful_shutdown();
+                timeout(STOP_GRACE, connection).await.unwrap_or(Ok(()))
+            }
         }
     };
-    if let Err(error) = result {
+    if let Err(error) = batcher.drive(serving).await.unwrap_or_else(|error| Err(error.into())) {
         tracing::debug!(error, "a client connection failed");
     }
 }

@@ -324,7 +324,7 @@ impl Dialer {
         };
         let result = tokio::select! {
             result = read(reader, &pending, on_frame, on_ping) => result,
-            result = write(writer, first, calls, &pending, |n| traffic.sent(self.target, n)) => result,
+            result = write(writer, self.lane, first, calls, &pending, |n| traffic.sent(self.target, n)) => result,
             () = wait_for_silence(|| elapsed().saturating_sub(last_received_ms.load(Ordering::Relaxed))) => {
                 Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"))
             }
@@ -388,6 +388,7 @@ async fn read(
 
 async fn write(
     writer: impl AsyncWrite + Unpin,
+    lane: Lane,
     first: QueuedCall,
     calls: &mut mpsc::UnboundedReceiver<QueuedCall>,
     pending: &PendingCalls,
@@ -414,6 +415,11 @@ async fn write(
         let Some(call) = next.take() else { return Ok(()) };
         pending.response_senders.lock().insert(call.id, call.response_sender);
         outbox.push(&call.frame).await?;
+        if lane == Lane::Client && calls.is_empty() {
+            // Each request wakes this task ahead of the other ready ones. Let them queue their
+            // requests too, so that all share one write.
+            tokio::task::yield_now().await;
+        }
         next = calls.try_recv().ok();
         if next.is_none() || outbox.is_full() {
             on_sent(outbox.flush().await?);
