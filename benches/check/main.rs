@@ -19,17 +19,18 @@
     reason = "benchmarks fail by panicking, and print their results"
 )]
 
-#[allow(dead_code, reason = "this benchmark needs only a single member")]
 #[path = "../store/cluster.rs"]
 mod cluster;
+#[allow(dead_code, reason = "this benchmark needs only the service")]
+#[path = "../store/no_op.rs"]
+mod no_op;
 
 use std::net::TcpStream;
 use std::process::Command;
 
 use cluster::{ETCDCTL_DEFAULT, wait};
-use futures::stream::Empty;
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
-use tonic::{Request, Response, Status};
+use no_op::NoOpKv;
 
 fn main() {
     // Cargo adds `--bench`.
@@ -76,48 +77,4 @@ fn check_perf() -> u64 {
         .nth(1)
         .and_then(|rest| rest.split_whitespace().find_map(|word| word.parse().ok()));
     rate.expect("a throughput")
-}
-
-/// A KV service that responds immediately and stores nothing.
-struct NoOpKv;
-
-type Answer<T> = Result<Response<T>, Status>;
-
-/// Returns an empty response.
-fn empty<T: Default>() -> Response<T> {
-    Response::new(T::default())
-}
-
-#[tonic::async_trait]
-impl pb::kv_server::Kv for NoOpKv {
-    async fn range(&self, _: Request<pb::RangeRequest>) -> Answer<pb::RangeResponse> {
-        Ok(empty())
-    }
-
-    type RangeStreamStream = Empty<Result<pb::RangeStreamResponse, Status>>;
-
-    async fn range_stream(&self, _: Request<pb::RangeRequest>) -> Answer<Self::RangeStreamStream> {
-        Ok(Response::new(futures::stream::empty()))
-    }
-
-    async fn put(&self, _: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {
-        // The client requires a header.
-        let header = Some(pb::ResponseHeader::default());
-        Ok(Response::new(pb::PutResponse { header, prev_kv: None }))
-    }
-
-    async fn delete_range(
-        &self,
-        _: Request<pb::DeleteRangeRequest>,
-    ) -> Answer<pb::DeleteRangeResponse> {
-        Ok(empty())
-    }
-
-    async fn txn(&self, _: Request<pb::TxnRequest>) -> Answer<pb::TxnResponse> {
-        Ok(empty())
-    }
-
-    async fn compact(&self, _: Request<pb::CompactionRequest>) -> Answer<pb::CompactionResponse> {
-        Ok(empty())
-    }
 }

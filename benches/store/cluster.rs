@@ -1,5 +1,7 @@
-//! The clusters to measure: the built-in node and etcd, on loopback addresses and the same disk,
-//! both with mutual TLS for clients and peers. Each is killed when dropped.
+//! The clusters to measure: ours, etcd and no-op servers, on loopback addresses and the same disk.
+//! Each is killed when dropped.
+
+#![allow(dead_code, reason = "each benchmark uses only part of this module")]
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -10,51 +12,110 @@ use k3sup_rs::pki::{Authority, CertificatePurpose, LeafSpec};
 use k3sup_rs::rpc::client::TlsFiles;
 
 /// The default client address of etcdctl and etcd.
-#[allow(dead_code, reason = "only one benchmark uses etcdctl")]
 pub(crate) const ETCDCTL_DEFAULT: &str = "127.0.0.1:2379";
+
+/// The first argument that makes the `store` benchmark run as a no-op server.
+pub(crate) const NO_OP_COMMAND: &str = "no-op-server";
+
+/// The protection of client and peer connections.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transport {
+    Plain,
+    MutualTls,
+}
+
+impl Transport {
+    fn scheme(self) -> &'static str {
+        match self {
+            Self::Plain => "http",
+            Self::MutualTls => "https",
+        }
+    }
+}
 
 /// A running cluster.
 pub(crate) struct Cluster {
-    members: Vec<Member>,
+    members: Vec<Process>,
     pub(crate) endpoints: Vec<String>,
+    /// The client certificate, which `http` endpoints do not use.
     pub(crate) tls: TlsFiles,
     /// Holds the data; removed when dropped.
     dir: tempfile::TempDir,
 }
 
-/// A member's process, and the command that restarts it.
-struct Member {
+/// A server's process, and the command that restarts it. It is killed when dropped.
+pub(crate) struct Process {
     command: Command,
     log: PathBuf,
     child: Child,
 }
 
-impl Member {
-    fn start(mut command: Command, log: &Path) -> Self {
+impl Process {
+    /// Starts `command` with its output appended to `log`.
+    pub(crate) fn start(mut command: Command, log: &Path) -> Self {
         let child = spawn(&mut command, log);
         Self { command, log: log.to_owned(), child }
+    }
+
+    /// Returns the CPU time used so far.
+    pub(crate) fn cpu(&self) -> Duration {
+        cpu(self.child.id())
+    }
+
+    /// Returns the resident memory in MiB.
+    pub(crate) fn rss_mib(&self) -> f64 {
+        status_kib(self.child.id(), "VmRSS:") / 1024.0
+    }
+
+    /// Returns the peak resident memory in MiB.
+    pub(crate) fn peak_mib(&self) -> f64 {
+        status_kib(self.child.id(), "VmHWM:") / 1024.0
+    }
+
+    /// Panics with the process's output if it has exited.
+    pub(crate) fn assert_running(&mut self) {
+        if let Some(status) = self.child.try_wait().expect("its status") {
+            let output = std::fs::read_to_string(&self.log).unwrap_or_default();
+            panic!("{} ended with {status}:\n{output}", self.command.get_program().display());
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
 impl Cluster {
+    /// Creates a cluster without members, with `count` endpoints in `127.76.<subnet>.0/24`.
+    fn empty(subnet: u8, count: usize, transport: Transport) -> Self {
+        let dir = directory();
+        let hosts: Vec<_> = (1..=count).map(|n| format!("127.76.{subnet}.1{n}")).collect();
+        let url = |host| format!("{}://{host}:2379", transport.scheme());
+        let endpoints = hosts.iter().map(url).collect();
+        Self { members: Vec::new(), endpoints, tls: certificate(dir.path(), hosts), dir }
+    }
+
     /// Resident memory of all members, in MiB.
-    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn rss_mib(&self) -> f64 {
-        self.status_mib("VmRSS:")
+        self.members.iter().map(Process::rss_mib).sum()
     }
 
     /// Returns the sum of the members' peak resident memory, in MiB.
-    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn peak_mib(&self) -> f64 {
-        self.status_mib("VmHWM:")
+        self.members.iter().map(Process::peak_mib).sum()
     }
 
-    fn status_mib(&self, name: &str) -> f64 {
-        self.members.iter().map(|member| status_kib(member.child.id(), name)).sum::<f64>() / 1024.0
+    /// Rotates the members and their endpoints so that the one at index `at` comes first.
+    pub(crate) fn move_to_front(&mut self, at: usize) {
+        self.members.rotate_left(at);
+        self.endpoints.rotate_left(at);
     }
 
     /// Kills the member with this endpoint index.
-    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn kill(&mut self, at: usize) {
         let member = &mut self.members[at].child;
         member.kill().expect("killed");
@@ -62,25 +123,21 @@ impl Cluster {
     }
 
     /// CPU time of all members so far.
-    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn cpu(&self) -> Duration {
-        self.members.iter().map(|member| cpu(member.child.id())).sum()
+        self.members.iter().map(Process::cpu).sum()
     }
 
     /// Returns the total bytes that the members have written to disk.
-    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn written(&self) -> u64 {
         self.members.iter().map(|member| written(member.child.id())).sum()
     }
 
     /// Returns the disk space allocated to the members' files, in bytes.
-    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn files_bytes(&self) -> u64 {
         blocks(self.dir.path())
     }
 
     /// Stops all members with SIGTERM, as `systemctl stop` does.
-    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn stop(&mut self) {
         for member in &self.members {
             let pid = rustix::process::Pid::from_child(&member.child);
@@ -91,31 +148,33 @@ impl Cluster {
         }
     }
 
-    /// Restarts all members with their existing data, and waits until they listen.
-    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
+    /// Restarts the stopped or killed members with their data, and waits until they listen.
     pub(crate) fn start(&mut self) {
         for member in &mut self.members {
-            member.child = spawn(&mut member.command, &member.log);
+            if member.child.try_wait().expect("its status").is_some() {
+                member.child = spawn(&mut member.command, &member.log);
+            }
         }
-        for endpoint in &self.endpoints {
-            let address = endpoint.trim_start_matches("https://");
-            wait("a member to listen", || TcpStream::connect(address).is_ok());
+        self.wait_until_listening();
+    }
+
+    fn wait_until_listening(&mut self) {
+        for (member, endpoint) in self.members.iter_mut().zip(&self.endpoints) {
+            wait("a member to listen", || {
+                member.assert_running();
+                TcpStream::connect(address(endpoint)).is_ok()
+            });
         }
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for Member { child, .. } in &mut self.members {
-            // The process may have exited already.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
+/// Returns the `host:port` of an endpoint.
+pub(crate) fn address(endpoint: &str) -> &str {
+    endpoint.split_once("://").expect("a URL").1
 }
 
 /// CPU time that a process has used, user and system.
-fn cpu(pid: u32) -> Duration {
+pub(crate) fn cpu(pid: u32) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields: Vec<&str> =
         stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
@@ -152,7 +211,7 @@ fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in(base).expect("a directory for the data")
 }
 
-/// Starts `count` members of the built-in node.
+/// Starts `count` members of the built-in node, which always uses mutual TLS.
 pub(crate) fn ours(count: usize) -> Cluster {
     let dir = directory();
     let mut cluster = Cluster {
@@ -175,7 +234,7 @@ pub(crate) fn ours(count: usize) -> Cluster {
         } else {
             command.args(["--server", "https://127.76.0.11:6443"]).arg("--token-file").arg(&token);
         }
-        cluster.members.push(Member::start(command, &root.join(format!("node{n}.log"))));
+        cluster.members.push(Process::start(command, &root.join(format!("node{n}.log"))));
         let client = format!("{address}:2379");
         wait("a member to listen", || TcpStream::connect(&client).is_ok());
         if n == 1 {
@@ -191,11 +250,10 @@ pub(crate) fn ours(count: usize) -> Cluster {
 }
 
 /// Starts one stand-alone member, ours or etcd's, without TLS at etcdctl's default address.
-#[allow(dead_code, reason = "only one benchmark uses etcdctl")]
 pub(crate) fn alone(mut command: Command) -> Cluster {
     let dir = directory();
     command.arg("--data-dir").arg(dir.path().join("data"));
-    let member = Member::start(command, &dir.path().join("log"));
+    let member = Process::start(command, &dir.path().join("log"));
     wait("a member to listen", || TcpStream::connect(ETCDCTL_DEFAULT).is_ok());
     Cluster {
         members: vec![member],
@@ -205,68 +263,96 @@ pub(crate) fn alone(mut command: Command) -> Cluster {
     }
 }
 
-/// Starts `count` etcd members, or returns `None` if etcd is not installed.
+/// Starts `count` stand-alone members of our store, with the same flags as etcd.
+pub(crate) fn standalone(count: usize, transport: Transport) -> Cluster {
+    let mut cluster = Cluster::empty(0, count, transport);
+    cluster.start_with_etcd_flags(&[env!("CARGO_BIN_EXE_k3sup-rs"), "etcd"], "member");
+    cluster
+}
+
+/// Returns the version of the etcd in PATH, or `None` if etcd is not installed.
+pub(crate) fn etcd_version() -> Option<String> {
+    let output = Command::new("etcd").arg("--version").output().ok()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    Some(text.lines().next()?.trim_start_matches("etcd Version: ").to_owned())
+}
+
+/// Starts `count` etcd members with mutual TLS, or returns `None` if etcd is not installed.
 pub(crate) fn etcd(count: usize) -> Option<Cluster> {
-    Command::new("etcd").arg("--version").stdout(Stdio::null()).status().ok()?;
-    let dir = directory();
-    let tls = etcd_tls(dir.path(), count);
-    let endpoints = (1..=count).map(|n| format!("https://127.76.1.1{n}:2379")).collect();
-    let mut cluster = Cluster { members: Vec::new(), endpoints, tls, dir };
-    cluster.start_etcd("etcd");
+    etcd_with(count, Transport::MutualTls)
+}
+
+/// Starts `count` etcd members, or returns `None` if etcd is not installed.
+pub(crate) fn etcd_with(count: usize, transport: Transport) -> Option<Cluster> {
+    etcd_version()?;
+    let mut cluster = Cluster::empty(1, count, transport);
+    cluster.start_with_etcd_flags(&["etcd"], "etcd");
     Some(cluster)
 }
 
-/// Returns the value of `--initial-cluster` for etcd.
-fn etcd_peers(count: usize) -> String {
-    let one = |n| format!("etcd{n}=https://127.76.1.1{n}:2380");
-    (1..=count).map(one).collect::<Vec<_>>().join(",")
+/// Starts `count` independent no-op servers. They are copies of the running benchmark, which must
+/// handle [`NO_OP_COMMAND`].
+pub(crate) fn no_op(count: usize, transport: Transport) -> Cluster {
+    let mut cluster = Cluster::empty(2, count, transport);
+    for (n, endpoint) in cluster.endpoints.iter().enumerate() {
+        let mut command = Command::new(std::env::current_exe().expect("the benchmark's path"));
+        command.args([NO_OP_COMMAND, address(endpoint)]);
+        if transport == Transport::MutualTls {
+            command.args([&cluster.tls.ca, &cluster.tls.cert, &cluster.tls.key]);
+        }
+        cluster.members.push(Process::start(command, &cluster.dir().join(format!("{n}.log"))));
+    }
+    cluster.wait_until_listening();
+    cluster
+}
+
+/// Returns the peer URL of the member with this client URL.
+fn peer_url(endpoint: &str) -> String {
+    endpoint.replace(":2379", ":2380")
 }
 
 impl Cluster {
-    /// Starts all members of etcd on their data in `<data>1`, `<data>2`, …, and waits until they listen.
-    fn start_etcd(&mut self, data: &str) {
-        let (root, count) = (self.dir.path(), self.endpoints.len());
-        for n in 1..=count {
-            let (client, peer) =
-                (format!("https://127.76.1.1{n}:2379"), format!("https://127.76.1.1{n}:2380"));
-            let mut command = Command::new("etcd");
-            command.args(["--name", &format!("etcd{n}"), "--initial-cluster", &etcd_peers(count)]);
-            command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+    /// Returns the value of `--initial-cluster`.
+    fn initial_cluster(&self) -> String {
+        let one = |(n, endpoint): (usize, &String)| format!("etcd{n}={}", peer_url(endpoint));
+        (1..).zip(&self.endpoints).map(one).collect::<Vec<_>>().join(",")
+    }
+
+    /// Starts `program` for each member, on its data in `<data>1`, `<data>2`, …, and waits until
+    /// all listen.
+    fn start_with_etcd_flags(&mut self, program: &[&str], data: &str) {
+        let (root, peers) = (self.dir.path(), self.initial_cluster());
+        for (n, client) in (1..).zip(&self.endpoints) {
+            let peer = peer_url(client);
+            let mut command = Command::new(program[0]);
+            command.args(&program[1..]).args(["--logger", "zap"]);
+            command.args(["--name", &format!("etcd{n}"), "--initial-cluster", &peers]);
+            command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
             command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
             command.arg("--data-dir").arg(root.join(format!("{data}{n}")));
-            command.args(["--client-cert-auth", "--peer-client-cert-auth", "--logger", "zap"]);
-            for (flag, file) in [
-                ("--trusted-ca-file", &self.tls.ca),
-                ("--cert-file", &self.tls.cert),
-                ("--key-file", &self.tls.key),
-                ("--peer-trusted-ca-file", &self.tls.ca),
-                ("--peer-cert-file", &self.tls.cert),
-                ("--peer-key-file", &self.tls.key),
-            ] {
-                command.arg(flag).arg(file);
+            if client.starts_with("https://") {
+                command.args(["--client-cert-auth", "--peer-client-cert-auth"]);
+                for prefix in ["--", "--peer-"] {
+                    command.arg(format!("{prefix}trusted-ca-file")).arg(&self.tls.ca);
+                    command.arg(format!("{prefix}cert-file")).arg(&self.tls.cert);
+                    command.arg(format!("{prefix}key-file")).arg(&self.tls.key);
+                }
             }
-            self.members.push(Member::start(command, &root.join(format!("{data}{n}.log"))));
+            self.members.push(Process::start(command, &root.join(format!("{data}{n}.log"))));
         }
-        for n in 1..=count {
-            let address = format!("127.76.1.1{n}:2379");
-            wait("etcd to listen", || TcpStream::connect(&address).is_ok());
-        }
+        self.wait_until_listening();
     }
 
     /// Restores `snapshot` as etcd's manual describes, without pauses: stops all members, restores
     /// their data in parallel, and starts them.
-    #[allow(dead_code, reason = "one bench restores")]
     pub(crate) fn restore_etcd(&mut self, snapshot: &Path) {
-        for Member { mut child, .. } in self.members.drain(..) {
-            child.kill().expect("killed");
-            child.wait().expect("gone");
-        }
-        let (root, peers) = (self.dir.path(), etcd_peers(self.endpoints.len()));
+        self.members.clear();
+        let (root, peers) = (self.dir.path(), self.initial_cluster());
         let restore = |n: usize| {
             let mut command = Command::new("etcdctl");
             command.env("ETCDCTL_API", "3").args(["snapshot", "restore"]).arg(snapshot);
             command.args(["--name", &format!("etcd{n}"), "--initial-cluster", &peers]);
-            command.arg(format!("--initial-advertise-peer-urls=https://127.76.1.1{n}:2380"));
+            command.args(["--initial-advertise-peer-urls", &peer_url(&self.endpoints[n - 1])]);
             command.arg("--data-dir").arg(root.join(format!("restored{n}")));
             spawn(&mut command, &root.join(format!("restore{n}.log")))
         };
@@ -274,27 +360,25 @@ impl Cluster {
         for mut one in running {
             assert!(one.wait().expect("it ends").success(), "etcd's restore failed");
         }
-        self.start_etcd("restored");
+        self.start_with_etcd_flags(&["etcd"], "restored");
     }
 
     /// Returns the directory that holds the members' files.
-    #[allow(dead_code, reason = "one bench restores")]
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
 }
 
-/// Creates one certificate for all roles, because identity is not being measured.
-fn etcd_tls(dir: &Path, count: usize) -> TlsFiles {
+/// Creates one certificate in `dir` for all `hosts` and roles, because identity is not being
+/// measured. Kubernetes accepts it as an administrator's.
+pub(crate) fn certificate(dir: &Path, mut hosts: Vec<String>) -> TlsFiles {
+    // Members also check a peer's source address, which is 127.0.0.1 on loopback.
+    hosts.push("127.0.0.1".to_owned());
     let authority = Authority::create("bench").expect("a CA");
     let leaf = LeafSpec {
         common_name: "bench".to_owned(),
-        organization: None,
-        // Members also check a peer's source address, which is 127.0.0.1 on loopback.
-        sans: (1..=count)
-            .map(|n| format!("127.76.1.1{n}"))
-            .chain(["127.0.0.1".to_owned()])
-            .collect(),
+        organization: Some("system:masters".to_owned()),
+        sans: hosts,
         purpose: CertificatePurpose::Peer,
     };
     let pair = authority.issue(&leaf).expect("a leaf");

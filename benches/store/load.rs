@@ -138,7 +138,7 @@ pub(crate) fn one(cluster: &Cluster, endpoint: &str) -> Client {
     connect(&[endpoint.to_owned()], Some(&cluster.tls)).expect("a client")
 }
 
-/// Waits until every member accepts writes, and moves the leader's endpoint to the front.
+/// Waits until every member accepts writes, and moves the leader to the front.
 pub(crate) async fn ready(cluster: &mut Cluster) {
     let mut leader = 0;
     for (n, endpoint) in cluster.endpoints.iter().enumerate() {
@@ -150,7 +150,7 @@ pub(crate) async fn ready(cluster: &mut Cluster) {
             leader = n;
         }
     }
-    cluster.endpoints.rotate_left(leader);
+    cluster.move_to_front(leader);
 }
 
 /// Waits until a member accepts a write. A new member needs a moment to find the leader and become

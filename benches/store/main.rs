@@ -1,15 +1,17 @@
 //! Measures throughput, latency, CPU time and bytes written for clusters of 1 and 3 members with 1
 //! to 1000 clients, as well as watch latency, memory, file sizes and startup time. The etcd in PATH
-//! is measured too, with the same disk, load generator and TLS setup.
+//! is measured too, with the same disk, load generator and TLS setup. So are servers that store
+//! nothing, which bound what any store can reach with this generator.
 //!
-//! Run `cargo bench --bench store [-- SECONDS] [rounds=5] [members=1,3] [clients=1,64,512,1000]
-//! [work=put,get,local,range,txn,mixed,keep] [watchers=1,100,1000] [puts=200000]
-//! [keys=100000,1000000] [etcd=no]`. An empty list skips that part. `soak=30` runs only a soak test
-//! of that many minutes on three members. The recorded results are in docs/benchmarks.md.
+//! Run `cargo bench --bench store [-- SECONDS] [rounds=5] [tls=no,yes] [members=1,3]
+//! [clients=1,64,512,1000] [work=put,get,local,range,txn,mixed,keep] [watchers=1,100,1000]
+//! [puts=200000] [keys=100000,1000000] [etcd=no]`. An empty list skips that part. Memory is
+//! measured with TLS only. `soak=30` runs only a soak test of that many minutes on three members.
+//! The recorded results are in docs/benchmarks.md.
 //!
-//! Both clusters run at the same time and are loaded alternately, so that background activity
-//! affects both equally. Each figure is the median over the rounds, and each ratio is the median of
-//! the ratios of adjacent rounds.
+//! The clusters run at the same time and are loaded in turn, so that background activity affects
+//! all equally. Each figure is the median over the rounds, and each ratio is the median of the
+//! ratios of adjacent rounds.
 
 #![allow(
     clippy::expect_used,
@@ -25,6 +27,7 @@
 mod cluster;
 mod fanout;
 mod load;
+mod no_op;
 mod size;
 mod soak;
 mod table;
@@ -32,7 +35,7 @@ mod work;
 
 use std::time::Duration;
 
-use cluster::Cluster;
+use cluster::{Cluster, Transport};
 use load::{Load, LoadResult};
 use table::Round;
 use work::{KEYS, Work};
@@ -47,6 +50,7 @@ const FILL_CLIENTS: usize = 64;
 struct Options {
     span: Duration,
     rounds: usize,
+    transports: Vec<Transport>,
     members: Vec<usize>,
     clients: Vec<usize>,
     work: Vec<Work>,
@@ -62,6 +66,7 @@ impl Options {
         let mut options = Self {
             span: Duration::from_secs(3),
             rounds: 5,
+            transports: vec![Transport::Plain, Transport::MutualTls],
             members: vec![1, 3],
             clients: vec![1, 64, 512, 1000],
             work: Work::ALL.to_vec(),
@@ -74,6 +79,7 @@ impl Options {
         for word in words {
             match word.split_once('=') {
                 Some(("rounds", n)) => options.rounds = n.parse().expect("a number"),
+                Some(("tls", list)) => options.transports = words_of(list).map(transport).collect(),
                 Some(("members", list)) => options.members = numbers(list),
                 Some(("clients", list)) => options.clients = numbers(list),
                 Some(("work", list)) => options.work = words_of(list).map(Work::parse).collect(),
@@ -105,25 +111,38 @@ fn numbers(list: &str) -> Vec<usize> {
     words_of(list).map(|word| word.parse().expect("a number")).collect()
 }
 
+fn transport(word: &str) -> Transport {
+    match word {
+        "no" => Transport::Plain,
+        "yes" => Transport::MutualTls,
+        _ => panic!("tls is `no` or `yes`, not `{word}`"),
+    }
+}
+
 #[tokio::main]
 async fn main() {
-    let options = Options::parse(std::env::args().skip(1));
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    if arguments.first().is_some_and(|first| first == cluster::NO_OP_COMMAND) {
+        return no_op::serve(&arguments[1..]).await;
+    }
+    let options = Options::parse(arguments.into_iter());
     if !options.soak.is_zero() {
         let mut cluster = cluster::ours(3);
         load::ready(&mut cluster).await;
         return soak::run(&cluster, options.soak).await;
     }
     let (rounds, span) = (options.rounds, options.span.as_secs_f64());
+    let etcd = cluster::etcd_version().unwrap_or_else(|| "(not installed)".to_owned());
     println!(
-        "Values of 256 B, {rounds} rounds of {span} s each, mutual TLS; `×` is ours to etcd's.\n"
+        "Values of 256 B, {rounds} rounds of {span} s each; `×` is the ratio to etcd {etcd}.\n"
     );
     table::head();
-    for &members in &options.members {
-        if !options.work.is_empty() {
-            requests(&options, members).await;
-        }
-        if !options.watchers.is_empty() {
-            watches(&options, members).await;
+    for &transport in &options.transports {
+        for &members in &options.members {
+            if !options.work.is_empty() {
+                requests(&options, members, transport).await;
+            }
+            watches(&options, members, transport).await;
         }
     }
     if options.puts > 0 {
@@ -135,10 +154,14 @@ async fn main() {
 }
 
 /// Starts both clusters and waits until they are ready.
-async fn start(options: &Options, members: usize) -> (Cluster, Option<Cluster>) {
-    let mut ours = cluster::ours(members);
+async fn start(
+    options: &Options,
+    members: usize,
+    transport: Transport,
+) -> (Cluster, Option<Cluster>) {
+    let mut ours = cluster::standalone(members, transport);
     load::ready(&mut ours).await;
-    let mut etcd = if options.etcd { cluster::etcd(members) } else { None };
+    let mut etcd = if options.etcd { cluster::etcd_with(members, transport) } else { None };
     if let Some(etcd) = &mut etcd {
         load::ready(etcd).await;
     }
@@ -146,59 +169,61 @@ async fn start(options: &Options, members: usize) -> (Cluster, Option<Cluster>) 
 }
 
 /// Measures each workload with each number of clients, on preloaded clusters.
-async fn requests(options: &Options, members: usize) {
+async fn requests(options: &Options, members: usize, transport: Transport) {
+    let no_op = cluster::no_op(members, transport);
     for &clients in &options.clients {
-        let (ours, etcd) = start(options, members).await;
+        let (ours, etcd) = start(options, members, transport).await;
         for cluster in [Some(&ours), etcd.as_ref()].into_iter().flatten() {
             load::fill(cluster, FILL_CLIENTS, 0..KEYS).await;
         }
         for &work in &options.work {
             let load = Load { work, clients, span: options.span };
-            let both = (&ours, etcd.as_ref());
-            let (ours, etcd) =
-                in_turn(options.rounds, both, async |cluster| load.run(cluster).await).await;
-            table::row(work.name(), members, clients, &ours, &etcd);
+            let clusters = [Some(&ours), etcd.as_ref(), work.suits_no_op().then_some(&no_op)];
+            let run = async |cluster: &Cluster| load.run(cluster).await;
+            let rounds = in_turn(options.rounds, clusters, run).await;
+            table::row(work.name(), transport, members, clients, &rounds);
         }
     }
 }
 
 /// Measures event delivery for each number of watchers.
-async fn watches(options: &Options, members: usize) {
+async fn watches(options: &Options, members: usize, transport: Transport) {
     for &watchers in &options.watchers {
-        let (ours, etcd) = start(options, members).await;
+        let (ours, etcd) = start(options, members, transport).await;
         let run = async |cluster: &Cluster| fanout::run(cluster, watchers, options.span).await;
-        let (ours, etcd) = in_turn(options.rounds, (&ours, etcd.as_ref()), run).await;
-        table::row("watch", members, watchers, &ours, &etcd);
+        let rounds = in_turn(options.rounds, [Some(&ours), etcd.as_ref(), None], run).await;
+        table::row("watch", transport, members, watchers, &rounds);
     }
 }
 
-/// Runs `rounds` rounds on each cluster, alternating which goes first.
+/// Runs `rounds` rounds on each cluster, and reverses their order after each round.
 async fn in_turn(
     rounds: usize,
-    (ours, etcd): (&Cluster, Option<&Cluster>),
+    clusters: [Option<&Cluster>; 3],
     run: impl AsyncFn(&Cluster) -> LoadResult,
-) -> (Vec<Round>, Vec<Round>) {
-    let mut measured = (Vec::new(), Vec::new());
-    for round in 0..rounds {
-        let etcd_first = round % 2 == 1;
-        if let Some(etcd) = etcd.filter(|_| etcd_first) {
-            measured.1.push(watched(etcd, &run).await);
+) -> [Vec<Round>; 3] {
+    let mut measured: [Vec<Round>; 3] = Default::default();
+    let mut order = [0, 1, 2];
+    for _ in 0..rounds {
+        for at in order {
+            if let Some(cluster) = clusters[at] {
+                measured[at].push(watched(cluster, &run).await);
+            }
         }
-        measured.0.push(watched(ours, &run).await);
-        if let Some(etcd) = etcd.filter(|_| !etcd_first) {
-            measured.1.push(watched(etcd, &run).await);
-        }
+        order.reverse();
     }
     measured
 }
 
 /// Runs one round and records its CPU time and disk writes.
 async fn watched(cluster: &Cluster, run: &impl AsyncFn(&Cluster) -> LoadResult) -> Round {
-    let (cpu, written) = (cluster.cpu(), cluster.written());
+    let own_cpu = || cluster::cpu(std::process::id());
+    let (cpu, generator_cpu, written) = (cluster.cpu(), own_cpu(), cluster.written());
     let measured = run(cluster).await;
     Round {
         measured,
         cpu: cluster.cpu().saturating_sub(cpu),
+        generator_cpu: own_cpu().saturating_sub(generator_cpu),
         written: cluster.written().saturating_sub(written),
     }
 }
@@ -217,7 +242,7 @@ async fn memory(options: &Options) {
         "|--------:|-----------:|-----------:|----------:|-----------:|-----------:|----------:|--------:|-------:|"
     );
     for &members in &options.members {
-        let (ours, etcd) = start(options, members).await;
+        let (ours, etcd) = start(options, members, Transport::MutualTls).await;
         let (fresh, after, peak) = size::after_puts(&ours, puts).await;
         let (etcd_fresh, etcd_after, etcd_peak) = match &etcd {
             Some(etcd) => size::after_puts(etcd, puts).await,
@@ -237,7 +262,7 @@ async fn sizes(options: &Options) {
     let mut rows = Vec::new();
     for &keys in &options.keys {
         for &members in &options.members {
-            let (mut ours, etcd) = start(options, members).await;
+            let (mut ours, etcd) = start(options, members, Transport::MutualTls).await;
             let own = size::at_keys(&mut ours, keys).await;
             drop(ours);
             let etcd = match etcd {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::cluster::Transport;
 use super::load::LoadResult;
 
 /// The measurements of one round.
@@ -9,6 +10,8 @@ pub(crate) struct Round {
     pub(crate) measured: LoadResult,
     /// CPU time of all members together.
     pub(crate) cpu: Duration,
+    /// CPU time of the load generator.
+    pub(crate) generator_cpu: Duration,
     /// Bytes that all members had written to the disk.
     pub(crate) written: u64,
 }
@@ -25,47 +28,67 @@ impl Round {
     fn cpu_per_op(&self) -> f64 {
         self.cpu.as_secs_f64() * 1e6 / self.measured.count as f64
     }
+
+    fn generator_cpu_per_op(&self) -> f64 {
+        self.generator_cpu.as_secs_f64() * 1e6 / self.measured.count as f64
+    }
 }
 
 /// Prints the table header.
 pub(crate) fn head() {
-    println!(
-        "| work  | members | clients |   ops/s |  p50 ms |  p99 ms | CPU µs/op | disk B/op | etcd ops/s |  p50 ms |  p99 ms | CPU µs/op | disk B/op | ops × | p50 × | p99 × |"
+    let store = "   ops/s |  p50 ms |  p99 ms | CPU µs/op | disk B/op | generator µs/op";
+    let header = format!(
+        "| work  | TLS | members | clients |{store} | etcd{store} | no-op ops/s | CPU µs/op \
+         | generator µs/op | ops × | p50 × | p99 × | CPU × | no-op ops × |"
     );
-    println!(
-        "|:------|--------:|--------:|--------:|--------:|--------:|----------:|----------:|-----------:|--------:|--------:|----------:|----------:|------:|------:|------:|"
-    );
+    let rule: String = header.chars().map(|c| if c == '|' { c } else { '-' }).collect();
+    println!("{header}\n{rule}");
 }
 
-/// Prints the row for one workload.
-pub(crate) fn row(work: &str, members: usize, clients: usize, ours: &[Round], etcd: &[Round]) {
-    let ratio = |of: fn(&Round) -> f64| {
-        median(ours.iter().zip(etcd).map(|(ours, etcd)| of(ours) / of(etcd)).collect())
+/// Prints the row for one workload. A cluster that was not measured has no rounds.
+pub(crate) fn row(
+    work: &str,
+    transport: Transport,
+    members: usize,
+    clients: usize,
+    [ours, etcd, no_op]: &[Vec<Round>; 3],
+) {
+    let ratio = |rounds: &[Round], of: fn(&Round) -> f64| {
+        median(rounds.iter().zip(etcd).map(|(round, etcd)| of(round) / of(etcd)).collect())
     };
+    let of_no_op = |what: fn(&Round) -> f64| median(no_op.iter().map(what).collect());
     println!(
-        "| {:<5} | {members:>7} | {clients:>7} | {} |    {} | {:>5.2} | {:>5.2} | {:>5.2} |",
-        work,
+        "| {work:<5} | {:<3} | {members:>7} | {clients:>7} | {} |     {} | {:>11.0} | {:>9.0} \
+         | {:>15.0} | {:>5.2} | {:>5.2} | {:>5.2} | {:>5.2} | {:>11.2} |",
+        if transport == Transport::MutualTls { "yes" } else { "no" },
         cells(ours),
         cells(etcd),
-        ratio(Round::per_second),
-        ratio(|round| round.measured.p50.as_secs_f64()),
-        ratio(|round| round.measured.p99.as_secs_f64()),
+        of_no_op(Round::per_second),
+        of_no_op(Round::cpu_per_op),
+        of_no_op(Round::generator_cpu_per_op),
+        ratio(ours, Round::per_second),
+        ratio(ours, |round| round.measured.p50.as_secs_f64()),
+        ratio(ours, |round| round.measured.p99.as_secs_f64()),
+        ratio(ours, Round::cpu_per_op),
+        ratio(no_op, Round::per_second),
     );
 }
 
 fn cells(rounds: &[Round]) -> String {
     let of = |what: fn(&Round) -> f64| median(rounds.iter().map(what).collect());
     format!(
-        "{:>7.0} | {:>7.2} | {:>7.2} | {:>9.0} | {:>9.0}",
+        "{:>7.0} | {:>7.2} | {:>7.2} | {:>9.0} | {:>9.0} | {:>15.0}",
         of(Round::per_second),
         of(|round| round.measured.p50.as_secs_f64() * 1e3),
         of(|round| round.measured.p99.as_secs_f64() * 1e3),
         of(Round::cpu_per_op),
         of(Round::written_per_op),
+        of(Round::generator_cpu_per_op),
     )
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
+/// Returns the median, or NaN if there are no values.
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     match values.len() {
         0 => f64::NAN,

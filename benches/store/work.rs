@@ -62,6 +62,11 @@ impl Work {
         Self::ALL.into_iter().find(|work| work.name() == name).expect("a kind of work")
     }
 
+    /// Returns whether a server that stores nothing can answer this workload.
+    pub(crate) fn suits_no_op(self) -> bool {
+        !matches!(self, Self::Range | Self::Keep)
+    }
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Put => "put",
