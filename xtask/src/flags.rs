@@ -3,6 +3,7 @@
 #![allow(unreachable_pub, reason = "xflags generates public types")]
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 xflags::xflags! {
     /// Development tasks of k3sup-rs.
@@ -73,6 +74,14 @@ xflags::xflags! {
 
         /// Check that the archives for crates.io contain every compiled file.
         cmd crates {}
+
+        /// Generate the schemas with which snapshots of Kubernetes are decoded.
+        cmd schemas {
+            /// The absolute path of a clone of github.com/kubernetes/api.
+            required api: PathBuf
+            /// The same for github.com/kubernetes/apimachinery.
+            required apimachinery: PathBuf
+        }
 
         /// Run cargo-zigbuild for another target.
         cmd cross {

@@ -14,6 +14,7 @@ mod flags;
 mod install;
 mod process;
 mod rustdoc;
+mod schemas;
 mod test;
 mod tools;
 mod workspace;
@@ -60,6 +61,7 @@ fn run(flags: Xtask) -> Result<()> {
         }
         XtaskCmd::TryPackages(args) => dist::smoke_test::run(sh, args.cargo_install),
         XtaskCmd::Crates(_) => crates::check(sh, &Compilation::check_libraries(sh)?),
+        XtaskCmd::Schemas(args) => schemas::generate(sh, &args.api, &args.apimachinery),
         XtaskCmd::Cross(args) => cross::run(sh, &args.target, &args.args),
     }
 }
