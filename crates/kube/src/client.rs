@@ -108,7 +108,7 @@ impl Client {
 
     /// Changes the object at `path` with `edit`, starting over if someone else changes it first or
     /// the API is briefly unavailable. A missing object is not an error.
-    pub(crate) async fn update(
+    pub async fn update(
         &self,
         path: &str,
         edit: impl Fn(&mut Json) + Sync,
