@@ -9,6 +9,7 @@ mod compat;
 pub mod report;
 
 pub use compat::facade::*;
+pub use k3sup_rs_backup as backup;
 pub use k3sup_rs_executor as executor;
 pub use k3sup_rs_k3s as k3s;
 pub use k3sup_rs_node::{etcd, node};

@@ -129,7 +129,7 @@ pub enum Command {
     Os(os::Command),
     /// Run a failure drill: stop and kill servers under load, and check that no write is lost
     Verify(verify::Args),
-    /// Restore a cluster from a snapshot, or roll back a restore
+    /// Restore a cluster or one namespace from a snapshot, or roll back a restore
     Restore(Box<restore::Args>),
     /// Recover a cluster that has permanently lost quorum
     Recover(Box<restore::RecoverArgs>),
@@ -151,7 +151,7 @@ pub enum Command {
     /// Show, locate or rotate the cluster token
     #[command(subcommand)]
     Token(token::Command),
-    /// Save, list, verify, fetch and delete snapshots of a cluster
+    /// Save, list, show, compare, verify and fetch snapshots of a cluster
     #[command(subcommand)]
     Snapshot(Box<snapshot::Command>),
     /// Check and rotate certificates and CAs

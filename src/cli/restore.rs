@@ -7,12 +7,15 @@ use serde_json::json;
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use super::snapshot::BundleKey;
+pub use super::snapshot::namespace::NamespaceArgs;
 use crate::ops::restore::{self, RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 
 /// Arguments of `restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
+  k3sup-rs restore --snapshot latest --namespace shop         bring back one namespace; stops nothing
+  k3sup-rs restore --snapshot latest -n shop --only secret/db
   k3sup-rs restore --snapshot latest                          the newest snapshot on any server or in S3
   k3sup-rs restore --snapshot on-demand-server1-1790000000
   k3sup-rs restore --snapshot ./snapshot.db                   a local file
@@ -22,9 +25,9 @@ Examples:
   k3sup-rs restore --resume                                   resume an interrupted restore
   k3sup-rs restore --rollback                                 roll back the last restore
 
-All checks run while the cluster is still up. Then every server is fenced and stopped, one is
-restored, and the others join it with an empty store. Old data is moved aside on each server
-(server/db/etcd-old-*) and never deleted.")]
+Without --namespace, the whole cluster returns to the snapshot. All checks run while it is still up.
+Then every server is fenced and stopped, one is restored, and the others join it with an empty
+store. Old data is moved aside on each server (server/db/etcd-old-*) and never deleted.")]
 pub struct Args {
     /// Snapshot to restore: the name of one on a server or in S3, a local snapshot or bundle file,
     /// `s3://BUCKET/FOLDER/NAME`, or `latest`
@@ -42,6 +45,9 @@ pub struct Args {
     /// Roll back to the data from before the last restore
     #[arg(long, conflicts_with_all = ["snapshot", "to", "identity", "passphrase_file"])]
     pub rollback: bool,
+    /// Options for restoring one namespace
+    #[command(flatten)]
+    pub objects: NamespaceArgs,
     /// Bundle decryption options
     #[command(flatten)]
     pub key: BundleKey,
@@ -75,6 +81,9 @@ pub struct RecoverArgs {
 
 /// Runs `k3sup-rs restore`.
 pub async fn run(args: Args) -> Result<(), Failure> {
+    if args.objects.is_given() {
+        return args.objects.restore(args.snapshot.unwrap_or_default(), args.key, &args.run).await;
+    }
     let context = args.run.context();
     let outcome = if args.rollback {
         restore::rollback(&context, &args.leave_out).await?

@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
+use k3sup_rs_backup::Selector;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::snapshots::bundle::BundleCryptoKey;
 
 use crate::cli::output::Format;
 use crate::cli::target::Target;
 use crate::ops::Context;
-use crate::ops::snapshot::KeySource;
+use crate::ops::snapshot::{KeySource, SnapshotAccess};
 
 /// Options shared by all `snapshot` subcommands.
 #[derive(Debug, clap::Args)]
@@ -208,6 +209,131 @@ pub struct Push {
     pub(super) check: bool,
     #[command(flatten)]
     pub(super) lock: SnapshotLockArgs,
+}
+
+/// Options for finding a snapshot and decrypting its Secrets.
+#[derive(Debug, Default, clap::Args)]
+pub struct SnapshotAccessArgs {
+    /// Take the snapshot from this server, or from `s3`
+    #[arg(long, value_name = "PLACE")]
+    from: Option<String>,
+    /// File containing the token that the cluster had when the snapshot was taken [default: the
+    /// bundle's or the inventory's]
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Encryption configuration of the API server, if the snapshot does not contain it
+    #[arg(long, value_name = "FILE")]
+    encryption_config: Option<PathBuf>,
+}
+
+/// Options of the subcommands that read the contents of a snapshot.
+#[derive(Debug, clap::Args)]
+pub(super) struct SnapshotContentArgs {
+    #[command(flatten)]
+    pub(super) common: SnapshotCommonArgs,
+    #[command(flatten)]
+    pub(super) key: BundleKey,
+    #[command(flatten)]
+    pub(super) access: SnapshotAccessArgs,
+}
+
+/// Arguments of `snapshot show`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs snapshot show latest                            counts and sizes by kind and namespace
+  k3sup-rs snapshot show ./snapshot.db -n shop all         list a namespace; needs no inventory
+  k3sup-rs snapshot show latest -n shop deployment/web     one object as YAML
+  k3sup-rs snapshot show latest -n shop secret/db --show-secrets")]
+pub struct Show {
+    /// Name of a snapshot, a local snapshot or bundle file, `s3://BUCKET/FOLDER/NAME`, or `latest`
+    pub(super) snapshot: String,
+    /// List the objects of a kind or of `all` kinds, or print one object
+    #[arg(value_name = "KIND[/NAME]")]
+    pub(super) selector: Option<Selector>,
+    /// Show only this namespace
+    #[arg(long, short)]
+    pub(super) namespace: Option<String>,
+    /// Do not mask the values of a Secret
+    #[arg(long, requires = "selector")]
+    pub(super) show_secrets: bool,
+    #[command(flatten)]
+    pub(super) content: SnapshotContentArgs,
+}
+
+/// Arguments of `snapshot diff`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs snapshot diff latest                      what has changed since the newest snapshot
+  k3sup-rs snapshot diff latest -n shop --fields     with the fields that differ
+  k3sup-rs snapshot diff monday.db tuesday.db        two files; needs no inventory")]
+pub struct Diff {
+    /// Name of a snapshot, a local snapshot or bundle file, `s3://BUCKET/FOLDER/NAME`, or `latest`
+    #[arg(value_name = "A")]
+    pub(super) before: String,
+    /// Snapshot to compare it with [default: the running cluster]
+    #[arg(value_name = "B")]
+    pub(super) after: Option<String>,
+    /// Compare only this namespace
+    #[arg(long, short)]
+    pub(super) namespace: Option<String>,
+    /// Compare only this kind or object
+    #[arg(long, value_name = "KIND[/NAME]")]
+    pub(super) only: Option<Selector>,
+    /// Show the fields that differ
+    #[arg(long)]
+    pub(super) fields: bool,
+    /// Include Leases, Events and status changes
+    #[arg(long)]
+    pub(super) all: bool,
+    /// Do not mask the values of Secrets
+    #[arg(long, requires = "fields")]
+    pub(super) show_secrets: bool,
+    #[command(flatten)]
+    pub(super) content: SnapshotContentArgs,
+}
+
+/// Arguments of `snapshot rehearse`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  k3sup-rs snapshot rehearse --from s3               the newest snapshot in S3
+  k3sup-rs snapshot rehearse backup.age --identity key.txt --api-server ./kube-apiserver
+  k3sup-rs snapshot rehearse --keep                  look around with kubectl
+
+The copy runs on this machine's loopback address, without controllers, and the cluster is not
+changed. Exits with 0 only if the token opens the snapshot and its objects can be read.")]
+pub struct Rehearse {
+    /// Name of a snapshot, a local snapshot or bundle file, `s3://BUCKET/FOLDER/NAME`, or `latest`
+    #[arg(default_value = "latest")]
+    pub(super) snapshot: String,
+    /// The kube-apiserver to start [default: one of the snapshot's version in `kubernetes_bin_dir`
+    /// or PATH]
+    #[arg(long, value_name = "FILE")]
+    pub(super) api_server: Option<PathBuf>,
+    /// Print the path of a kubeconfig, and keep the copy running until Ctrl-C
+    #[arg(long)]
+    pub(super) keep: bool,
+    #[command(flatten)]
+    pub(super) content: SnapshotContentArgs,
+}
+
+impl SnapshotAccessArgs {
+    pub(in crate::cli) fn with_key(self, key: BundleKey) -> SnapshotAccess {
+        let mut access = SnapshotAccess::default();
+        access.key = key.source();
+        access.from = self.from;
+        access.token_file = self.token_file;
+        access.encryption_config = self.encryption_config;
+        access
+    }
+}
+
+impl SnapshotContentArgs {
+    pub(super) fn into_parts(self) -> (Context, SnapshotAccess, Format) {
+        (self.common.context(), self.access.with_key(self.key), self.common.output)
+    }
 }
 
 /// The key that decrypts a bundle. Without one, the user is prompted for the passphrase.

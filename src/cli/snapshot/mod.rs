@@ -1,9 +1,12 @@
 //! `k3sup-rs snapshot`: manages a cluster's snapshots on its servers and in S3.
 
 mod args;
+mod contents;
+pub(super) mod namespace;
+mod rehearse;
 mod show;
 
-pub use args::{BundleKey, SnapshotCommonArgs, SnapshotLockArgs};
+pub use args::{BundleKey, SnapshotAccessArgs, SnapshotCommonArgs, SnapshotLockArgs};
 use k3sup_rs_core::error::{ExitCode, Failure};
 pub(super) use show::event as show_event;
 
@@ -23,6 +26,9 @@ Examples:
   k3sup-rs snapshot save -i inventory.yaml     on the leader, or the first available server
   k3sup-rs snapshot ls -i inventory.yaml       list all servers and S3 in one table
   k3sup-rs snapshot verify -i inventory.yaml   verify the newest in each location
+  k3sup-rs snapshot show latest -i inventory.yaml   what it contains
+  k3sup-rs snapshot diff latest -i inventory.yaml   what has changed since
+  k3sup-rs snapshot rehearse -i inventory.yaml      prove that it restores
   k3sup-rs snapshot fetch latest -i inventory.yaml -o backup.age --recipient age1…
   k3sup-rs snapshot push backup.age -i inventory.yaml --identity key.txt
   k3sup-rs snapshot rm on-demand-server1-1755900000 -i inventory.yaml
@@ -43,6 +49,12 @@ pub enum Command {
     Push(args::Push),
     /// Check the integrity of snapshots by reading them in full, as a restore would
     Verify(args::Verify),
+    /// Show the Kubernetes objects in a snapshot
+    Show(args::Show),
+    /// Compare a snapshot with another one, or with the running cluster
+    Diff(args::Diff),
+    /// Prove that a snapshot restores, without touching the cluster
+    Rehearse(args::Rehearse),
 }
 
 /// Runs a snapshot command.
@@ -69,6 +81,9 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Push(args) => push(args).await,
         Command::Verify(args) => verify(args).await,
+        Command::Show(args) => contents::show(args).await,
+        Command::Diff(args) => contents::diff(args).await,
+        Command::Rehearse(args) => rehearse::run(args).await,
     }
 }
 

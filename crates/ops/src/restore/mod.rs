@@ -1,4 +1,5 @@
 //! Restores a whole cluster from a snapshot, or recovers it after it has lost its quorum.
+//! [`namespace`] restores single objects instead, while the cluster runs.
 //!
 //! Everything that can be checked is checked while the cluster still runs. Then every server is
 //! fenced and stopped, one is reset, and the others join it. A fence is a marker file on the server
@@ -14,12 +15,14 @@ pub(crate) mod execution;
 mod finalize;
 pub(crate) mod job;
 mod join;
+mod loss;
+pub mod namespace;
 mod request;
 mod safety_snapshot;
 pub(crate) mod server;
 pub(crate) mod servers;
 mod source;
-mod token;
+pub(crate) mod token;
 
 use job::RestoreJob;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation};
@@ -49,6 +52,10 @@ pub async fn restore(
     let mut notes = check::run_checks(&job, &mut servers, &states, &first, Some(&snapshot)).await?;
     let intent = job.new_intent(FenceOperation::Restore, first, &states, &now)?;
     notes.insert(0, snapshot.describe());
+    let views = || servers.connected.iter().filter_map(|server| server.view.as_ref());
+    if context.options.check && views().any(|view| view.leader_id.is_some()) {
+        notes.extend(loss::describe(&job, &snapshot, &intent.first).await);
+    }
     let question = format!(
         "Replace the state of cluster {} with this snapshot? Everything written after it \
              is removed from the cluster (the old data is kept aside).",

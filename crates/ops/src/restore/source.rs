@@ -7,7 +7,6 @@ use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety_snapshot};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::inspect::inspect;
 use k3sup_rs_node::node::snapshots::s3::Bucket;
 use tempfile::TempDir;
@@ -17,6 +16,7 @@ use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
 use crate::snapshot::KeySource;
+use crate::snapshot::stores::parse_s3_path;
 use crate::units;
 
 /// A snapshot that was read and verified in full.
@@ -84,7 +84,7 @@ pub(super) async fn choose(
         )));
     }
     if let Some(path) = requested_name.strip_prefix("s3://") {
-        let (bucket, name) = parse_s3_path(job, path)?;
+        let (bucket, name) = parse_s3_path(&job.snapshots, path)?;
         return download_from_s3(job, requested_name, &bucket, name)
             .await
             .map(|snapshot| (snapshot, first));
@@ -153,23 +153,6 @@ fn open_local_file(
         None => {}
     }
     Ok(snapshot)
-}
-
-/// Returns the bucket and the name in `BUCKET/FOLDER/NAME`. The endpoint and keys come from the
-/// inventory.
-fn parse_s3_path<'p>(job: &RestoreJob<'_>, path: &'p str) -> Result<(Bucket, &'p str), Failure> {
-    let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
-    let (folder, name) = key.rsplit_once('/').unwrap_or(("", key));
-    if bucket.is_empty() || name.is_empty() {
-        return Err(bad_input("invalid S3 URL: expected s3://BUCKET/FOLDER/NAME"));
-    }
-    let Some(configured_s3) = &job.snapshots.s3 else {
-        return Err(bad_input("the S3 endpoint and keys are not configured")
-            .hint("set them in the inventory's `snapshot.s3`; see docs/operations/snapshot.md"));
-    };
-    let config =
-        S3Config { bucket: bucket.to_owned(), folder: folder.to_owned(), ..configured_s3.clone() };
-    Bucket::open(&config).map(|bucket| (bucket, name)).map_err(|error| bad_input(chain(&error)))
 }
 
 /// Downloads a snapshot from S3 to a temporary directory that lasts until the restore ends.

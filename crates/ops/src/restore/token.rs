@@ -24,7 +24,7 @@ use crate::cluster_state;
 /// The prefix of the files, next to the cluster's token, that hold its other tokens.
 const ARCHIVE_PREFIX: &str = "token.old-";
 
-fn parse(text: &Secret) -> Result<Token, Failure> {
+pub(crate) fn parse(text: &Secret) -> Result<Token, Failure> {
     Token::parse(text.expose())
         .map_err(|error| Failure::new(ExitCode::BadInput, format!("invalid token: {error}")))
 }
@@ -37,22 +37,28 @@ fn read(path: &Path) -> Option<Token> {
     Token::parse(&files::read_private(path).ok()??).ok()
 }
 
-/// Returns the configured or stored token, all other tokens on the control node, and those on the
-/// servers. `stamp` is the timestamp of the restore whose backup of the credentials is searched
-/// too, and is empty for a restore that has not started.
-async fn candidates(
-    job: &RestoreJob<'_>,
-    servers: &mut RestoreServers<'_>,
-    stamp: &str,
-) -> Result<Vec<Token>, Failure> {
-    let cluster = &job.inventory.cluster_name;
-    let mut tokens = Vec::from_iter(configured_token(&job.inventory)?);
+/// Returns the configured or stored token, and all other tokens on the control node.
+pub(crate) fn on_control_node(inventory: &Inventory) -> Result<Vec<Token>, Failure> {
+    let cluster = &inventory.cluster_name;
+    let mut tokens = Vec::from_iter(configured_token(inventory)?);
     tokens.extend(read(&cluster_state::token_file(cluster)?));
     let entries =
         std::fs::read_dir(cluster_state::directory(cluster)?).into_iter().flatten().flatten();
     let archived =
         entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(ARCHIVE_PREFIX));
     tokens.extend(archived.filter_map(|entry| read(&entry.path())));
+    Ok(tokens)
+}
+
+/// Returns the tokens on the control node and on the servers. `stamp` is the timestamp of the
+/// restore whose backup of the credentials is searched too, and is empty for a restore that has not
+/// started.
+async fn candidates(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    stamp: &str,
+) -> Result<Vec<Token>, Failure> {
+    let mut tokens = on_control_node(&job.inventory)?;
     let backup_token_path =
         job.distribution.credentials_backup(stamp).map(|backup| format!("{backup}/token"));
     for server in &mut servers.connected {

@@ -109,7 +109,7 @@ async fn download_to_file(
 
 /// Selects the snapshot `name`, or for `latest` the newest without known problems. Prefers a copy
 /// on a server to one in S3. `latest` skips the safety snapshots that a restore takes beforehand.
-fn select_snapshot(
+pub(super) fn select_snapshot(
     stored: &[StoredSnapshot],
     name: &str,
     from: Option<&str>,
@@ -140,7 +140,7 @@ fn select_snapshot(
 }
 
 /// Downloads `selected` to the new file `local_path`.
-async fn download(
+pub(super) async fn download(
     stores: &mut SnapshotStores,
     selected: &StoredSnapshot,
     local_path: &Path,
@@ -187,7 +187,10 @@ async fn download_from_server(
 }
 
 /// Reads the downloaded file in full and verifies it.
-fn verify_download(local_path: &Path, selected: &StoredSnapshot) -> Result<SnapshotView, Failure> {
+pub(super) fn verify_download(
+    local_path: &Path,
+    selected: &StoredSnapshot,
+) -> Result<SnapshotView, Failure> {
     let mut view =
         inspect(local_path).map_err(|error| cluster_state::io_failure(local_path, &error))?;
     if let Some(problem) = &view.problem {

@@ -1,21 +1,30 @@
-//! Saves, lists, verifies, transfers and removes the snapshots of a cluster, on its servers and in S3.
+//! Saves, lists, verifies, transfers and removes the snapshots of a cluster, on its servers and in S3,
+//! and shows, compares and rehearses their contents.
 
 mod bundle_key;
+mod contents;
 mod event;
 mod fetch;
+mod keys;
 mod list;
+mod live;
 mod push;
+pub(crate) mod reader;
+mod rehearsal;
 mod remove;
 mod reply;
 mod save;
 mod settings;
-mod stores;
+pub(crate) mod stores;
 
 pub use bundle_key::KeySource;
+pub use contents::{DiffRequest, ShowRequest, SnapshotContent, SnapshotDiff, diff, show};
 pub use event::SnapshotEvent;
 pub use fetch::{FetchRequest, fetch};
 pub use list::{SnapshotList, VerifySelection, list, verify};
 pub use push::{PushOutcome, PushRequest, push};
+pub use reader::{SnapshotAccess, SnapshotOrigin};
+pub use rehearsal::{KindCount, Rehearsal, RehearsalReport, RehearsalRequest, rehearse};
 pub use remove::{PruneRequest, RemoveOutcome, prune, remove};
 pub(crate) use reply::NewSnapshot;
 pub use save::{SaveOutcome, SaveRequest, SaveTarget, describe_saved, save};

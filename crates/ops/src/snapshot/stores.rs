@@ -10,6 +10,7 @@ use k3sup_rs_cluster::layout::{Role, external_installation};
 use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::s3::Bucket;
 use k3sup_rs_runner::address::NodeLocation;
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -50,7 +51,7 @@ pub struct StoredSnapshot {
 }
 
 /// All reachable snapshot locations.
-pub(super) struct SnapshotStores {
+pub(crate) struct SnapshotStores {
     pub(super) servers: Vec<SnapshotServer>,
     pub(super) bucket: Option<Bucket>,
     /// One message for each location that could not be used.
@@ -124,7 +125,7 @@ impl SnapshotStores {
     }
 
     /// Runs `action` with all reachable servers locked, and journals it as `command`.
-    pub(super) async fn with_lock<T>(
+    pub(crate) async fn with_lock<T>(
         &mut self,
         context: &Context,
         inventory: &Inventory,
@@ -132,14 +133,7 @@ impl SnapshotStores {
         action: impl AsyncFnOnce(&mut Self, &mut ActiveOperation) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let mut operation = ActiveOperation::start(context, command, inventory)?;
-        let mut result = Ok(());
-        for server in &mut self.servers {
-            if result.is_ok() {
-                result =
-                    operation.lock(&server.name, server.session.as_mut(), &server.lab_root).await;
-            }
-        }
-        let result = match result {
+        let result = match self.lock(&mut operation).await {
             Ok(()) => action(self, &mut operation).await,
             Err(failure) => Err(failure),
         };
@@ -147,6 +141,14 @@ impl SnapshotStores {
             operation.unlock(server.session.as_mut(), &server.lab_root).await;
         }
         operation.end(result)
+    }
+
+    /// Takes or renews the lock on all reachable servers.
+    pub(crate) async fn lock(&mut self, operation: &mut ActiveOperation) -> Result<(), Failure> {
+        for server in &mut self.servers {
+            operation.lock(&server.name, server.session.as_mut(), &server.lab_root).await?;
+        }
+        Ok(())
     }
 
     /// Returns the error for a snapshot `name` that no reachable store has.
@@ -259,6 +261,29 @@ impl SnapshotServer {
         let response = responses.into_iter().next();
         response.ok_or("the server returned no result")?.map_err(|error| error.to_string())
     }
+}
+
+/// Returns the bucket and the name in `BUCKET/FOLDER/NAME`. The endpoint and keys come from the
+/// inventory.
+pub(crate) fn parse_s3_path<'p>(
+    settings: &SnapshotSettings,
+    path: &'p str,
+) -> Result<(Bucket, &'p str), Failure> {
+    let bad_input = |message: &str| {
+        Failure::new(ExitCode::BadInput, message).hint("nothing was stopped or changed")
+    };
+    let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
+    let (folder, name) = key.rsplit_once('/').unwrap_or(("", key));
+    if bucket.is_empty() || name.is_empty() {
+        return Err(bad_input("invalid S3 URL: expected s3://BUCKET/FOLDER/NAME"));
+    }
+    let Some(configured_s3) = &settings.s3 else {
+        return Err(bad_input("the S3 endpoint and keys are not configured")
+            .hint("set them in the inventory's `snapshot.s3`; see docs/operations/snapshot.md"));
+    };
+    let config =
+        S3Config { bucket: bucket.to_owned(), folder: folder.to_owned(), ..configured_s3.clone() };
+    Bucket::open(&config).map(|bucket| (bucket, name)).map_err(|error| bad_input(&chain(&error)))
 }
 
 /// Returns the change that creates the parent directory of `path`.

@@ -15,7 +15,7 @@ use super::inspect::content;
 ///
 /// # Errors
 /// Fails if the file is not a snapshot, is corrupt, or cannot be read.
-pub(crate) fn load(path: &Path, check: HashCheck) -> Result<LoadedState, Failure> {
+pub fn load(path: &Path, check: HashCheck) -> Result<LoadedState, Failure> {
     let file = content(path).map_err(|reason| Failure::new(ExitCode::BadInput, reason))?;
     if database::is_bolt_file(&file) {
         return database::load(&file, check).map_err(|error| {

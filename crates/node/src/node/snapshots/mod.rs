@@ -8,7 +8,7 @@
 pub mod api;
 pub mod bundle;
 pub mod inspect;
-pub(crate) mod load;
+pub mod load;
 pub mod manager;
 pub(crate) mod metrics;
 pub mod s3;

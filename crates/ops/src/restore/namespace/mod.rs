@@ -1,0 +1,124 @@
+//! Brings back the objects of one namespace from a snapshot, while the cluster runs.
+//!
+//! [`prepare`] changes nothing and returns the plan, which [`NamespaceRestore::execute`] carries out.
+//! An interrupted restore is prepared and executed again.
+
+mod execution;
+mod search;
+
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_backup::namespace::{self, Action, Plan, Scope};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_kube::Client;
+
+use crate::context::Context;
+use crate::kubernetes;
+use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::{SnapshotAccess, SnapshotOrigin};
+
+/// The most reasons that a refusal lists.
+const PROBLEMS_MAX: usize = 20;
+
+/// A request to restore objects of a namespace.
+#[derive(Clone, Debug, Default)]
+pub struct NamespaceRequest {
+    /// The name of a snapshot, the path of a snapshot or bundle, or an S3 URL. `latest` is the newest
+    /// snapshot that has the objects.
+    pub snapshot: String,
+    /// The options for reading it.
+    pub access: SnapshotAccess,
+    /// The objects and their destination.
+    pub scope: Scope,
+}
+
+/// A restore that is planned and has changed nothing yet.
+pub struct NamespaceRestore<'a> {
+    /// The snapshot that was chosen.
+    pub snapshot: SnapshotOrigin,
+    /// The steps.
+    pub plan: Plan,
+    context: &'a Context,
+    request: &'a NamespaceRequest,
+    inventory: Inventory,
+    reader: SnapshotReader<'a>,
+    client: Client,
+}
+
+/// Reads the snapshot and the cluster, and plans the restore.
+pub async fn prepare<'a>(
+    context: &'a Context,
+    request: &'a NamespaceRequest,
+) -> Result<NamespaceRestore<'a>, Failure> {
+    let scope = &request.scope;
+    context.refuse_selection("a namespace is restored through the API, not on hosts")?;
+    scope.validate().map_err(|reason| Failure::new(ExitCode::BadInput, reason))?;
+    let inventory = context.inventory()?;
+    if !kubernetes::is_enabled(&inventory) {
+        let message = "the cluster does not run Kubernetes, so it has no namespaces";
+        return Err(Failure::new(ExitCode::BadInput, message));
+    }
+    let mut reader = SnapshotReader::new(context, &request.access, &[&request.snapshot])?
+        .with_inventory(&inventory);
+    let unchanged = |failure: Failure| failure.hint("nothing was changed");
+    let found = search::find(&mut reader, &request.snapshot, scope).await.map_err(unchanged)?;
+    let client = kubernetes::connect(&inventory, &context.connector(&inventory)?).await?;
+    let live = namespace::observe(&client, &found.selection, scope).await.map_err(|error| {
+        unchanged(Failure::new(
+            ExitCode::Error,
+            format!("cannot read the cluster's objects: {error}"),
+        ))
+    })?;
+    let mut plan = namespace::plan(found.selection, &live, scope).map_err(|problems| {
+        let (name, list) = (&found.origin.name, list_problems(&problems));
+        let message = format!("cannot restore {} from {name}\n{list}", scope.namespace);
+        unchanged(Failure::new(ExitCode::Refused, message))
+    })?;
+    plan.notes.splice(..0, found.notes);
+    plan.notes
+        .push("a snapshot holds objects only: the contents of volumes are not in it".to_owned());
+    Ok(NamespaceRestore {
+        snapshot: found.origin,
+        plan,
+        context,
+        request,
+        inventory,
+        reader,
+        client,
+    })
+}
+
+fn list_problems(problems: &[String]) -> String {
+    let mut lines: Vec<_> = problems.iter().take(PROBLEMS_MAX).cloned().collect();
+    if problems.len() > PROBLEMS_MAX {
+        lines.push(format!("and {} more", problems.len() - PROBLEMS_MAX));
+    }
+    lines.join("\n")
+}
+
+impl NamespaceRestore<'_> {
+    /// Asks for confirmation, and carries out the plan under the cluster's lock. Each step is
+    /// reported as a [`RestoreEvent::Notice`](super::RestoreEvent::Notice). Does nothing in check mode.
+    pub async fn execute(&mut self) -> Result<(), Failure> {
+        let Self { snapshot, plan, context, request, inventory, reader, client } = self;
+        if context.options.check || !plan.has_changes() {
+            return Ok(());
+        }
+        let Scope { namespace, .. } = &request.scope;
+        context.confirm(&format!(
+            "Restore {namespace} into namespace {} of cluster {}? Objects to create: {}, to overwrite: {}.",
+            request.scope.target(),
+            inventory.cluster_name,
+            plan.count(Action::Create),
+            plan.count(Action::Overwrite),
+        ))?;
+        let command = format!("restore --snapshot {} --namespace {namespace}", snapshot.name);
+        let stores = reader.stores().await?;
+        stores
+            .with_lock(context, inventory, &command, async |stores, operation| {
+                execution::Execution::new(context, stores, operation, request.scope.target())
+                    .run(client, plan)
+                    .await
+            })
+            .await
+    }
+}

@@ -1,0 +1,67 @@
+//! Reads the store of the running cluster, so that it is decoded exactly like a snapshot.
+
+use bytes::Bytes;
+use k3sup_rs_backup::{Contents, Keyring, Pair};
+use k3sup_rs_cluster::protocol::{Read, ReadResult, StoreEndpoint};
+use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::reader::SnapshotReader;
+use crate::distribution;
+use crate::server::ServerSession;
+
+impl SnapshotReader<'_> {
+    /// Returns the cluster's revision and contents. The built-in node does not serve its keys, so
+    /// `snapshot_keys` are used too.
+    pub(crate) async fn read_live(
+        &mut self,
+        snapshot_keys: &Keyring,
+    ) -> Result<(i64, Contents), Failure> {
+        let (revision, pairs) = self.read_any_member().await?;
+        let mut keyring = self.find_keys("the cluster", &pairs, None, None)?.keyring;
+        keyring.extend(snapshot_keys);
+        Ok((revision, Contents::new(pairs, keyring)))
+    }
+
+    async fn read_any_member(&mut self) -> Result<(i64, Vec<Pair>), Failure> {
+        let context = self.context;
+        let inventory = self.inventory()?;
+        let connector = context.connector(inventory)?;
+        let mut reasons = Vec::new();
+        for host in inventory.servers() {
+            let read = async {
+                let mut server = ServerSession::open(inventory, &connector, host).await?;
+                let endpoint =
+                    distribution::select(inventory.distribution).store_endpoint(&server, 0);
+                read_member(&mut server, &endpoint).await
+            };
+            match read.await {
+                Ok(store) => return Ok(store),
+                Err(reason) => reasons.push(reason),
+            }
+        }
+        let message = format!("cannot read the cluster's store\n{}", reasons.join("\n"));
+        Err(Failure::new(ExitCode::Unreachable, message))
+    }
+}
+
+/// Reads all keys at one revision.
+async fn read_member(
+    server: &mut ServerSession,
+    endpoint: &StoreEndpoint,
+) -> Result<(i64, Vec<Pair>), String> {
+    let (mut pairs, mut revision) = (Vec::<Pair>::new(), 0);
+    loop {
+        let last_key = pairs.last().map(|(key, _)| key.as_ref()).unwrap_or_default();
+        let start = Bytes::from([last_key, &[0]].concat());
+        let read = Read::StorePage { endpoint: endpoint.clone(), start, revision };
+        let ReadResult::StorePage(page) = server.read(read).await? else {
+            return Err(server.unexpected_response());
+        };
+        let is_last = !page.has_more || page.pairs.is_empty();
+        revision = page.revision;
+        pairs.extend(page.pairs);
+        if is_last {
+            return Ok((revision, pairs));
+        }
+    }
+}

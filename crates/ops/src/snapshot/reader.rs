@@ -1,0 +1,302 @@
+//! Brings a snapshot to the control node, and indexes its objects.
+
+use std::path::{Path, PathBuf};
+
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_backup::{Contents, Pair};
+use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name};
+use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::pki::files;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::database::HashCheck;
+use k3sup_rs_node::node::snapshots::api::rfc3339;
+use k3sup_rs_node::node::snapshots::inspect::inspect;
+use k3sup_rs_node::node::snapshots::load::load;
+use k3sup_rs_store::store::types::{KeyRange, RangeQuery};
+use serde::Serialize;
+use tempfile::TempDir;
+
+use super::keys::{Bootstrap, GivenKeys, SnapshotKeys};
+use super::stores::{S3, SnapshotStores, StoredSnapshot, parse_s3_path};
+use super::{KeySource, fetch, settings};
+use crate::cluster_state::io_failure;
+use crate::context::Context;
+use crate::inventory_source::{self, DEFAULT_INVENTORY};
+
+/// The place of a snapshot on the control node.
+const LOCAL_FILE: &str = "file";
+
+/// The options for finding and decrypting a snapshot.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SnapshotAccess {
+    /// The key that decrypts a bundle.
+    pub key: KeySource,
+    /// Takes a named snapshot only from this server, or from [`S3`].
+    pub from: Option<String>,
+    /// A file with the cluster's token. By default, the bundle's and the inventory's are tried.
+    pub token_file: Option<PathBuf>,
+    /// The API server's `EncryptionConfiguration`, if the snapshot does not hold it.
+    pub encryption_config: Option<PathBuf>,
+}
+
+impl Default for SnapshotAccess {
+    fn default() -> Self {
+        Self { key: KeySource::Ask, from: None, token_file: None, encryption_config: None }
+    }
+}
+
+/// The identity of a snapshot that was read.
+#[derive(Clone, Debug, Serialize)]
+pub struct SnapshotOrigin {
+    /// Its name.
+    pub name: String,
+    /// The name of the server that it came from, [`S3`], or `file`.
+    #[serde(rename = "where")]
+    pub place: String,
+    /// Its revision.
+    pub revision: i64,
+    /// The time at which it was taken, in seconds since the Unix epoch.
+    pub created_unix_s: u64,
+}
+
+impl std::fmt::Display for SnapshotOrigin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { name, place, revision, created_unix_s } = self;
+        write!(
+            f,
+            "snapshot {name} ({place}): revision {revision}, taken {}",
+            rfc3339(*created_unix_s)
+        )
+    }
+}
+
+/// A verified snapshot on the control node.
+pub(crate) struct SnapshotFile {
+    pub(crate) path: PathBuf,
+    pub(crate) view: SnapshotView,
+    place: String,
+    bundled_token: Option<Secret>,
+    /// The directory of a downloaded or decrypted file, which is deleted on drop.
+    _scratch: Option<TempDir>,
+}
+
+impl SnapshotFile {
+    /// Refers to a file that the caller has verified.
+    pub(crate) fn local(path: PathBuf, view: SnapshotView, bundled_token: Option<Secret>) -> Self {
+        Self { path, view, place: LOCAL_FILE.to_owned(), bundled_token, _scratch: None }
+    }
+}
+
+/// The contents of a snapshot.
+pub(crate) struct OpenSnapshot {
+    pub(crate) origin: SnapshotOrigin,
+    pub(crate) contents: Contents,
+    pub(super) bootstrap: Bootstrap,
+}
+
+/// Reads snapshots. It reads the inventory and connects to the servers only once that is needed.
+pub(crate) struct SnapshotReader<'a> {
+    pub(super) context: &'a Context,
+    access: SnapshotAccess,
+    pub(super) given_keys: GivenKeys,
+    inventory: Option<Inventory>,
+    stores: Option<SnapshotStores>,
+}
+
+/// Returns whether `name` refers to a single file, and not to a snapshot of the inventory's cluster.
+pub(crate) fn is_file_or_url(name: &str) -> bool {
+    name.contains('/') || Path::new(name).is_file()
+}
+
+/// Creates a temporary directory that only this user can read.
+pub(super) fn private_directory() -> Result<TempDir, Failure> {
+    let create = || {
+        let directory = tempfile::Builder::new().prefix("k3sup-rs-snapshot-").tempdir()?;
+        files::create_private_directory(directory.path()).map(|()| directory)
+    };
+    create().map_err(|error| io_failure(&std::env::temp_dir(), &error))
+}
+
+fn bad_input(message: impl Into<String>) -> Failure {
+    Failure::new(ExitCode::BadInput, message)
+}
+
+impl<'a> SnapshotReader<'a> {
+    /// Creates a reader for the snapshots `names`, and refuses options that have no effect on them.
+    pub(crate) fn new(
+        context: &'a Context,
+        access: &SnapshotAccess,
+        names: &[&str],
+    ) -> Result<Self, Failure> {
+        if access.key.is_given() && !names.iter().any(|name| Path::new(name).is_file()) {
+            return Err(bad_input(format!(
+                "--passphrase-file and --identity decrypt a bundle on the control node, but there \
+                 is no file {}",
+                names.join(" or ")
+            )));
+        }
+        if access.from.is_some() && names.iter().all(|name| is_file_or_url(name)) {
+            return Err(bad_input(
+                "--from applies to the name of a snapshot, not to a file or a URL",
+            ));
+        }
+        let given_keys = GivenKeys::read(access)?;
+        Ok(Self { context, access: access.clone(), given_keys, inventory: None, stores: None })
+    }
+
+    /// Uses an inventory that the caller has read.
+    pub(crate) fn with_inventory(self, inventory: &Inventory) -> Self {
+        Self { inventory: Some(inventory.clone()), ..self }
+    }
+
+    pub(super) fn inventory(&mut self) -> Result<&Inventory, Failure> {
+        let inventory = self.inventory.take().map_or_else(|| self.context.inventory(), Ok)?;
+        Ok(self.inventory.insert(inventory))
+    }
+
+    /// Returns the inventory, unless the user named none and the default one does not exist.
+    pub(super) fn optional_inventory(&mut self) -> Result<Option<&Inventory>, Failure> {
+        let is_unnamed = self.context.options.sources() == [DEFAULT_INVENTORY];
+        if self.inventory.is_none() && is_unnamed && inventory_source::is_missing(DEFAULT_INVENTORY)
+        {
+            return Ok(None);
+        }
+        self.inventory().map(Some)
+    }
+
+    pub(crate) async fn stores(&mut self) -> Result<&mut SnapshotStores, Failure> {
+        let stores = if let Some(stores) = self.stores.take() {
+            stores
+        } else {
+            let context = self.context;
+            let inventory = self.inventory()?;
+            SnapshotStores::open(inventory, &context.connector(inventory)?, &settings(inventory)?)
+                .await?
+        };
+        Ok(self.stores.insert(stores))
+    }
+
+    /// Finds, verifies and indexes the snapshot `name`.
+    pub(crate) async fn read(&mut self, name: &str) -> Result<OpenSnapshot, Failure> {
+        let file = self.fetch(name).await?;
+        self.open(&file)
+    }
+
+    /// Returns the snapshot `name`: a file, an S3 URL, a name or `latest`.
+    pub(crate) async fn fetch(&mut self, name: &str) -> Result<SnapshotFile, Failure> {
+        if let Some(path) = name.strip_prefix("s3://") {
+            let (bucket, name) = parse_s3_path(&settings(self.inventory()?)?, path)?;
+            let (scratch, path) = download_path(name)?;
+            bucket.download(name, &path).await.map_err(|error| bad_input(chain(&error)))?;
+            return verified(name, path, S3, scratch);
+        }
+        if is_file_or_url(name) {
+            return self.open_local_file(name);
+        }
+        if self.optional_inventory()?.is_none() {
+            return Err(bad_input(format!("there is no file {name}, and no inventory"))
+                .hint("to read a snapshot of a cluster by its name, pass -i INVENTORY"));
+        }
+        let stored = self.list().await?;
+        self.download(&fetch::select_snapshot(&stored, name, self.access.from.as_deref(), &[])?)
+            .await
+    }
+
+    /// Returns the cluster's snapshots, oldest first, and warns of locations that cannot be listed.
+    pub(crate) async fn list(&mut self) -> Result<Vec<StoredSnapshot>, Failure> {
+        let (context, from) = (self.context, self.access.from.clone());
+        let stores = self.stores().await?;
+        let mut stored = stores.list().await;
+        stored.retain(|it| from.as_ref().is_none_or(|from| *from == it.place));
+        for problem in stores.problems.drain(..) {
+            context.warning(&format!("warning: cannot list all snapshots: {problem}"));
+        }
+        Ok(stored)
+    }
+
+    pub(crate) async fn download(
+        &mut self,
+        stored: &StoredSnapshot,
+    ) -> Result<SnapshotFile, Failure> {
+        let (scratch, path) = download_path(&stored.view.name)?;
+        fetch::download(self.stores().await?, stored, &path).await?;
+        let mut view = fetch::verify_download(&path, stored)?;
+        view.created_unix_s = stored.view.created_unix_s;
+        let place = stored.place.clone();
+        Ok(SnapshotFile { path, view, place, bundled_token: None, _scratch: Some(scratch) })
+    }
+
+    fn open_local_file(&self, name: &str) -> Result<SnapshotFile, Failure> {
+        let file =
+            std::fs::canonicalize(name).map_err(|error| bad_input(format!("{name}: {error}")))?;
+        let scratch = private_directory()?;
+        let (path, manifest) = self.access.key.open(self.context, &file, scratch.path())?;
+        let mut file = verified(name, path, LOCAL_FILE, scratch)?;
+        if let Some(manifest) = manifest {
+            file.view.name = manifest.snapshot.name;
+            file.view.created_unix_s = manifest.snapshot.created_unix_s;
+            file.bundled_token = manifest.token.map(|token| token.0);
+        } else if self.access.key.is_given() {
+            self.context.warning(&format!(
+                "warning: {name} is not encrypted, so no passphrase or identity is needed"
+            ));
+        }
+        Ok(file)
+    }
+
+    /// Loads and indexes a snapshot. Without its token, encrypted objects are only listed.
+    pub(crate) fn open(&mut self, file: &SnapshotFile) -> Result<OpenSnapshot, Failure> {
+        let SnapshotFile { path, view, place, bundled_token, .. } = file;
+        // The hash has been verified.
+        let state = load(path, HashCheck::Skipped)?.state;
+        let everything = KeyRange { key: vec![0].into(), end: vec![0].into() };
+        let keys = state.range(&RangeQuery { range: everything, ..RangeQuery::default() });
+        let keys = keys.map_err(|error| bad_input(format!("{}: {error}", view.name)))?;
+        let pairs: Vec<Pair> = keys.kvs.into_iter().map(|pair| (pair.key, pair.value)).collect();
+        let builtin = view.token_hash.as_deref().map(|hash| (state.as_ref(), hash));
+        let SnapshotKeys { keyring, bootstrap } =
+            self.find_keys(&view.name, &pairs, builtin, bundled_token.as_ref())?;
+        if self.access.token_file.is_some() && bootstrap.opened != Ok(true) {
+            let reason =
+                bootstrap.opened.as_ref().err().map_or("it needs no token", String::as_str);
+            self.context
+                .warning(&format!("warning: --token-file is not used for {}: {reason}", view.name));
+        }
+        let origin = SnapshotOrigin {
+            name: view.name.clone(),
+            place: place.clone(),
+            revision: keys.revision,
+            created_unix_s: view.created_unix_s,
+        };
+        Ok(OpenSnapshot { origin, contents: Contents::new(pairs, keyring), bootstrap })
+    }
+}
+
+/// Returns a path for the download of `name`, which comes from a host or a bucket.
+fn download_path(name: &str) -> Result<(TempDir, PathBuf), Failure> {
+    check_file_name(name)
+        .map_err(|reason| bad_input(format!("the snapshot name `{name}` {reason}")))?;
+    let scratch = private_directory()?;
+    let path = scratch.path().join(name);
+    Ok((scratch, path))
+}
+
+fn verified(
+    name: &str,
+    path: PathBuf,
+    place: &str,
+    scratch: TempDir,
+) -> Result<SnapshotFile, Failure> {
+    let view = inspect(&path).map_err(|error| bad_input(format!("{name}: {error}")))?;
+    if let Some(problem) = &view.problem {
+        return Err(bad_input(format!("snapshot {name} cannot be used: {problem}")));
+    }
+    Ok(SnapshotFile {
+        path,
+        view,
+        place: place.to_owned(),
+        bundled_token: None,
+        _scratch: Some(scratch),
+    })
+}
