@@ -14,6 +14,7 @@
 
 mod ansible;
 mod architecture;
+mod backup;
 mod cli;
 mod cluster;
 mod etcd;
