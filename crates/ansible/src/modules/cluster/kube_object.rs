@@ -42,6 +42,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let current: Option<Json> = match response {
         Ok(body) => serde_json::from_str(&body.0).ok(),
         Err(error) if error.is("NotFound") => None,
+        // The object may differ. Unlike this read, the change outlasts the election that follows the
+        // removal of a server, and it reports any other error.
+        Err(_) if !input.check => Some(Json::Null),
         Err(error) => return Err(PlanError::failed(format!("cannot read {path}: {error}"))),
     };
     let mut plan = ModulePlan::default();
