@@ -1,4 +1,4 @@
-# K3s uses `node-label` and `node-taint` only to register, and workloads.yml applies them through the API. If nothing
+# K3s reads `node-label` and `node-taint` only at its start, so workloads.yml applies them through the API. If nothing
 # else in the configuration `k3s_template` changes, this writes it without a restart, and sets `k3s_relabels`.
 
 - name: Read the configuration
