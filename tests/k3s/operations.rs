@@ -65,7 +65,7 @@ fn snapshot_monitor_jobs_follow_the_setting() {
     assert!(!manifest("server1").exists() && !manifest("server2").exists());
     let deleted = cluster(&lab)["deleted"].to_string();
     assert!(deleted.contains("app.kubernetes.io/name=snapshot-monitor"), "{deleted}");
-    assert!(deleted.contains("\"addons.k3s.cattle.io\",\"k3sup-snapshot-monitor\""), "{deleted}");
+    assert!(deleted.contains("/addons/k3sup-snapshot-monitor"), "{deleted}");
     assert_up_changes_nothing(&lab, 2);
     for (wrong, why) in [
         ("{monitor: {imag: x}}", "unknown field `imag`"),
@@ -140,7 +140,9 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     assert!(output_text.contains("Update the inventory too"), "{output_text}");
     assert_eq!(versions(&lab, 3, 4), vec!["v1.37.0+k3s1"; 4]);
     let state = cluster(&lab);
-    assert_eq!(state["drained"], serde_json::json!(["agent1"]), "servers are not drained");
+    let mut drained: Vec<String> = serde_json::from_value(state["drained"].clone()).unwrap();
+    drained.sort();
+    assert_eq!(drained, ["agent1", "server1", "server2", "server3"]);
     assert_eq!(state["nodes"]["agent1"]["spec"]["unschedulable"], false);
     let bin = |file: &str| lab.host_dir("server1").join("usr/local/bin").join(file);
     let same = |file: &str, other: &Path| {
@@ -159,11 +161,8 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     assert_up_changes_nothing(&lab, 4);
     lab.operate_ok(&["remove", "agent1"]);
     versions(&lab, 3, 3);
-    assert_eq!(
-        cluster(&lab)["drained"],
-        serde_json::json!(["agent1", "agent1"]),
-        "the agent is drained first"
-    );
+    let drained = cluster(&lab)["drained"].as_array().unwrap().split_at(4).1.to_vec();
+    assert_eq!(drained, ["server2", "agent1", "agent1"], "a node is drained before it leaves");
     for left in
         ["usr/local/bin/k3s", "usr/local/bin/k3s.previous", "etc/rancher", "var/lib/rancher"]
     {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value as Json, json};
 
 use crate::support::Lab;
-use crate::support::k3s::{Release, VERSION, fake, lab, state};
+use crate::support::k3s::{Release, VERSION, beside, fake, kubectl, lab, state};
 
 const NEXT: &str = "v1.36.4+k3s1";
 
@@ -33,16 +33,15 @@ fn assert_runs(lab: &Lab, host: &str, file: &str, version: &str) {
 
 /// Cordons a node as an operator would.
 fn cordon(lab: &Lab, node: &str) {
-    let root = lab.host_dir("server1");
-    let status = std::process::Command::new(binary(lab, "server1", ""))
-        .args(["kubectl", "--cache-dir=/dev/null", "--kubeconfig"])
-        .arg(root.join("etc/rancher/k3s/k3s.yaml"))
-        .args(["cordon", node])
-        .env("K3SUP_LAB_ROOT", root)
-        .output()
-        .unwrap()
-        .status;
-    assert!(status.success());
+    kubectl(lab, "server1", &["cordon", node]).unwrap();
+}
+
+/// Returns the names of the cordoned nodes.
+fn cordoned(lab: &Lab) -> Json {
+    let cluster = cluster(lab);
+    let nodes = cluster["nodes"].as_object().unwrap().iter();
+    let cordoned = nodes.filter(|(_, node)| node["spec"]["unschedulable"] == true);
+    cordoned.map(|(name, _)| name.as_str()).collect()
 }
 
 #[test]
@@ -54,29 +53,30 @@ fn a_refused_drain_leaves_the_agent_as_it_was() {
     Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
     let next = release(&lab, NEXT, false);
     let process = state(&lab)["alive"]["agent1"].clone();
-    let refused = |command: &str, more: &[&str], reason: &str, cordoned: Json| {
+    let refused = |command: &str, more: &[&str], reason: &str, expected: Json| {
         let printed = lab.refused(command, more, 2);
         assert!(printed.contains("the step \"Drain the node\" failed on agent1"), "{printed}");
         assert!(printed.contains(reason) && !printed.contains("did not start"), "{printed}");
         assert_runs(&lab, "agent1", fake(), VERSION);
         assert_eq!(state(&lab)["alive"]["agent1"], process, "the agent was restarted");
-        assert_eq!(cluster(&lab)["cordoned"], cordoned);
+        assert_eq!(cordoned(&lab), expected);
     };
     let budget = lab.host_dir("agent1").join("fake-k3s-disruption-budget");
     std::fs::write(&budget, "").unwrap();
-    refused("upgrade", &["--to", &next], "disruption budget", json!([]));
-    refused("reboot", &["--all", "--limit", "agent1"], "disruption budget", json!([]));
+    let reason = "the PodDisruptionBudget default/web allows no disruption";
+    refused("upgrade", &["--to", &next, "--drain-timeout", "1s"], reason, json!([]));
+    refused("reboot", &["--all", "--limit", "agent1", "--drain-timeout", "1s"], reason, json!([]));
 
     let bare_pod = lab.host_dir("agent1").join("fake-k3s-bare-pod");
     std::fs::rename(budget, &bare_pod).unwrap();
     cordon(&lab, "agent1");
-    refused("upgrade", &["--to", &next], "cannot delete Pods", json!(["agent1"]));
+    refused("upgrade", &["--to", &next], "pods of agent1: default/bare", json!(["agent1"]));
 
     std::fs::remove_file(bare_pod).unwrap();
     lab.operate_ok(&["upgrade", "--to", &next]);
     lab.operate_ok(&["reboot", "--all", "--limit", "agent1"]);
     assert_runs(&lab, "agent1", &next, NEXT);
-    assert_eq!(cluster(&lab)["cordoned"], json!(["agent1"]), "the operator's cordon stays");
+    assert_eq!(cordoned(&lab), json!(["agent1"]), "the operator's cordon stays");
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
     let printed = upgrade_agent(invalid.to_str().unwrap());
     assert!(printed.contains("the step \"Copy the new K3s\" failed on agent1"), "{printed}");
     assert_runs(&lab, "agent1", fake(), VERSION);
-    assert_eq!(cluster(&lab)["cordoned"], json!([]));
+    assert_eq!(cordoned(&lab), json!([]));
 
     // A killed upgrade left these and its cordon, and `up` has brought the node back since.
     Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
@@ -107,15 +107,14 @@ fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
         "{printed}"
     );
     assert_runs(&lab, "agent1", fake(), VERSION);
-    assert_eq!(cluster(&lab)["cordoned"], json!([]));
+    assert_eq!(cordoned(&lab), json!([]));
     assert!(!record.exists());
 }
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn the_rest_of_a_batch_finishes_when_one_agent_fails() {
-    // A quarter of eight agents is a batch of two.
-    let lab = lab(1, 8, "");
+    let lab = lab(1, 3, "    agent_batch: 2\n");
     lab.up(&[]);
     std::fs::write(lab.host_dir("agent1").join("fake-k3s-bare-pod"), "").unwrap();
     let next = release(&lab, NEXT, false);
@@ -123,7 +122,24 @@ fn the_rest_of_a_batch_finishes_when_one_agent_fails() {
     assert_runs(&lab, "agent1", fake(), VERSION);
     assert_runs(&lab, "agent2", &next, NEXT);
     assert_runs(&lab, "agent3", fake(), VERSION);
-    assert_eq!(cluster(&lab)["cordoned"], json!([]));
+    assert_eq!(cordoned(&lab), json!([]));
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn an_upgrade_that_removes_an_api_in_use_is_refused() {
+    let lab = lab(1, 0, "");
+    lab.up(&[]);
+    std::fs::write(beside(&lab, "fake-k3s-deprecated-api"), "").unwrap();
+    let next = release(&lab, "v1.37.0+k3s1", false);
+    let printed = lab.refused("upgrade", &["--to", &next], 6);
+    assert!(printed.contains("widgets in example.k8s.io/v1beta1, removed in 1.37"), "{printed}");
+    assert_runs(&lab, "server1", fake(), VERSION);
+
+    lab.operate_ok(&["upgrade", "--to", &next, "--allow-removed-apis"]);
+    assert_runs(&lab, "server1", &next, "v1.37.0+k3s1");
+    let snapshots = lab.ok(["snapshot", "list", "-i", lab.inventory_path()]);
+    assert_eq!(snapshots.matches("pre-upgrade").count(), 1, "{snapshots}");
 }
 
 #[test]

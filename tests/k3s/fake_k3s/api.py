@@ -69,7 +69,7 @@ def serve_api(address: tuple[str, int], cluster: str) -> None:
                     refresh_nodes(state, cluster)
                 if cluster is None or (cluster["members"] and not quorum(state, cluster)):
                     answer = 500, "InternalError"
-                elif response := respond(cluster, self.command, self.path, body):
+                elif response := respond(state, cluster, self.command, self.path, body):
                     answer = response
                 elif parts[2:] == ["serviceaccounts", "default"]:
                     answer = 200, {}
@@ -83,16 +83,18 @@ def serve_api(address: tuple[str, int], cluster: str) -> None:
                 said = {"kind": "Status", "reason": said, "message": f"{said}: {self.command} {path}"}
             elif isinstance(said, tuple):
                 said = {"kind": "Status", "reason": said[0], "message": said[1]}
-            text = json.dumps(said).encode()
+            text = said if isinstance(said, bytes) else json.dumps(said).encode()
             self.send_response(code)
             self.send_header("Content-Type", "application/json")
             self.send_header("Content-Length", str(len(text)))
             self.end_headers()
             self.wfile.write(text)
 
-        do_GET = do_DELETE = do_POST
+        do_GET = do_PUT = do_DELETE = do_POST
 
         def act(self, store: str, verb: str, parts: list[str], query: str, body: Json) -> tuple[int, Any]:
+            if parts[:1] != ["namespaces"]:
+                return 404, "NotFound"
             namespace = parts[1] if len(parts) > 1 else body.get("metadata", {}).get("name")
             space, going = f"{store}/{namespace}", f"{store}/{namespace}.going"
             # Deleting a namespace takes a while.

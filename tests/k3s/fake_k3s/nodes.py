@@ -15,6 +15,9 @@ from .state import Json
 # Seconds from the start of a kubelet until its node is Ready.
 STARTUP = 0.6
 
+# The labels and annotations that follow from a server's role.
+ROLE_KEYS = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/etcd", "etcd.k3s.cattle.io/")
+
 
 def is_unlabelled() -> bool:
     """Return whether to simulate a server that has just joined, which K3s has not labelled yet."""
@@ -36,7 +39,7 @@ def node_object(config: Json, role: str) -> Json:
         taints.append({"key": key, "value": value, "effect": effect})
     return {
         "metadata": {"name": name, "creationTimestamp": "2026-01-01T00:00:00Z", "labels": labels, "annotations": {}},
-        "spec": {"taints": taints},
+        "spec": {"taints": taints, "unschedulable": False},
         "status": {
             "addresses": [{"type": "InternalIP", "address": config["node-ip"]}],
             "conditions": [],
@@ -53,6 +56,17 @@ def node_password(node: str) -> str:
     return read(path).strip()
 
 
+def keep_edits(old: Json, new: Json) -> None:
+    """Carry over what outlives a restart. Taints are set only at registration, but K3s adds its labels at every start.
+
+    Source: pkg/agent/run.go, `updateMutableLabels` (v1.21 to v1.36).
+    """
+    new["spec"] = old["spec"]
+    for field in ("labels", "annotations"):
+        kept = {key: value for key, value in old["metadata"][field].items() if not key.startswith(ROLE_KEYS)}
+        new["metadata"][field] = kept | new["metadata"][field]
+
+
 def register(cluster: Json, config: Json, role: str, member: str | None = None) -> bool:
     """Register this node, and return whether the cluster accepted its password."""
     name = config["node-name"]
@@ -64,6 +78,8 @@ def register(cluster: Json, config: Json, role: str, member: str | None = None) 
     if member and not is_unlabelled():
         node["metadata"]["labels"]["node-role.kubernetes.io/etcd"] = "true"
         node["metadata"]["annotations"] = {"etcd.k3s.cattle.io/node-name": member, "etcd.k3s.cattle.io/node-address": config["node-ip"]}
+    if name in cluster["nodes"]:
+        keep_edits(cluster["nodes"][name], node)
     now = time.time()
     cluster.setdefault("kubelets", {})[name] = {"started_at": now, "ready_at": now + STARTUP, "was_known": name in cluster["nodes"]}
     cluster["nodes"][name] = node

@@ -1,10 +1,12 @@
 """Pods and their events, as far as a kubelet gets with a pod whose image it does not have.
 
 A test controls them with files. `fake-k3s-broken-runtime` on a host makes every sandbox fail there, and `fake-k3s-stuck-pod` adds a
-user's pod whose own sandbox fails. `fake-k3s-denies-pods` next to the hosts plays an admission webhook.
+user's pod whose own sandbox fails. `fake-k3s-denies-pods` next to the hosts plays an admission webhook. `fake-k3s-bare-pod` and
+`fake-k3s-disruption-budget` on a host each add a running pod that blocks a drain.
 """
 
 import os
+from urllib.parse import unquote
 
 from .files import LAB
 from .state import Json
@@ -31,6 +33,37 @@ def all_pods(cluster: Json) -> list[Json]:
         waiting = {"reason": "ContainerCreating" if fails else "ErrImageNeverPull"}
         result.append({**pod, "status": {"phase": "Pending", "containerStatuses": [{"state": {"waiting": waiting}}]}})
     return result
+
+
+def running_pods(cluster: Json) -> list[Json]:
+    """Return the pods that block a drain: `bare` has no controller, and `web` has a disruption budget."""
+    owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "web", "controller": True}
+    kinds = [("fake-k3s-bare-pod", "bare", []), ("fake-k3s-disruption-budget", "web", [owner])]
+    return [
+        {
+            "metadata": {"name": name, "namespace": "default", "uid": f"{name}-{node}", "labels": {"app": name}, "ownerReferences": owners},
+            "spec": {"nodeName": node},
+            "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
+        }
+        for file, name, owners in kinds for node in cluster["nodes"] if has_file(node, file)
+    ]
+
+
+def respond_about_drains(cluster: Json, url: str) -> tuple[int, object] | None:
+    """Answer the requests of a drain. Source: Kubernetes pkg/registry/core/pod/storage/eviction.go (v1.21)."""
+    path, _, query = unquote(url).partition("?")
+    if path == "/apis/policy/v1/poddisruptionbudgets":
+        status = {"disruptionsAllowed": 0, "currentHealthy": 1, "desiredHealthy": 1}
+        budget = {"metadata": {"name": "web", "namespace": "default"}, "spec": {"selector": {"matchLabels": {"app": "web"}}}, "status": status}
+        return 200, {"items": [budget]}
+    if path == "/api/v1/namespaces/default/pods/web/eviction":
+        return 429, ("TooManyRequests", "Cannot evict pod as it would violate the pod's disruption budget.")
+    if path == "/api/v1/namespaces/default/pods":
+        return 200, {"items": running_pods(cluster)}
+    if path == "/api/v1/pods" and query.startswith("fieldSelector=spec.nodeName="):
+        node = query.partition("&")[0].rpartition("=")[2]
+        return 200, {"items": [pod for pod in running_pods(cluster) if pod["spec"]["nodeName"] == node]}
+    return None
 
 
 def create_pod(cluster: Json, pod: Json) -> tuple[int, object]:
