@@ -1,7 +1,7 @@
 //! The life of a Kubernetes cluster on the built-in node, with an application that must keep serving.
 
 mod benchmark;
-mod cluster;
+pub mod cluster;
 
 use serde_json::Value as Json;
 

@@ -1,0 +1,281 @@
+//! Applications on a real K3s: rolling operations that spare them, and the objects and files that the inventory owns.
+
+use serde_json::{Value as Json, json};
+
+use crate::built_in_kubernetes::cluster::{Cluster, HOSTS, SINGLE, WEB, application};
+use crate::k3s::{SERVER_FLAGS, fleet, node_flags};
+use crate::machines::{Login, NET};
+use crate::pods::IMAGE;
+use crate::support::k3s_lifecycle::edit;
+use crate::support::{prerequisites, shown, wait_for};
+
+const UP_TO_DATE: &str = "nothing to change";
+
+const HOOKS: &str = "    hooks: {before: 'echo before $K3SUP_NODE >>/var/log/hooks', \
+                     after: 'echo after $K3SUP_NODE >>/var/log/hooks'}\n";
+
+/// The steps share one cluster, which takes minutes to create.
+#[test]
+#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+fn manual_real_k3s_keeps_applications_serving() {
+    let newer = prerequisites::variable("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to");
+    let mut cluster = Cluster { fleet: fleet(&HOSTS) };
+    write_manifest(&cluster, "web.json", &web_server("web", WEB, 3));
+    cluster.fleet.common += &format!("    manifests: [manifests]\n    doctor_image: {IMAGE}\n");
+    cluster.ok("up", &["--yes"]);
+    cluster.wait_for_replicas("web", "3");
+    assert!(cluster.ok("up", &["--yes"]).contains(UP_TO_DATE));
+    cluster.start_clients();
+    labels_change_without_a_restart(&mut cluster);
+    manifests_follow_the_inventory(&mut cluster);
+    a_changed_file_restarts_its_node(&mut cluster);
+    a_blocked_drain_is_predicted_and_undone(&mut cluster);
+    reboots_between_the_hooks(&mut cluster);
+    upgrades(&mut cluster, &newer);
+    cluster.stop_clients();
+    doctor_names_what_depends_on_one_node(&mut cluster);
+    remove_moves_the_pods_first(&mut cluster);
+}
+
+/// Returns [`application`] for a Kubernetes without the `sleep` action, which is new in 1.29.
+fn web_server(name: &str, address: &str, replicas: u32) -> Json {
+    let mut objects = application(name, address, replicas);
+    let container = &mut objects["items"][0]["spec"]["template"]["spec"]["containers"][0];
+    container["lifecycle"]["preStop"] = json!({ "exec": { "command": ["sleep", "6"] } });
+    objects
+}
+
+fn write_manifest(cluster: &Cluster, name: &str, object: &Json) {
+    std::fs::create_dir_all(cluster.file("manifests")).unwrap();
+    std::fs::write(cluster.file("manifests").join(name), format!("{object:#}")).unwrap();
+}
+
+/// Returns the process IDs of K3s on `hosts`.
+fn processes<const N: usize>(cluster: &Cluster, hosts: [&str; N]) -> [String; N] {
+    hosts.map(|host| cluster.fleet.on(host, "systemctl show --property=MainPID k3s k3s-agent"))
+}
+
+fn labels_change_without_a_restart(cluster: &mut Cluster) {
+    let before = processes(cluster, ["server1", "agent1"]);
+    let labels = |cluster: &Cluster, node: &str| {
+        cluster
+            .kubectl(&format!("get node {node} -o jsonpath={{.metadata.labels}}{{.spec.taints}}"))
+    };
+    let own = ["/worker", "rack", "slow"];
+    cluster.kubectl("label nodes --all foreign=kept");
+    let variables = "{node_labels: {node-role.kubernetes.io/worker: 'true', rack: r1}, \
+                     node_taints: ['slow:PreferNoSchedule']}";
+    cluster.fleet.vars.extend(["servers", "agents"].map(|group| (group, variables.to_owned())));
+    let (_, check) = cluster.run("up", &["--check", "--diff"]);
+    assert!(check.contains("+taint slow:PreferNoSchedule"), "{check}");
+    assert!(!labels(cluster, "agent1").contains("slow"));
+    cluster.ok("up", &["--yes"]);
+    for labels in ["server1", "agent1"].map(|node| labels(cluster, node)) {
+        assert!(own.iter().all(|text| labels.contains(text)), "{labels}");
+    }
+    cluster.fleet.vars.clear();
+    cluster.ok("up", &["--yes"]);
+    for labels in ["server1", "agent1"].map(|node| labels(cluster, node)) {
+        let is_clean = !own.iter().any(|text| labels.contains(text));
+        assert!(is_clean && labels.contains("foreign"), "{labels}");
+    }
+    assert_eq!(processes(cluster, ["server1", "agent1"]), before);
+}
+
+fn manifests_follow_the_inventory(cluster: &mut Cluster) {
+    let write = |cluster: &Cluster, data: Json| {
+        let metadata = json!({ "name": "settings" });
+        let map =
+            json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data });
+        write_manifest(cluster, "settings.json", &map);
+    };
+    let value = "get configmap settings --ignore-not-found -o jsonpath={.data.key}";
+    write(cluster, json!({ "key": "{{ cluster_name }}" }));
+    cluster.ok("up", &["--yes"]);
+    assert_eq!(cluster.kubectl(value), "hosts");
+
+    write(cluster, json!({ "key": "changed", "not a key": "" }));
+    let (code, output) = cluster.run("up", &["--yes"]);
+    assert!(code != Some(0) && output.contains("settings.json"), "{output}");
+
+    write(cluster, json!({ "key": "changed" }));
+    let (_, check) = cluster.run("up", &["--check", "--diff"]);
+    assert!(check.contains("-  key: hosts") && check.contains("+  key: changed"), "{check}");
+    assert_eq!(cluster.kubectl(value), "hosts");
+    cluster.ok("up", &["--yes"]);
+    assert_eq!(cluster.kubectl(value), "changed");
+
+    std::fs::remove_file(cluster.file("manifests/settings.json")).unwrap();
+    cluster.ok("up", &["--yes"]);
+    assert_eq!(cluster.kubectl(value), "");
+}
+
+fn a_changed_file_restarts_its_node(cluster: &mut Cluster) {
+    let [server, agent] = processes(cluster, ["server1", "agent1"]);
+    let variables = "{files: [{dest: /etc/example/policy, content: strict}]}";
+    cluster.fleet.vars.insert("agents", variables.to_owned());
+    let (_, check) = cluster.run("up", &["--check", "--diff"]);
+    assert!(check.contains("+strict"), "{check}");
+    cluster.ok("up", &["--yes"]);
+    assert_eq!(cluster.fleet.on("agent1", "cat /etc/example/policy"), "strict");
+    let [server_now, agent_now] = processes(cluster, ["server1", "agent1"]);
+    assert!(server_now == server && agent_now != agent);
+    cluster.assert_no_call_failed("up");
+}
+
+fn a_blocked_drain_is_predicted_and_undone(cluster: &mut Cluster) {
+    let before = processes(cluster, ["server3"]);
+    let on_server3 = r#"'{"spec":{"nodeName":"server3","terminationGracePeriodSeconds":1}}'"#;
+    cluster.kubectl(&format!("run lone --image={IMAGE} --overrides={on_server3}"));
+    cluster.kubectl("create poddisruptionbudget strict --selector=run=lone --min-available=1");
+    cluster.wait_for_output("get pdb strict -o jsonpath={.status.currentHealthy}", "1");
+    let reboot = ["--all", "--yes", "--limit", "server3"];
+    let (_, check) = cluster.run("reboot", &[&reboot[..], &["--check"]].concat());
+    assert!(check.contains("default/strict") && check.contains("default/lone"), "{check}");
+
+    let blocked = ["--drain-force", "--drain-timeout", "3s", "--drain-selector", "run=lone"];
+    for (verb, arguments) in [("reboot", &reboot[..]), ("remove", &["server3", "--yes"])] {
+        let (code, output) = cluster.run(verb, &[arguments, &blocked].concat());
+        assert!(code != Some(0) && output.contains("cannot drain server3"), "{output}");
+        assert_eq!(cluster.kubectl("get node server3 -o jsonpath={.spec.unschedulable}"), "");
+        assert_eq!(processes(cluster, ["server3"]), before);
+    }
+    cluster.kubectl("delete pod/lone pdb/strict");
+}
+
+fn reboots_between_the_hooks(cluster: &mut Cluster) {
+    cluster.fleet.common += HOOKS;
+    cluster.ok("reboot", &["--all", "--yes"]);
+    cluster.assert_no_call_failed("reboot");
+    for (host, ..) in HOSTS {
+        let log = cluster.fleet.on(host, "cat /var/log/hooks");
+        assert_eq!(log.trim_end(), format!("before {host}\nafter {host}"));
+    }
+}
+
+fn upgrades(cluster: &mut Cluster, newer: &str) {
+    let versions = |cluster: &Cluster| cluster.kubectl("get nodes -o jsonpath={..kubeletVersion}");
+    let before = versions(cluster);
+    cluster.ok("upgrade", &["--to", newer, "--yes"]);
+    cluster.assert_no_call_failed("upgrade");
+    assert!(versions(cluster).split(' ').all(|version| !before.contains(version)));
+    assert!(cluster.ok("snapshot", &["list"]).contains("pre-upgrade"));
+    let older = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
+    cluster.fleet.common = cluster.fleet.common.replace(&older, newer);
+}
+
+fn doctor_names_what_depends_on_one_node(cluster: &mut Cluster) {
+    write_manifest(cluster, "single.json", &web_server("single", SINGLE, 1));
+    cluster.ok("up", &["--yes"]);
+    cluster.wait_for_replicas("single", "1");
+    let node = cluster.kubectl("get pods -l app=single -o jsonpath={..nodeName}");
+    let inventory = cluster.fleet.inventory();
+    let report = cluster.fleet.run(&["doctor", "-i", &inventory, "--output", "json"]).stdout;
+    let report: Json = serde_json::from_slice(&report).unwrap();
+    let problems = |check: &str| -> Vec<Json> {
+        let all = report["findings"].as_array().unwrap();
+        let findings = all.iter().filter(|finding| finding["check"] == check);
+        assert_eq!(findings.clone().count(), HOSTS.len(), "{check} in {report:#}");
+        let problems = findings.filter(|finding| finding["severity"] != "ok");
+        problems.map(|finding| json!([finding["host"], finding["message"]])).collect()
+    };
+    assert!(problems("pod-network").is_empty(), "{report:#}");
+    let prediction = "if this node dies, these Services lose their last ready pod: default/single";
+    assert_eq!(problems("workloads"), [json!([node, prediction])]);
+}
+
+fn remove_moves_the_pods_first(cluster: &mut Cluster) {
+    // The replicas avoid each other, so the one that is evicted has exactly one node to go to.
+    let nodes = cluster.kubectl("get pods -l app=web -o jsonpath={..nodeName}");
+    let leaving = nodes.split(' ').find(|node| *node != "server1").unwrap();
+    cluster.ok("remove", &[leaving, "--yes"]);
+    assert_eq!(cluster.kubectl("get deployment web -o jsonpath={.status.readyReplicas}"), "3");
+    assert!(!cluster.kubectl("get nodes -o name").contains(leaving));
+    assert!(cluster.is_serving("server1", WEB));
+}
+
+#[test]
+#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+fn manual_real_k3s_gets_its_network_from_a_manifest() {
+    let mut cluster = Cluster { fleet: fleet(&HOSTS[..1]) };
+    cluster.fleet.on("server1", "mkdir -p /opt/cni && ln -s /usr/lib/cni /opt/cni/bin");
+    write_manifest(&cluster, "network.json", &network_plugin());
+    write_manifest(&cluster, "web.json", &web_server("web", WEB, 1));
+    let common = cluster.fleet.common.replace("config: {", "config: {flannel-backend: none, ");
+    cluster.fleet.common = common
+        + "    manifests: [manifests]\n    \
+           charts: [{name: shop, chart: shop, version: 1.2.3, namespace: shop, values: {replicas: 2}}]\n";
+    cluster.ok("up", &["--yes"]);
+    wait_for("the Service", || cluster.is_serving("server1", WEB).then_some(()));
+    assert!(!cluster.fleet.on("server1", "ip -brief link").contains("flannel"));
+    let chart = "-n kube-system get helmchart shop -o jsonpath={.spec.valuesContent}";
+    assert_eq!(cluster.kubectl(chart), "replicas: 2\n");
+    cluster.wait_for_output("-n kube-system get jobs -o name", "job.batch/helm-install-shop\n");
+    assert!(cluster.ok("up", &["--yes"]).contains(UP_TO_DATE));
+}
+
+/// Returns a `DaemonSet` that writes a CNI configuration to its node, as network add-ons do.
+fn network_plugin() -> Json {
+    let ipam = json!({ "type": "host-local", "subnet": "10.42.0.0/24" });
+    let config = json!({ "cniVersion": "0.3.1", "name": "pods", "type": "bridge", "isDefaultGateway": true, "ipam": ipam });
+    let container = json!({
+        "name": "install",
+        "image": IMAGE,
+        "command": ["sh", "-c", "echo \"$0\" >/net.d/pods.conf && exec sleep 86400", config.to_string()],
+        "volumeMounts": [{ "name": "config", "mountPath": "/net.d" }],
+    });
+    let volume = json!({ "name": "config", "hostPath": { "path": "/etc/cni/net.d", "type": "DirectoryOrCreate" } });
+    let pod = json!({ "hostNetwork": true, "tolerations": [{ "operator": "Exists" }], "containers": [container], "volumes": [volume] });
+    let labels = json!({ "app": "network" });
+    json!({
+        "apiVersion": "apps/v1",
+        "kind": "DaemonSet",
+        "metadata": { "name": "network", "namespace": "kube-system" },
+        "spec": { "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels }, "spec": pod } },
+    })
+}
+
+#[test]
+#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+fn manual_real_k3s_that_was_adopted_is_relabelled_without_a_restart() {
+    let installer = prerequisites::variable("K3SUP_TEST_K3S_INSTALLER", "K3s's install.sh");
+    let binary = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
+    let cluster = Cluster { fleet: fleet(&[("server1", 11, Login::Root)]) };
+    let (fleet, inventory) = (&cluster.fleet, cluster.file("adopted.yaml"));
+    let root = &fleet.machine("server1").root;
+    std::fs::copy(&binary, root.join("usr/local/bin/k3s")).unwrap();
+    std::fs::copy(installer, root.join("root/install.sh")).unwrap();
+    let flags = format!(
+        "{} {SERVER_FLAGS} --node-label rack=r1 --node-taint slow:PreferNoSchedule",
+        node_flags()
+    );
+    fleet.on(
+        "server1",
+        &format!("INSTALL_K3S_SKIP_DOWNLOAD=true sh install.sh server --cluster-init {flags}"),
+    );
+    let kubectl = |line: &str| {
+        let output = fleet.network.on(fleet.machine("server1"), &format!("k3s kubectl {line}"));
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    };
+    wait_for("the node", || kubectl("wait --for=condition=Ready node/server1"));
+    let run = |arguments: &[&str]| {
+        let output = fleet.run(arguments);
+        assert!(output.status.success(), "{}", shown(&output));
+        shown(&output)
+    };
+    let (path, key) = (inventory.to_str().unwrap(), fleet.network.key());
+    run(&["adopt", &format!("root@{NET}.11"), "-i", key.to_str().unwrap(), "-o", path]);
+    // There is no release to download here.
+    let text = std::fs::read_to_string(path).unwrap();
+    let version = text.lines().find(|line| line.contains("k3s_version:")).unwrap();
+    edit(&inventory, version, &format!("    k3s_binary: {binary}"));
+    let (up, before) = (["up", "--yes", "-i", path], processes(&cluster, ["server1"]));
+    let output = run(&up);
+    assert!(output.contains(UP_TO_DATE), "{output}");
+
+    edit(&inventory, "rack=r1", "row=r2");
+    run(&up);
+    let labels = kubectl("get node server1 -o jsonpath={.metadata.labels}").unwrap();
+    assert!(labels.contains("row") && !labels.contains("rack"), "{labels}");
+    assert_eq!(processes(&cluster, ["server1"]), before);
+}
