@@ -7,7 +7,7 @@ from .arguments import option
 from .bootstrap import own_cluster
 from .etcd import grow_logs
 from .files import DEFAULT_DATA_DIR, ROOT, read, write
-from .resources import refresh_nodes, respond
+from .resources import refresh_nodes, respond, respond_about_node, respond_about_secret
 from .state import State, alive, local_data_dir, local_nodes, quorum
 
 
@@ -15,7 +15,7 @@ def kubectl(args: list[str]) -> None:
     """Run one kubectl command against the cluster's state."""
     kubeconfig = option(args, "--kubeconfig")
     base = DEFAULT_DATA_DIR
-    rest = [arg for arg in args if not arg.startswith("--") and arg != kubeconfig]
+    rest = [arg for arg in args if not arg.startswith("--") and arg not in (kubeconfig, "kube-system")]
     if not any(arg.startswith("--cache-dir") for arg in args) and "--raw" not in args:
         write(ROOT + "/root/.kube/cache/discovery", "what it learned of the API")
     with State() as state:
@@ -40,6 +40,14 @@ def kubectl(args: list[str]) -> None:
             if code >= 400:
                 sys.exit(f"Error from server ({answer[0]}): {answer[1]}")
             print(answer.decode() if isinstance(answer, bytes) else json.dumps(answer))
+        elif rest[:2] == ["delete", "node"]:
+            respond_about_node(state, cluster, "DELETE", rest[2], {})
+        elif rest[:2] == ["delete", "secret"]:
+            for secret in rest[2:]:
+                if respond_about_secret(cluster, "DELETE", secret, {})[0] == 500:
+                    sys.exit("Unable to connect to the server: net/http: request canceled")
+        elif rest[:2] == ["delete", "pods"] and "--all-namespaces" in args:
+            print("No resources found")
         elif rest[:2] == ["create", "configmap"]:
             cluster.setdefault("configmaps", []).append(rest[2])
             grow_logs(state, cluster)
