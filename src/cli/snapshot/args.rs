@@ -255,8 +255,8 @@ pub struct Show {
     #[arg(long, short)]
     pub(super) namespace: Option<String>,
     /// Do not mask the values of a Secret
-    #[arg(long, requires = "selector")]
-    pub(super) show_secrets: bool,
+    #[arg(long = "show-secrets", requires = "selector")]
+    pub(super) reveals_secrets: bool,
     #[command(flatten)]
     pub(super) content: SnapshotContentArgs,
 }
