@@ -1,4 +1,6 @@
 //! Applications on a real K3s: rolling operations that spare them, and the objects and files that the inventory owns.
+//!
+//! These tests also need the kubectl that `cargo xtask tools` installs.
 
 use serde_json::{Value as Json, json};
 
@@ -204,7 +206,7 @@ fn manual_real_k3s_gets_its_network_from_a_manifest() {
     let common = cluster.fleet.common.replace("config: {", "config: {flannel-backend: none, ");
     cluster.fleet.common = common
         + "    manifests: [manifests]\n    \
-           charts: [{name: shop, chart: shop, version: 1.2.3, namespace: shop, values: {replicas: 2}}]\n";
+           charts: [{name: shop, chart: shop, version: 1.2.3, values: {replicas: 2}}]\n";
     cluster.ok("up", &["--yes"]);
     wait_for("the Service", || cluster.is_serving("server1", WEB).then_some(()));
     assert!(!cluster.fleet.on("server1", "ip -brief link").contains("flannel"));
