@@ -12,7 +12,7 @@ use k3sup_rs_distribution::FirewallNeeds;
 use k3sup_rs_distribution::settings::configured_address;
 use serde_json::{Value as Json, json};
 
-use super::{NodeLocation, Run};
+use super::Run;
 use crate::distribution::provisioner;
 use crate::variables::vars::PlayVars;
 
@@ -89,7 +89,7 @@ impl Run<'_> {
                 &vars,
                 host.name(),
                 role,
-                location,
+                (location.port, location.kubernetes.is_some()),
                 topology.distribution,
             )
             .map_err(|reason| {
@@ -112,10 +112,9 @@ impl<'a> FirewallHost<'a> {
         vars: &Vars,
         name: &'a str,
         role: Role,
-        location: &NodeLocation,
+        (port, has_kubernetes): (u16, bool),
         distribution: Distribution,
     ) -> Result<Self, String> {
-        let port = location.port;
         let list = |expression: &str| -> Result<Vec<String>, String> {
             let template = json!(format!("{{{{ [{expression}] | flatten }}}}"));
             let evaluated =
@@ -132,7 +131,7 @@ impl<'a> FirewallHost<'a> {
         }
         let setting = |key: &str| list(&format!("(config | default({{}}))['{key}'] | default([])"));
         let FirewallNeeds { ports: extra_ports, networks } =
-            provisioner(distribution).firewall_needs(&setting, location.kubernetes.is_some())?;
+            provisioner(distribution).firewall_needs(&setting, has_kubernetes)?;
         Ok(Self { name, role, port, extra_ports, open_ports, networks })
     }
 
@@ -209,7 +208,7 @@ mod tests {
             &host_vars,
             name,
             role,
-            6443,
+            (6443, true),
             Distribution::K3s,
         )?;
         Ok(firewall_host.openings(topology, &neighbours()))

@@ -25,7 +25,7 @@ struct ShowOutput<'a> {
 }
 
 pub(super) async fn show(args: args::Show) -> Result<(), Failure> {
-    let args::Show { snapshot, selector, namespace, show_secrets, content } = args;
+    let args::Show { snapshot, selector, namespace, reveals_secrets: show_secrets, content } = args;
     let (context, access, format) = content.into_parts();
     let request = ShowRequest { snapshot, access, namespace, selector, show_secrets };
     let (origin, content) = snapshot::show(&context, &request).await?;

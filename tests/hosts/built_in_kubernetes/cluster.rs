@@ -58,7 +58,6 @@ impl Cluster {
             "snapshotter": "native",
             "pause-image": IMAGE,
             "kube-proxy-arg": ["conntrack-max-per-core=0"],
-            "kube-controller-manager-arg": ["node-monitor-grace-period=30s"],
         });
         fleet.common = format!(
             "{}    kubernetes_images: {}\n    coredns_image: {COREDNS_IMAGE}\n    doctor_image: {IMAGE}\n    \

@@ -228,7 +228,7 @@ mod tests {
     fn requirements_depend_on_the_role() {
         let cluster = ClusterFacts::default();
         let severity = |host: &HostObservation, check| finding_for(&cluster, host, check).0;
-        for (host, check, expected) in [
+        let cases = vec![
             (with(|facts| facts.cpus = 1), Check::Processors, Severity::Warning),
             (with(|facts| facts.memory_bytes = 1799 * MIB), Check::Memory, Severity::Warning),
             (with(|facts| facts.memory_bytes = 1800 * MIB), Check::Memory, Severity::Good),
@@ -248,7 +248,8 @@ mod tests {
                 Severity::Warning,
             ),
             (with(|facts| facts.default_address = None), Check::Route, Severity::Warning),
-        ] {
+        ];
+        for (host, check, expected) in cases {
             assert_eq!(severity(&host, check), expected, "{check:?}");
         }
         let mut agent = with(|facts| (facts.cpus, facts.memory_bytes) = (1, 512 * MIB));

@@ -160,6 +160,7 @@ pub(crate) async fn fake_server(directory: &Path) -> FakeServer {
         server_secret: secrets::hash(&secret).unwrap(),
         agent_secret: Some(secrets::hash(&Secret::new("ag3nt")).unwrap()),
         critical: Vec::new(),
+        kubernetes_keys: None,
     };
     context.records.init_settings(&settings).await.unwrap();
     FakeServer { context: Arc::new(context), leaves, token }
