@@ -9,4 +9,4 @@
   kube_object:
     path: "/api/v1/nodes/{{ leaving_node | urlencode }}"
     state: absent
-  when: inventory_hostname == api_servers | default([]) | difference([leaving_host]) | first | default('')
+  when: inventory_hostname == k3sup_api_servers | default([]) | difference([leaving_host]) | first | default('')

@@ -18,12 +18,12 @@
 #   cluster         name, token (secret; in the full K10… form once there is a CA, the bare secret before that),
 #                   agent_token (in the same forms; the variable agent_token if set, otherwise the cluster token)
 #   run             stamp (the start time of the run, used in the names of backups)
-#   host_files      the variable `files`, rendered
-#   rollout         the number of agents to restart at once (batch), and the batches of `up` (batches_of_up)
+#   k3sup_files     the variable `files`, rendered
+#   k3sup_rollout   the number of agents to restart at once (batch), and the batches of `up` (batches_of_up)
 #
 # With Kubernetes, it also gets these:
-#   api_servers         the servers whose API worked when the run started
-#   api_host            the server through which to reach the API while this host is maintained
+#   k3sup_api_servers   the servers whose API worked when the run started
+#   k3sup_api_host      the server through which to reach the API while this host is maintained
 #   kubernetes_node     releases_dir, runs_pods, nodes_without_pods, start_timeout, cluster_cidr, dns_address and domain
 #   kubernetes_source   the release: version, current (the installed version), programs (name and path on the control
 #                       node) and images
@@ -297,7 +297,7 @@
 
 - name: Set up the agents
   hosts: agents
-  serial: "{{ rollout.batches_of_up | default(0) }}"
+  serial: "{{ k3sup_rollout.batches_of_up | default(0) }}"
   tasks:
     - name: Create the directories
       file:

@@ -12,6 +12,6 @@
     grace_period: "{{ hostvars[leaving_host].drain_grace_period | default(omit) }}"
     ready_timeout: "{{ hostvars[leaving_host].drain_ready_timeout | default(omit) }}"
   when:
-    - inventory_hostname == api_servers | default([]) | difference([leaving_host]) | first | default('')
+    - inventory_hostname == k3sup_api_servers | default([]) | difference([leaving_host]) | first | default('')
     - leaving_host in groups.all and hostvars[leaving_host].node.ready and hostvars[leaving_host].node.has_kubelet
     - hostvars[leaving_host].drain | default(true) | bool

@@ -1,14 +1,14 @@
-# Writes the files of the variable `files`. The run has rendered them into `host_files`.
+# Writes the files of the variable `files`. The run has rendered them into `k3sup_files`.
 
 - name: Write the inventory's files
-  when: host_files is defined
+  when: k3sup_files is defined
   block:
     - name: Look for the directories of the files
       stat:
         path: "{{ item }}"
         follow: true
         get_checksum: false
-      loop: "{{ host_files | default([]) | map(attribute='dest') | map('dirname') | unique }}"
+      loop: "{{ k3sup_files | default([]) | map(attribute='dest') | map('dirname') | unique }}"
       register: file_directories
     - name: Create the directories of the files
       file:
@@ -24,7 +24,7 @@
         mode: "{{ item.mode | default('0600', true) }}"
         owner: "{{ item.owner | default(omit, true) }}"
         group: "{{ item.group | default(omit, true) }}"
-      loop: "{{ host_files | default([]) }}"
+      loop: "{{ k3sup_files | default([]) }}"
       loop_control:
         label: "{{ item.dest }}"
       notify: restart the node

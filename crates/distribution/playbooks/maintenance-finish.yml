@@ -2,7 +2,7 @@
 # cordon stays. If `maintenance_failed` is true, this does not wait for the workloads.
 
 - name: Return the node to service
-  when: node.has_kubelet and api_servers | length > 0
+  when: node.has_kubelet and k3sup_api_servers | length > 0
   block:
     # Earlier releases of k3sup-rs recorded their cordon on the host.
     - name: Look for a cordon of an earlier release
@@ -17,7 +17,7 @@
         uncordon: "{{ old_cordon.stat.exists }}"
         wait: "{{ not maintenance_failed | default(false) }}"
         ready_timeout: "{{ drain_ready_timeout | default(omit) }}"
-      delegate_to: "{{ api_host }}"
+      delegate_to: "{{ k3sup_api_host }}"
     - name: Remove the record of that cordon
       file:
         path: "{{ layout.data_dir }}/agent/k3sup-cordoned"

@@ -24,14 +24,14 @@
     force: "{{ drain_force | default(omit) }}"
     grace_period: "{{ drain_grace_period | default(omit) }}"
     ready_timeout: "{{ drain_ready_timeout | default(omit) }}"
-  delegate_to: "{{ api_host }}"
+  delegate_to: "{{ k3sup_api_host }}"
   when: node.has_kubelet and maintenance_drains | default(false) and drain | default(true) | bool
 - name: Record the node's workloads
   kube_maintenance:
     node: "{{ node_name }}"
     state: started
     drain: false
-  delegate_to: "{{ api_host }}"
+  delegate_to: "{{ k3sup_api_host }}"
   when: >-
-    node.has_kubelet and api_servers | length > 0
+    node.has_kubelet and k3sup_api_servers | length > 0
     and not (maintenance_drains | default(false) and drain | default(true) | bool)

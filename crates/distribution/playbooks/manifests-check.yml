@@ -4,5 +4,5 @@
   kube_manifests:
     state: valid
   run_once: true
-  delegate_to: "{{ api_servers | first }}"
-  when: api_servers | default([]) | length > 0 and not run.past_fence
+  delegate_to: "{{ k3sup_api_servers | first }}"
+  when: k3sup_api_servers | default([]) | length > 0 and not run.past_fence

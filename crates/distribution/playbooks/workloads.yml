@@ -3,7 +3,7 @@
 # A restore skips this: it runs site.yml on a few hosts at a time, and returns the objects of its snapshot.
 
 - name: Apply the inventory's objects
-  when: api_servers is defined and workload_servers | length > 0 and not run.past_fence
+  when: k3sup_api_servers is defined and workload_servers | length > 0 and not run.past_fence
   block:
     - name: List the nodes that run pods
       set_fact:
@@ -14,7 +14,7 @@
         state: labelled
       run_once: true
       delegate_to: "{{ workload_servers | first }}"
-      when: api_servers | length > 0 or not ansible_check_mode
+      when: k3sup_api_servers | length > 0 or not ansible_check_mode
     - name: Apply the manifests
       kube_manifests:
         state: applied

@@ -297,8 +297,8 @@ impl ClusterState {
                 "has_api": self.has_api(host),
             });
             if self.has_kubernetes() {
-                set("api_host", json!(self.api_host(host, servers)));
-                set("api_servers", json!(self.api_servers));
+                set("k3sup_api_host", json!(self.api_host(host, servers)));
+                set("k3sup_api_servers", json!(self.api_servers));
             }
             set("node", node);
             set("bootstrap", self.bootstrap_var(host));

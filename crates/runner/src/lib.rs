@@ -333,7 +333,7 @@ impl<'a> Run<'a> {
         if !self.context.library.is_user_playbook() {
             self.plan_rollout();
             // `replace` and `remove` end with `up`, which must not find bad input by then.
-            if self.uses_variable(playbook, "host_files")
+            if self.uses_variable(playbook, "k3sup_files")
                 || self.fleet.extra.contains_key("k3s_install_on")
             {
                 self.prepare_workloads()?;

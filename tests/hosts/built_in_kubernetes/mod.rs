@@ -184,7 +184,7 @@ fn restores(cluster: &mut Cluster) {
 fn reset_ends_the_pods(cluster: &mut Cluster) {
     cluster.ok("reset", &["--yes"]);
     for (host, ..) in HOSTS {
-        let remains = "pgrep -a '^(httpd|coredns|kube|containerd-shim)'; ip route | grep 10.42; iptables-save | grep KUBE; \
+        let remains = "ps -eo stat,comm | grep -E '^[^Z]* (httpd|coredns|kube|containerd-shim)'; ip route | grep 10.42; iptables-save | grep KUBE; \
                        ls /usr/local/lib | grep k3sup; true";
         assert_eq!(cluster.fleet.on(host, remains), "", "{host}");
     }

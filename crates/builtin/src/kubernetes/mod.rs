@@ -157,7 +157,7 @@ pub(crate) async fn prepare(
             vars.insert("kubernetes_source".to_owned(), Var::Plain(source));
         }
         if node.role == Role::Server {
-            vars.insert("role_labels".to_owned(), Var::Plain(json!(SERVER_LABELS)));
+            vars.insert("k3sup_role_labels".to_owned(), Var::Plain(json!(SERVER_LABELS)));
         }
         let name = node.name.clone();
         preparation.hosts.push(HostPreparation {

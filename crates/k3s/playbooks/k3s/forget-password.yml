@@ -12,4 +12,4 @@
     path: "/api/v1/namespaces/kube-system/secrets/{{ node_name | urlencode }}.node-password.k3s"
     state: absent
   delegate_to: "{{ bootstrap.api }}"
-  when: bootstrap.api and not password.stat.exists and (api_servers | length > 0 or not ansible_check_mode)
+  when: bootstrap.api and not password.stat.exists and (k3sup_api_servers | length > 0 or not ansible_check_mode)

@@ -14,7 +14,7 @@
 
 - name: Restart agents in batches
   hosts: agents
-  serial: "{{ rollout.batch | default('25%') }}"
+  serial: "{{ k3sup_rollout.batch | default('25%') }}"
   any_errors_fatal: true
   tasks:
     - name: Prepare the node for the restart

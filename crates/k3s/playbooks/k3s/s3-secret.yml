@@ -26,4 +26,4 @@
         path: "/api/v1/namespaces/kube-system/secrets/{{ snapshot.s3.config_secret | urlencode }}"
         state: present
         definition: "{{ secret }}"
-      when: api_servers | length > 0 or not ansible_check_mode
+      when: k3sup_api_servers | length > 0 or not ansible_check_mode

@@ -329,7 +329,7 @@
 
 - name: Set up the agents
   hosts: agents
-  serial: "{{ rollout.batches_of_up | default(0) }}"
+  serial: "{{ k3sup_rollout.batches_of_up | default(0) }}"
   tasks:
     - name: Install K3s
       import_tasks: k3s/install.yml

@@ -45,7 +45,7 @@ fn list<T: DeserializeOwned>(
 }
 
 impl Run<'_> {
-    /// Renders and validates everything, and sets each node's variable `host_files`.
+    /// Renders and validates everything, and sets each node's variable `k3sup_files`.
     pub(crate) fn prepare_workloads(&mut self) -> Result<(), Failure> {
         let refusal = |reason: String| {
             Failure::new(ExitCode::BadInput, self.context.masker.mask(&reason))
@@ -91,12 +91,12 @@ impl Run<'_> {
                 .extra_host_vars
                 .entry(host)
                 .or_default()
-                .insert("host_files".to_owned(), files);
+                .insert("k3sup_files".to_owned(), files);
         }
         Ok(())
     }
 
-    /// Sets the variable `rollout`, which has the sizes of the batches in which agents restart.
+    /// Sets the variable `k3sup_rollout`, which has the sizes of the batches in which agents restart.
     pub(crate) fn plan_rollout(&mut self) {
         let agents = self.hosts.iter().filter(|host| host.fleet.role == Some(Role::Agent));
         let agents: Vec<_> = agents.filter(|host| !host.is_out && !host.observe_only).collect();
@@ -112,7 +112,8 @@ impl Run<'_> {
         };
         let running = agents.iter().map(|host| self.cluster.is_ready(host.name()));
         let rollout = json!({ "batch": batch, "batches_of_up": batches_of_up(running, batch) });
-        Arc::make_mut(&mut self.special_vars).insert("rollout".to_owned(), Var::Plain(rollout));
+        Arc::make_mut(&mut self.special_vars)
+            .insert("k3sup_rollout".to_owned(), Var::Plain(rollout));
     }
 }
 

@@ -4,7 +4,7 @@ use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::protocol::NodeMetadata;
 use serde_json::json;
 
-const LABELS: &str = "{{ [role_labels | default([]), node_labels | default([]), \
+const LABELS: &str = "{{ [k3sup_role_labels | default([]), node_labels | default([]), \
     (config | default({}))['node-label'] | default([])] | flatten }}";
 
 const TAINTS: &str = "{{ [['CriticalAddonsOnly=true:NoExecute'] if role == 'server' and \

@@ -118,7 +118,7 @@ fn invalid_values_are_refused_at_their_position() {
     let cases = [
         ("node_taints: [a=gpu]", "7:19: `node_taints`: `a=gpu` has no valid effect"),
         ("node_labels: [site=a b]", "7:19: `node_labels`: `site=a b` has an invalid value"),
-        ("node_labels: node-role.kubernetes.io/worker=true", "is a reserved label"),
+        ("config: {node-label: node-role.kubernetes.io/worker=true}", "is a reserved label"),
         ("node_taints: ['a=1:NoExecute', 'a:NoExecute']", "`a` is the key of two taints"),
         ("node_labels: [gpu]", "is not a label"),
         ("config: {cluster-cidr: 10.42.0.0}", "7:28: `config.cluster-cidr`: `10.42.0.0` is not a"),

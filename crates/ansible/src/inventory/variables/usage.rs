@@ -19,16 +19,13 @@ use super::references::{direct_references, template_of};
 use super::{catalog, foreign};
 
 /// The variables that a run computes for the built-in playbooks, and that an inventory overrides.
-const RESERVED: [&str; 22] = [
-    "api_host",
-    "api_servers",
+const RESERVED: [&str; 18] = [
     "bootstrap",
     "cluster",
     "doors",
     "entry_address",
     "entry_names",
     "entry_url",
-    "host_files",
     "k3s_config",
     "k3s_datastore",
     "k3s_external",
@@ -40,7 +37,6 @@ const RESERVED: [&str; 22] = [
     "loadbalancers",
     "node",
     "peers",
-    "rollout",
     "servers",
 ];
 
