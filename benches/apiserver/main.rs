@@ -2,7 +2,7 @@
 //! object writes, a list of 10,000 pods, memory, and the write outage when the leader is killed.
 //!
 //! Run `cargo bench --bench apiserver [-- ROUNDS]` with etcd in PATH, and the directory of
-//! kube-apiserver in `K3SUP_TEST_KUBERNETES`. The recorded results are in docs/benchmarks.md.
+//! kube-apiserver in `BENCH_KUBERNETES`. The recorded results are in docs/benchmarks.md.
 //!
 //! Both control planes run at the same time and are loaded alternately. Each figure is the median
 //! over the rounds, and each ratio is the median of the ratios of adjacent rounds.
@@ -102,7 +102,7 @@ async fn main() {
     let rounds = rounds.map_or(5, |word| word.parse().expect("a number of rounds"));
     assert!((1..=PODS).contains(&rounds), "the number of rounds is from 1 to {PODS}");
     let version = Command::new(server::program()).arg("--version").output();
-    let version = version.expect("kube-apiserver is in K3SUP_TEST_KUBERNETES").stdout;
+    let version = version.expect("kube-apiserver is in BENCH_KUBERNETES").stdout;
     let etcd = cluster::etcd_version().expect("etcd is in PATH");
     println!("{}, etcd {etcd}, {rounds} rounds.\n", String::from_utf8_lossy(&version).trim());
     println!("| Measurement | k3sup-rs | etcd | Ratio |\n|:--|--:|--:|--:|");
