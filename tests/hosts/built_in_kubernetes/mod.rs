@@ -157,6 +157,7 @@ fn replaces_the_server(cluster: &mut Cluster) {
     let node_uid = "get node server3 -o jsonpath={.metadata.uid}";
     let (before, process) = (cluster.kubectl(node_uid), node_process(cluster));
     cluster.fleet.switch_on("server3");
+    cluster.fleet.network.wait(cluster.fleet.machine("server3"));
     cluster.ok("replace", &["server3", "--yes", "--force"]);
     assert_ne!(cluster.kubectl(node_uid), before);
     assert_eq!(cluster.kubectl("get nodes --no-headers").matches(" Ready ").count(), 4);
