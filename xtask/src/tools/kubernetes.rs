@@ -1,4 +1,4 @@
-//! Installs upstream Kubernetes and CoreDNS from conda-forge, and the image of hosts that run pods.
+//! Installs upstream Kubernetes and its DNS server from conda-forge, and the image of hosts that run pods.
 
 use std::path::PathBuf;
 
