@@ -19,9 +19,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the path of kube-apiserver.
 pub(crate) fn program() -> PathBuf {
-    let directory = std::env::var_os("BENCH_KUBERNETES").expect(
-        "BENCH_KUBERNETES is the directory that `cargo xtask tools kubernetes` prints",
-    );
+    let directory = std::env::var_os("BENCH_KUBERNETES")
+        .expect("BENCH_KUBERNETES is the directory that `cargo xtask tools kubernetes` prints");
     PathBuf::from(directory).join("kube-apiserver")
 }
 

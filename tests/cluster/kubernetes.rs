@@ -84,7 +84,7 @@ fn a_running_store_becomes_a_control_plane_that_the_inventory_owns() {
     assert!(check.contains("site: one") && !check.contains("hunter2"), "{check}");
     assert!(lab.up(&[]).contains("pods need real hosts"));
     assert!(lab.up(&[]).contains("nothing to change"));
-    let stored = |key: &str| lab.operate_ok(&["etcdctl", "get", key]);
+    let stored = |key: &str| Store::of(&lab, &[1]).get(key, false).unwrap().unwrap();
     assert!(stored("/earlier").contains("data"));
     assert!(
         stored("/registry/secrets/default/login").contains("k8s:enc:"),
