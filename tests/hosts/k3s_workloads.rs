@@ -23,7 +23,8 @@ fn manual_real_k3s_keeps_applications_serving() {
     let newer = prerequisites::variable("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to");
     let mut cluster = Cluster { fleet: fleet(&HOSTS) };
     write_manifest(&cluster, "web.json", &web_server("web", WEB, 3));
-    cluster.fleet.common += &format!("    manifests: [manifests]\n    doctor_image: {IMAGE}\n");
+    let common = &mut cluster.fleet.common;
+    *common = format!("{common}    manifests: [manifests]\n    doctor_image: {IMAGE}\n");
     cluster.ok("up", &["--yes"]);
     cluster.wait_for_replicas("web", "3");
     assert!(cluster.ok("up", &["--yes"]).contains(UP_TO_DATE));
@@ -178,7 +179,7 @@ fn doctor_names_what_depends_on_one_node(cluster: &mut Cluster) {
         let all = report["findings"].as_array().unwrap();
         let findings = all.iter().filter(|finding| finding["check"] == check);
         assert_eq!(findings.clone().count(), HOSTS.len(), "{check} in {report:#}");
-        let problems = findings.filter(|finding| finding["severity"] != "ok");
+        let problems = findings.filter(|finding| finding["severity"] != "good");
         problems.map(|finding| json!([finding["host"], finding["message"]])).collect()
     };
     assert!(problems("pod-network").is_empty(), "{report:#}");
