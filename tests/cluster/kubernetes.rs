@@ -106,7 +106,7 @@ fn manifests_follow_the_inventory(lab: &Lab) {
     kubectl(lab, "create configmap foreign");
     lab.up(&["-e", "site=two"]);
     assert_eq!(kubectl(lab, "get configmap settings -o jsonpath={.data.site}"), "two");
-    write(lab, "manifests/settings.yaml", &SETTINGS.replace("data:", "date:"));
+    write(lab, "manifests/settings.yaml", &SETTINGS.replace("\ndata:", "\ndate:"));
     let output = lab.operate(&["up"]);
     let text = crate::support::shown(&output);
     assert!(
