@@ -22,6 +22,7 @@ fn variables(text: &str) -> Vec<(&'static str, Json)> {
         "api_port",
         "cloud_init_binary_sha256",
         "cloud_init_binary_url",
+        "coredns_image",
         "datastore_endpoint",
         "k3s_artifact_url",
         "k3s_channel",
@@ -69,7 +70,24 @@ fn variables(text: &str) -> Vec<(&'static str, Json)> {
     ]);
     let layout = Layout::new(Distribution::Embedded, Role::Server, Some(&format!("/{text}")));
     variables.push(("layout", json!(layout)));
+    for field in ["releases_dir", "cluster_cidr", "dns_address", "domain"] {
+        let mut node = kubernetes_node();
+        node[field] = json!(text);
+        variables.push(("kubernetes_node", node));
+    }
     variables
+}
+
+/// Returns what a run computes for a built-in node that runs Kubernetes.
+fn kubernetes_node() -> Json {
+    json!({
+        "releases_dir": "/opt/kubernetes",
+        "runs_pods": true,
+        "nodes_without_pods": 0,
+        "cluster_cidr": "10.42.0.0/16",
+        "dns_address": "10.43.0.10",
+        "domain": "cluster.local",
+    })
 }
 
 /// Returns what a value must not change: the structure of YAML, the syntax check of a script, or
@@ -121,6 +139,9 @@ fn no_value_changes_the_structure_of_a_file() {
             let mut vars = BTreeMap::from(
                 joins(false).map(|(name, value)| (name.to_owned(), Var::Plain(value))),
             );
+            if ["coredns.yaml.j2", "killall.sh.j2"].contains(&template) {
+                vars.insert("kubernetes_node".to_owned(), Var::Plain(kubernetes_node()));
+            }
             for (name, value) in [
                 ("enter", json!(false)),
                 ("datastore_endpoint", json!("postgres://db")),
@@ -142,6 +163,8 @@ fn no_value_changes_the_structure_of_a_file() {
                 &render(name, plain).unwrap_or_else(|error| panic!("{template}, {name}: {error}")),
             );
             for text in AWKWARD {
+                // As in K3s, a comma separates labels.
+                let text = if template == "labels.yaml.j2" { &text.replace(',', "") } else { text };
                 match render(name, &variables(text)[index].1) {
                     Ok(rendered) => {
                         assert_eq!(
@@ -152,9 +175,9 @@ fn no_value_changes_the_structure_of_a_file() {
                         quoted += 1;
                     }
                     Err(error) => {
-                        // Paths and node names are not inventory variables.
-                        let is_named =
-                            error.message.contains(name) || ["layout", "node_name"].contains(name);
+                        // A run computes these, so an error names the setting that they come from.
+                        let computed = ["kubernetes_node", "layout", "node_name"];
+                        let is_named = error.message.contains(name) || computed.contains(name);
                         assert!(
                             is_named || error.message.contains("would not start"),
                             "{template}, {name}: {error}"
