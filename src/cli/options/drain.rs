@@ -1,5 +1,6 @@
 //! The options of the commands that drain nodes.
 
+use k3sup_rs_ansible::inventory::variables::check_duration;
 use serde_json::{Map, Value as Json, json};
 
 use crate::ops::Context;
@@ -12,7 +13,7 @@ pub(in crate::cli) struct DrainArgs {
     #[arg(long, conflicts_with_all = ["drain_timeout", "drain_selector", "drain_force"])]
     no_drain: bool,
     /// How long a node's drain may take; 0 sets no limit [default: 120s]
-    #[arg(long, value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION", value_parser = check_duration)]
     drain_timeout: Option<String>,
     /// Evict only the pods that this label selector matches
     #[arg(long, value_name = "SELECTOR")]

@@ -32,6 +32,7 @@ pub use outline::{InventoryOutline, OutlineHost};
 pub use schema::{SchemaSubject, json_schema};
 pub(super) use stages::normalize_inventory;
 pub use stages::{Completion, complete};
+pub use syntax::check_duration;
 pub(crate) use syntax::seconds_in;
 pub(super) use usage::warn_about_unused;
 

@@ -199,6 +199,12 @@ fn quantities(text: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
+/// Checks the value of an option that overrides a duration in the inventory, and returns it.
+pub fn check_duration(text: &str) -> Result<String, String> {
+    let is_valid = is_digits(text) || seconds_in(text).is_some();
+    is_valid.then(|| text.to_owned()).ok_or_else(|| format!("expected {}", Syntax::Duration.noun()))
+}
+
 /// Returns the length of a duration in the syntax of Go's `time.ParseDuration`.
 pub(crate) fn seconds_in(text: &str) -> Option<f64> {
     let seconds = |(number, unit): (&str, &str)| {
