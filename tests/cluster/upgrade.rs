@@ -112,6 +112,12 @@ fn mixed_versions_serve_one_cluster_during_an_upgrade() {
     }
     let again = upgraded(&lab, &next, &[]);
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
+    let snapshots = lab.ok(["snapshot", "list", "-i", lab.inventory_path()]);
+    assert_eq!(
+        snapshots.matches("pre-upgrade").count(),
+        2,
+        "one for each run that had work: {snapshots}"
+    );
     // An older control node does not replace the newer binary.
     let up = lab.up(&[]);
     assert_eq!(up.matches("changed=0").count(), 4, "{up}");

@@ -138,8 +138,28 @@ fn an_upgrade_that_removes_an_api_in_use_is_refused() {
 
     lab.operate_ok(&["upgrade", "--to", &next, "--allow-removed-apis"]);
     assert_runs(&lab, "server1", &next, "v1.37.0+k3s1");
-    let snapshots = lab.ok(["snapshot", "list", "-i", lab.inventory_path()]);
-    assert_eq!(snapshots.matches("pre-upgrade").count(), 1, "{snapshots}");
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn only_an_upgrade_that_has_work_saves_a_snapshot() {
+    let lab = lab(1, 0, "");
+    lab.up(&[]);
+    let snapshot_count =
+        || lab.ok(["snapshot", "list", "-i", lab.inventory_path()]).matches("pre-upgrade").count();
+    let next = release(&lab, NEXT, false);
+    let printed =
+        lab.refused("upgrade", &["--to", &next, "-e", "k3s_airgap_images=/missing.tar"], 5);
+    assert!(printed.contains("/missing.tar"), "{printed}");
+    let printed = lab.refused("upgrade", &["--to", &next, "--drain-timeout", "soon"], 5);
+    assert!(printed.contains("'--drain-timeout <DURATION>'"), "{printed}");
+    lab.operate_ok(&["upgrade"]);
+    assert_eq!(snapshot_count(), 0);
+
+    for _ in 0..2 {
+        lab.operate_ok(&["upgrade", "--to", &next]);
+        assert_eq!(snapshot_count(), 1);
+    }
 }
 
 #[test]

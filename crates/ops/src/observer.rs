@@ -82,7 +82,7 @@ pub struct Silent;
 impl Observer for Silent {}
 
 /// Drops playbook events.
-struct Discard;
+pub(crate) struct Discard;
 
 impl EventSink for Discard {
     fn event(&mut self, _event: &Event) {}

@@ -14,6 +14,8 @@ use k3sup_rs_ssh::Progress;
 use parking_lot::Mutex;
 
 use crate::context::{Context, RunOptions};
+use crate::observer::Discard;
+use crate::preflight::read_only_job;
 use crate::{cluster_state, journal, snapshot};
 
 /// The purpose of a playbook run. The name cannot tell: a user's playbook may be `site.yml` too.
@@ -179,6 +181,29 @@ impl<'a> PlaybookRun<'a> {
         watcher.abort();
         Ok(PlaybookOutcome { summary: summary?, inventory, reach: connector })
     }
+}
+
+/// Runs the playbook `name` in check mode without any output, and returns whether a run has work to do.
+///
+/// Invalid settings and missing releases are errors. A failed or unreachable host counts as
+/// work, so that the real run reports it.
+pub(crate) async fn has_work(
+    name: &str,
+    purpose: Purpose,
+    context: &Context,
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+) -> Result<bool, Failure> {
+    let options = &context.options;
+    let start = PlaybookStart { options, purpose, is_ad_hoc: false, is_validation: true };
+    let job = Job {
+        playbook: name,
+        library: context.library(purpose),
+        options: Options { check: true, diff: false, ..runner_options(&start) },
+        ..read_only_job(inventory, None, connector)?
+    };
+    let summary = execute(job, &mut Discard).await?;
+    Ok(ensure_success(&summary, true).is_err())
 }
 
 fn runner_options(start: &PlaybookStart<'_>) -> Options {

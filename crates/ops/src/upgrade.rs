@@ -10,9 +10,11 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
 
 use crate::membership::refused;
-use crate::playbook_run::{PlaybookRun, Purpose};
+use crate::playbook_run::{PlaybookRun, Purpose, has_work};
 use crate::snapshot::{SaveRequest, SaveTarget};
 use crate::{Context, distribution, kubernetes, server, snapshot};
+
+const PLAYBOOK: &str = "upgrade.yml";
 
 /// The start of the name of the snapshot that is saved first.
 const SNAPSHOT_NAME: &str = "pre-upgrade";
@@ -69,6 +71,9 @@ pub async fn upgrade(
         kubernetes::removed_apis::check(context, &inventory, &connector, version).await?;
     }
     if !options.check {
+        // Nothing deletes these snapshots, so a run that cannot start or has nothing to do saves none.
+        let needs_snapshot = is_enabled("upgrade_snapshot")
+            && has_work(PLAYBOOK, Purpose::Tend, context, &inventory, &connector).await?;
         let target_nodes = options.limit.as_deref().unwrap_or("all nodes");
         let target_version = target
             .kubernetes
@@ -79,11 +84,11 @@ pub async fn upgrade(
             "Upgrade {target_nodes} of cluster {} to {target_version}?",
             inventory.cluster_name
         ))?;
-        if is_enabled("upgrade_snapshot") {
+        if needs_snapshot {
             save_snapshot(context, &view, distribution.datastore(&inventory)).await?;
         }
     }
-    PlaybookRun::new("upgrade.yml", Purpose::Tend).on(inventory).run_to_success(context).await?;
+    PlaybookRun::new(PLAYBOOK, Purpose::Tend).on(inventory).run_to_success(context).await?;
     Ok(target.follow_up.filter(|_| !options.check && request.to.is_some()))
 }
 
