@@ -80,12 +80,17 @@ impl ReleaseDownloader {
             }
             return Err(DownloadError::Setup(reason));
         }
+        Self::with_roots(roots, Self::cache_dir(product)?)
+    }
+
+    /// Returns the directory that holds the downloaded releases of `product`.
+    pub fn cache_dir(product: &str) -> Result<PathBuf, DownloadError> {
         let base = etcetera::choose_base_strategy().map_err(|error| {
             DownloadError::Setup(format!(
                 "cannot find the home directory for the download cache: {error}"
             ))
         })?;
-        Self::with_roots(roots, base.cache_dir().join("k3sup-rs").join(product))
+        Ok(base.cache_dir().join("k3sup-rs").join(product))
     }
 
     fn with_roots(roots: RootCertStore, cache: PathBuf) -> Result<Self, DownloadError> {

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use etcetera::BaseStrategy as _;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_backup::Contents;
@@ -12,7 +11,7 @@ use k3sup_rs_cluster::protocol::KubernetesApi;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_distribution::release::expand_path;
+use k3sup_rs_distribution::release::{ReleaseDownloader, expand_path};
 use k3sup_rs_kube::{Client, LocalTransport};
 use serde_json::{Value as Json, json};
 use tokio::process::{Child, Command};
@@ -100,8 +99,11 @@ fn release_directories(inventory: &Inventory) -> Vec<PathBuf> {
         by_architecture.chain([&configured]).filter_map(Json::as_str).map(expand_path);
     let downloaded = kubernetes::version(inventory).and_then(|version| {
         let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-        let cache = etcetera::choose_base_strategy().ok()?.cache_dir();
-        Some(cache.join(format!("k3sup-rs/kubernetes/{version}-{architecture}")))
+        Some(
+            ReleaseDownloader::cache_dir("kubernetes")
+                .ok()?
+                .join(format!("{version}-{architecture}")),
+        )
     });
     directories.chain(downloaded).collect()
 }
