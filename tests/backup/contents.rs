@@ -1,8 +1,11 @@
 //! `snapshot show`, `diff` and `rehearse` on a store without an API server.
 
+use std::path::Path;
+
 use serde_json::json;
 
 use super::shop::{Cluster as _, PASSWORD, assert_has};
+use crate::support::s3::S3;
 use crate::support::store::Store;
 use crate::support::{Lab, shown};
 
@@ -74,6 +77,17 @@ fn snapshots_are_shown_compared_and_rehearsed_without_kubernetes() {
         &without_inventory(5, "snapshot rehearse second.db"),
         &["the cluster's token is needed"],
     );
+    std::fs::copy(lab.host_dir("server1").join("etc/k3sup/token"), elsewhere.path().join("token"))
+        .unwrap();
+    assert_has(
+        &without_inventory(0, "snapshot rehearse second.db --token-file token"),
+        &["the token opens its bootstrap data"],
+    );
+    std::fs::write(elsewhere.path().join("token"), "wrong\n").unwrap();
+    assert_has(
+        &without_inventory(5, "snapshot rehearse second.db --token-file token"),
+        &["the token is not the one"],
+    );
     let rehearsal =
         without_inventory(0, "snapshot rehearse first.age --passphrase-file passphrase");
     assert_has(&rehearsal, &["the token opens its bootstrap data", "no API server was started"]);
@@ -89,4 +103,34 @@ fn snapshots_are_shown_compared_and_rehearsed_without_kubernetes() {
     let unreadable = lab.save("unreadable");
     let output = lab.exits(1, &format!("snapshot rehearse {unreadable}"));
     assert_has(&output, &["Secret shop/lost: it is encrypted with the aescbc key `gone`"]);
+}
+
+#[test]
+#[ignore = "needs moto: run `cargo xtask test`"]
+fn a_compressed_snapshot_is_read_from_s3_while_the_cluster_is_down() {
+    let s3 = S3::start();
+    let lab = Lab::new(1, 0);
+    lab.add_vars(&format!(
+        "    snapshot:\n      compress: true\n      s3: {{endpoint: '{}', bucket: {}, folder: lab, \
+         insecure: true, access_key: key, secret_key: s3cr3tkey}}\n",
+        s3.endpoint(),
+        s3.bucket
+    ));
+    lab.up(&[]);
+    let store = Store::of(&lab, &[1]);
+    put_secret(&store, "shop", PASSWORD);
+    let first = lab.save("first");
+    put_secret(&store, "blog", PASSWORD);
+    let second = lab.save("second");
+    assert_eq!(Path::new(&first).extension().unwrap(), "zip");
+    lab.lab("stop", "server1");
+
+    let url = format!("s3://{}/lab/{first}", s3.bucket);
+    assert_has(&lab.exits(0, &format!("snapshot show {url} secrets")), &["shop"]);
+    assert_has(&lab.exits(0, &format!("snapshot diff {url} latest")), &["added    Secret blog/db"]);
+    assert_has(
+        &lab.exits(0, "snapshot rehearse --from s3"),
+        &[&second, "the token opens its bootstrap data"],
+    );
+    assert_has(&lab.exits(5, &format!("snapshot show {url}.missing")), &[".missing"]);
 }
