@@ -82,6 +82,21 @@ fn a_check_touches_nothing() {
 }
 
 #[test]
+fn an_inventory_may_use_common_words_for_its_own_variables() {
+    let lab = Lab::new(1, 1);
+    lab.add_vars(
+        "    cluster: prod\n    node: web\n    bootstrap: true\n    \
+         service_environment: {SITE: '{{ cluster }}-{{ node }}'}\n",
+    );
+    let printed = lab.up(&[]);
+    assert!(!printed.contains("WARNING"), "{printed}");
+    let render = "render cloud-init --host agent1 -e cloud_init_binary_url=https://example.com/k";
+    let rendered = lab.ok(render.split(' ').chain(["-i", lab.inventory_path()]));
+    assert!(rendered.contains("prod-web"), "{rendered}");
+    assert_joined(&lab, 1, 2);
+}
+
+#[test]
 fn servers_can_listen_on_a_custom_port() {
     let lab = Lab::new(1, 1);
     let text = std::fs::read_to_string(&lab.inventory).unwrap();

@@ -7,7 +7,7 @@
   tasks:
     - name: Write the token file
       copy:
-        content: "{{ cluster.token if inventory_hostname in groups.servers else cluster.agent_token }}\n"
+        content: "{{ k3sup_cluster.token if inventory_hostname in groups.servers else k3sup_cluster.agent_token }}\n"
         dest: "{{ layout.token_file }}"
         mode: "0600"
 
@@ -19,7 +19,7 @@
     - name: Remove the old CAs
       command:
         argv:
-          ["{{ layout.binary }}", certificate, rotate-ca, --stage, drop, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
+          ["{{ layout.binary }}", certificate, rotate-ca, --stage, drop, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
         timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
@@ -30,7 +30,7 @@
   tasks:
     - name: Register the agent again
       command:
-        argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
+        argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
         timeout: "{{ kubernetes_node.start_timeout | default(120) }}"

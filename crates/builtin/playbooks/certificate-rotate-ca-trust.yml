@@ -10,7 +10,7 @@
     - name: Trust the new CAs
       command:
         argv:
-          ["{{ layout.binary }}", certificate, rotate-ca, --stage, trust, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
+          ["{{ layout.binary }}", certificate, rotate-ca, --stage, trust, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
         timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
@@ -21,7 +21,7 @@
   tasks:
     - name: Register the agent again
       command:
-        argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
+        argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
         timeout: "{{ kubernetes_node.start_timeout | default(120) }}"

@@ -8,7 +8,7 @@
   tasks:
     - name: Rotate the certificates
       command:
-        argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
+        argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
         timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
@@ -18,7 +18,7 @@
   tasks:
     - name: Rotate the certificate
       command:
-        argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
+        argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
         timeout: "{{ kubernetes_node.start_timeout | default(120) }}"

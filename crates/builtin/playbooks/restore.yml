@@ -39,7 +39,7 @@
       when: entry_names
     - name: Write the token file
       copy:
-        content: "{{ cluster.token }}\n"
+        content: "{{ k3sup_cluster.token }}\n"
         dest: "{{ layout.token_file }}"
         mode: "0600"
     - name: Write the agent token

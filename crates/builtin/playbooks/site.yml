@@ -5,7 +5,7 @@
 #                   unit_file, env_file, service
 #   node_ip         the host's address in the cluster
 #   role            server or agent
-#   bootstrap       what this server must do, derived from the servers' disks and the live members: action (none,
+#   k3sup_bootstrap what this server must do, derived from the servers' disks and the live members: action (none,
 #                   start, init, join, rejoin, absent), via and server_url (the server to join through), remove
 #                   (this server's stale members)
 #   peers           the URLs of the other servers, in inventory order
@@ -13,9 +13,9 @@
 #   loadbalancers   all load balancers: name and address
 #   entry_address, entry_url, entry_names
 #                   the cluster's endpoint behind a load balancer; none if there is no load balancer
-#   node            ready (whether this host's node is running and ready), supervisor (its address:port as seen
+#   k3sup_node      ready (whether this host's node is running and ready), supervisor (its address:port as seen
 #                   from the host itself), has_kubelet, has_api
-#   cluster         name, token (secret; in the full K10… form once there is a CA, the bare secret before that),
+#   k3sup_cluster   name, token (secret; in the full K10… form once there is a CA, the bare secret before that),
 #                   agent_token (in the same forms; the variable agent_token if set, otherwise the cluster token)
 #   run             stamp (the start time of the run, used in the names of backups)
 #   k3sup_files     the variable `files`, rendered
@@ -57,7 +57,7 @@
       service:
         name: "{{ layout.service }}"
         state: started
-      when: bootstrap.action == 'start'
+      when: k3sup_bootstrap.action == 'start'
 
 - name: Set up the servers, one at a time
   hosts: servers
@@ -70,7 +70,7 @@
       service:
         name: "{{ layout.service }}"
         state: stopped
-      when: bootstrap.action in ['init', 'join', 'rejoin']
+      when: k3sup_bootstrap.action in ['init', 'join', 'rejoin']
     - name: Create the directories
       file:
         path: "{{ item }}"
@@ -91,7 +91,7 @@
         path: "{{ layout.binary }}"
       notify: restart the node
       # `replace` and `remove` change the version of no node that stays.
-      when: inventory_hostname in k3s_install_on | default([inventory_hostname]) or not node.ready
+      when: inventory_hostname in k3s_install_on | default([inventory_hostname]) or not k3sup_node.ready
     - name: Write the inventory's files
       import_tasks: host-files.yml
     - name: Configure Kubernetes
@@ -99,7 +99,7 @@
       when: kubernetes_source is defined
     - name: Request a pod check
       import_tasks: pod-check-request.yml
-      when: node.has_kubelet
+      when: k3sup_node.has_kubelet
     - name: Write the configuration
       template:
         src: server.yaml.j2
@@ -161,11 +161,11 @@
       notify: restart the node
 
     - name: Create or join the cluster
-      when: bootstrap.action in ['init', 'join', 'rejoin']
+      when: k3sup_bootstrap.action in ['init', 'join', 'rejoin']
       block:
         - name: Write the token file
           copy:
-            content: "{{ cluster.token }}\n"
+            content: "{{ k3sup_cluster.token }}\n"
             dest: "{{ layout.token_file }}"
             mode: "0600"
         - name: Write the join configuration
@@ -178,9 +178,9 @@
         - name: Remove this server's stale member
           member:
             state: absent
-            ids: "{{ bootstrap.remove }}"
-          delegate_to: "{{ bootstrap.via }}"
-          when: bootstrap.remove
+            ids: "{{ k3sup_bootstrap.remove }}"
+          delegate_to: "{{ k3sup_bootstrap.via }}"
+          when: k3sup_bootstrap.remove
         - name: Back up the removed member's data
           command:
             argv:
@@ -188,7 +188,7 @@
               - "{{ layout.data_dir }}/server/db"
               - "{{ layout.data_dir }}/server/db-removed-{{ run.stamp }}"
             removes: "{{ layout.data_dir }}/server/db"
-          when: bootstrap.action == 'rejoin'
+          when: k3sup_bootstrap.action == 'rejoin'
 
     # A stopped node is started here. A node that was already running with an older binary or configuration is restarted
     # by the handlers.
@@ -222,11 +222,11 @@
         content: ""
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
-      when: node.has_kubelet and pod_check | default(true) | bool and not run.past_fence
+      when: k3sup_node.has_kubelet and pod_check | default(true) | bool and not run.past_fence
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
-      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
+      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
@@ -241,7 +241,7 @@
     - name: Return the node to service
       listen: restart the node
       include_tasks: maintenance-finish.yml
-      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
+      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
 
 # docs/guide/loadbalancers.md lists the variables.
 - name: Set up the load balancers, one at a time
@@ -313,7 +313,7 @@
         path: "{{ layout.binary }}"
       notify: restart the node
       # `replace` and `remove` change the version of no node that stays.
-      when: inventory_hostname in k3s_install_on | default([inventory_hostname]) or not node.ready
+      when: inventory_hostname in k3s_install_on | default([inventory_hostname]) or not k3sup_node.ready
     - name: Write the inventory's files
       import_tasks: host-files.yml
     - name: Configure Kubernetes
@@ -321,10 +321,10 @@
       when: kubernetes_source is defined
     - name: Request a pod check
       import_tasks: pod-check-request.yml
-      when: node.has_kubelet
+      when: k3sup_node.has_kubelet
     - name: Write the token file
       copy:
-        content: "{{ cluster.agent_token }}\n"
+        content: "{{ k3sup_cluster.agent_token }}\n"
         dest: "{{ layout.token_file }}"
         mode: "0600"
     - name: Write the configuration
@@ -341,7 +341,7 @@
         mode: "0600"
       vars:
         enter: true
-      when: not node.ready
+      when: not k3sup_node.ready
     - name: Write the service unit
       template:
         src: "agent.{{ 'openrc' if ansible_facts.service_mgr == 'openrc' else 'service' }}.j2"
@@ -378,11 +378,11 @@
         content: ""
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
-      when: node.has_kubelet and pod_check | default(true) | bool and not run.past_fence
+      when: k3sup_node.has_kubelet and pod_check | default(true) | bool and not run.past_fence
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
-      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
+      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
@@ -397,7 +397,7 @@
     - name: Return the node to service
       listen: restart the node
       include_tasks: maintenance-finish.yml
-      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
+      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
 
 - name: Apply the labels, taints and manifests
   hosts: servers:agents

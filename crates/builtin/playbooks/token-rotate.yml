@@ -1,4 +1,4 @@
-# Implements `k3sup-rs token rotate`. `cluster.token` is the new token. The first server invalidates the old token for
+# Implements `k3sup-rs token rotate`. `k3sup_cluster.token` is the new token. The first server invalidates the old token for
 # the whole cluster, and the other servers update their own files. A registered agent needs no token, but its file is
 # updated in case it has to register again.
 
@@ -9,12 +9,12 @@
   tasks:
     - name: Rotate the token
       command:
-        argv: ["{{ layout.binary }}", token, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ node.supervisor }}"]
-        stdin: "{{ cluster.token }}"
+        argv: ["{{ layout.binary }}", token, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
+        stdin: "{{ k3sup_cluster.token }}"
       no_log: true
     - name: Write the token file
       copy:
-        content: "{{ cluster.token }}\n"
+        content: "{{ k3sup_cluster.token }}\n"
         dest: "{{ layout.token_file }}"
         mode: "0600"
 
@@ -23,6 +23,6 @@
   tasks:
     - name: Write the token file
       copy:
-        content: "{{ cluster.agent_token }}\n"
+        content: "{{ k3sup_cluster.agent_token }}\n"
         dest: "{{ layout.token_file }}"
         mode: "0600"

@@ -53,7 +53,7 @@
         src: "{{ layout.binary }}"
         dest: "{{ layout.binary }}.previous"
         mode: "0755"
-      when: &keeps_previous not under_way.stat.exists or (node.ready and differs)
+      when: &keeps_previous not under_way.stat.exists or (k3sup_node.ready and differs)
     - name: Keep the previous Kubernetes release
       file:
         src: "{{ kubernetes_source.current }}"

@@ -13,5 +13,5 @@
     ready_timeout: "{{ hostvars[leaving_host].drain_ready_timeout | default(omit) }}"
   when:
     - inventory_hostname == k3sup_api_servers | default([]) | difference([leaving_host]) | first | default('')
-    - leaving_host in groups.all and hostvars[leaving_host].node.ready and hostvars[leaving_host].node.has_kubelet
+    - leaving_host in groups.all and hostvars[leaving_host].k3sup_node.ready and hostvars[leaving_host].k3sup_node.has_kubelet
     - hostvars[leaving_host].drain | default(true) | bool

@@ -111,7 +111,7 @@
         state: spare
         node: "{{ inventory_hostname }}"
         timeout: 300
-      when: role == 'server' and (node.has_kubelet or hooks is defined)
+      when: role == 'server' and (k3sup_node.has_kubelet or hooks is defined)
   rescue:
     - name: Remember the failed step
       set_fact:

@@ -2,7 +2,7 @@
 # cordon stays. If `maintenance_failed` is true, this does not wait for the workloads.
 
 - name: Return the node to service
-  when: node.has_kubelet and k3sup_api_servers | length > 0
+  when: k3sup_node.has_kubelet and k3sup_api_servers | length > 0
   block:
     # Earlier releases of k3sup-rs recorded their cordon on the host.
     - name: Look for a cordon of an earlier release

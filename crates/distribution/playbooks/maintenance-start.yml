@@ -25,7 +25,7 @@
     grace_period: "{{ drain_grace_period | default(omit) }}"
     ready_timeout: "{{ drain_ready_timeout | default(omit) }}"
   delegate_to: "{{ k3sup_api_host }}"
-  when: node.has_kubelet and maintenance_drains | default(false) and drain | default(true) | bool
+  when: k3sup_node.has_kubelet and maintenance_drains | default(false) and drain | default(true) | bool
 - name: Record the node's workloads
   kube_maintenance:
     node: "{{ node_name }}"
@@ -33,5 +33,5 @@
     drain: false
   delegate_to: "{{ k3sup_api_host }}"
   when: >-
-    node.has_kubelet and k3sup_api_servers | length > 0
+    k3sup_node.has_kubelet and k3sup_api_servers | length > 0
     and not (maintenance_drains | default(false) and drain | default(true) | bool)

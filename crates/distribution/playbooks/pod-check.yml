@@ -8,8 +8,8 @@
   register: pod_check_marker
 - name: Choose the nodes to probe
   set_fact:
-    pod_check_nodes: "{{ [node_name] if node.has_kubelet else [] }}"
-    pod_check_due: "{{ [node_name] if node.has_kubelet and pod_check_marker.stat.exists else [] }}"
+    pod_check_nodes: "{{ [node_name] if k3sup_node.has_kubelet else [] }}"
+    pod_check_due: "{{ [node_name] if k3sup_node.has_kubelet and pod_check_marker.stat.exists else [] }}"
 - name: Start a probe pod
   pod_probe:
     nodes: "{{ ansible_play_hosts | map('extract', hostvars, 'pod_check_due') | flatten }}"

@@ -30,6 +30,10 @@ use crate::workloads::Workloads;
 pub(super) const VARS_AFTER_OBSERVATION: &[&str] =
     &["bootstrap", "cluster", "cluster_token", "doors", "node", "peers"];
 
+/// The variables whose names an inventory may use for its own purposes. The built-in playbooks read
+/// them with the prefix `k3sup_`.
+const COMMON_NAMES: [&str; 3] = ["bootstrap", "cluster", "node"];
+
 /// The template for the agents' join token: the agent token in the format of the cluster token, or
 /// else the cluster token itself.
 const AGENT_TOKEN: &str = "{{ cluster_token if agent_token is not defined else \
@@ -314,6 +318,9 @@ impl ClusterState {
             vars.extend(
                 VARS_AFTER_OBSERVATION.iter().map(|name| ((*name).to_owned(), Var::Unknown)),
             );
+        }
+        for name in COMMON_NAMES {
+            vars.extend(vars.get(name).cloned().map(|var| (format!("k3sup_{name}"), var)));
         }
         vars
     }

@@ -7,7 +7,7 @@
     - name: Write the token with the new CA hash
       import_tasks: k3s/token-file.yml
       vars:
-        node_token: "{{ cluster.token if role == 'server' else cluster.agent_token }}"
+        node_token: "{{ k3sup_cluster.token if role == 'server' else k3sup_cluster.agent_token }}"
     - name: Remove the staged CA keys
       file:
         path: "{{ layout.data_dir }}/server/k3sup-next-ca"

@@ -55,7 +55,7 @@
     - name: Write the token without a CA hash
       import_tasks: k3s/token-file.yml
       vars:
-        node_token: "{{ (cluster.token if role == 'server' else cluster.agent_token) | regex_replace('^K10[0-9a-f]{64}::[^:]*:', '') }}"
+        node_token: "{{ (k3sup_cluster.token if role == 'server' else k3sup_cluster.agent_token) | regex_replace('^K10[0-9a-f]{64}::[^:]*:', '') }}"
 
 - name: Update the CAs in the datastore
   hosts: servers
@@ -69,6 +69,6 @@
           - rotate-ca
           - "--path={{ k3s_ca_path | default(layout.data_dir ~ '/server/k3sup-next-ca') }}"
           - "--data-dir={{ layout.data_dir }}"
-          - "--server=https://{{ node.supervisor }}"
+          - "--server=https://{{ k3sup_node.supervisor }}"
         timeout: 120
       run_once: true

@@ -11,4 +11,4 @@
     msg: >-
       the cluster runs without encrypted Secrets, but the inventory sets `secrets-encryption`. Nothing was changed.
       Enable it on all servers with: k3sup-rs secrets-encrypt enable
-  when: bootstrap.action in ['none', 'start'] and not keys.stat.exists
+  when: k3sup_bootstrap.action in ['none', 'start'] and not keys.stat.exists

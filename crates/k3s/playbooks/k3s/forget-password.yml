@@ -1,5 +1,5 @@
 # K3s stores a password for each node name. A reinstalled host has a different password and would be rejected, so the
-# stored one is deleted. `bootstrap.api` is a server whose API is available by then. A cluster without such a server has
+# stored one is deleted. `k3sup_bootstrap.api` is a server whose API is available by then. A cluster without such a server has
 # no stored passwords yet.
 
 - name: Look for the node password
@@ -11,5 +11,5 @@
   kube_object:
     path: "/api/v1/namespaces/kube-system/secrets/{{ node_name | urlencode }}.node-password.k3s"
     state: absent
-  delegate_to: "{{ bootstrap.api }}"
-  when: bootstrap.api and not password.stat.exists and (k3sup_api_servers | length > 0 or not ansible_check_mode)
+  delegate_to: "{{ k3sup_bootstrap.api }}"
+  when: k3sup_bootstrap.api and not password.stat.exists and (k3sup_api_servers | length > 0 or not ansible_check_mode)

@@ -13,7 +13,7 @@
   block:
     - name: Wait for the re-encryption of Secrets
       command:
-        argv: ["{{ layout.binary }}", secrets-encrypt, status, --output=json, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
+        argv: ["{{ layout.binary }}", secrets-encrypt, status, --output=json, "--data-dir={{ layout.data_dir }}", "--server=https://{{ k3sup_node.supervisor }}"]
       changed_when: false
       failed_when: false
       check_mode: false

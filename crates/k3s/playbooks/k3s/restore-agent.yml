@@ -19,7 +19,7 @@
     - name: Write the token of the restored cluster
       import_tasks: k3s/token-file.yml
       vars:
-        node_token: "{{ cluster.agent_token }}"
+        node_token: "{{ k3sup_cluster.agent_token }}"
       when: writes_token
     # The cluster may have been restored onto servers with other addresses.
     - name: Check the configured server URL

@@ -1,7 +1,7 @@
 # Waits until K3s reports that Secrets are encrypted and that all servers have the same keys.
 - name: Wait until all servers have the same keys
   command:
-    argv: ["{{ layout.binary }}", secrets-encrypt, status, --output=json, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
+    argv: ["{{ layout.binary }}", secrets-encrypt, status, --output=json, "--data-dir={{ layout.data_dir }}", "--server=https://{{ k3sup_node.supervisor }}"]
   changed_when: false
   register: said
   until: said.rc == 0 and (said.stdout | from_json).enable | default(false) and (said.stdout | from_json).hashmatch | default(false)

@@ -50,7 +50,7 @@
             state: absent
         - name: Create the encryption configuration
           command:
-            argv: ["{{ layout.binary }}", secrets-encrypt, enable, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
+            argv: ["{{ layout.binary }}", secrets-encrypt, enable, "--data-dir={{ layout.data_dir }}", "--server=https://{{ k3sup_node.supervisor }}"]
             timeout: 120
           register: enable_result
           failed_when: false

@@ -16,7 +16,7 @@
   block:
     - name: Generate a new key and re-encrypt all Secrets
       command:
-        argv: ["{{ layout.binary }}", secrets-encrypt, rotate-keys, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
+        argv: ["{{ layout.binary }}", secrets-encrypt, rotate-keys, "--data-dir={{ layout.data_dir }}", "--server=https://{{ k3sup_node.supervisor }}"]
         timeout: 180
       register: rotated
       # With many Secrets the command times out, and the server carries on.

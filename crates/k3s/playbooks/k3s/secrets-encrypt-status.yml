@@ -40,7 +40,7 @@
       vars:
         may_fail: "{{ (encryption_may_be_pending | default(false) or ansible_check_mode) and key_file.stat.exists and key_search.rc != 0 }}"
       command:
-        argv: ["{{ layout.binary }}", secrets-encrypt, status, --output=json, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
+        argv: ["{{ layout.binary }}", secrets-encrypt, status, --output=json, "--data-dir={{ layout.data_dir }}", "--server=https://{{ k3sup_node.supervisor }}"]
       changed_when: false
       check_mode: false
       register: status_output

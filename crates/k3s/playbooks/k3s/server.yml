@@ -9,7 +9,7 @@
     path: "{{ layout.config_file }}.d"
     state: directory
     mode: "0755"
-  when: k3s_kept and (snapshot is defined or bootstrap.action != 'none')
+  when: k3s_kept and (snapshot is defined or k3sup_bootstrap.action != 'none')
 - name: Write the S3 snapshot configuration
   template:
     src: snapshot-s3.yaml.j2

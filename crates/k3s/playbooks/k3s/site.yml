@@ -35,7 +35,7 @@
       loop: ["{{ layout.binary }}", "{{ layout.unit_file }}"]
       register: k3s_there
     - name: Reinstall K3s around the existing data
-      when: bootstrap.action == 'start' and not (k3s_there.results[0].stat.exists and k3s_there.results[1].stat.exists)
+      when: k3sup_bootstrap.action == 'start' and not (k3s_there.results[0].stat.exists and k3s_there.results[1].stat.exists)
       block:
         - name: Reinstall K3s
           import_tasks: k3s/install.yml
@@ -43,7 +43,7 @@
           import_tasks: k3s/server.yml
         - name: Restore the token file
           copy:
-            content: "{{ cluster.token }}\n"
+            content: "{{ k3sup_cluster.token }}\n"
             dest: "{{ layout.token_file }}"
             mode: "0600"
         - name: Restore the join configuration
@@ -59,7 +59,7 @@
         name: "{{ layout.service }}"
         state: started
         timeout: "{{ k3s_start_timeout | default(900) }}"
-      when: bootstrap.action == 'start'
+      when: k3sup_bootstrap.action == 'start'
   handlers:
     - name: Skip the redundant restart
       listen: restart the node
@@ -71,7 +71,7 @@
   any_errors_fatal: true
   tasks:
     - name: Migrate the datastore
-      when: bootstrap.action == 'migrate'
+      when: k3sup_bootstrap.action == 'migrate'
       block:
         - name: Read the K3s version
           command:
@@ -146,7 +146,7 @@
       service:
         name: "{{ layout.service }}"
         state: stopped
-      when: bootstrap.action in ['init', 'join', 'rejoin']
+      when: k3sup_bootstrap.action in ['init', 'join', 'rejoin']
     - name: Install K3s
       import_tasks: k3s/install.yml
     - name: Check the encryption of Secrets
@@ -155,11 +155,11 @@
     - name: Configure the server
       import_tasks: k3s/server.yml
     - name: Create or join the cluster
-      when: bootstrap.action in ['init', 'join', 'rejoin']
+      when: k3sup_bootstrap.action in ['init', 'join', 'rejoin']
       block:
         - name: Write the token file
           copy:
-            content: "{{ cluster.token }}\n"
+            content: "{{ k3sup_cluster.token }}\n"
             dest: "{{ layout.token_file }}"
             mode: "0600"
         - name: Write the join configuration
@@ -179,9 +179,9 @@
         - name: Remove this server's stale member
           member:
             state: absent
-            ids: "{{ bootstrap.remove }}"
-          delegate_to: "{{ bootstrap.via }}"
-          when: bootstrap.remove
+            ids: "{{ k3sup_bootstrap.remove }}"
+          delegate_to: "{{ k3sup_bootstrap.via }}"
+          when: k3sup_bootstrap.remove
         - name: Remove a stale node password
           import_tasks: k3s/forget-password.yml
         - name: Back up the removed member's data
@@ -191,7 +191,7 @@
               - "{{ layout.data_dir }}/server/db"
               - "{{ layout.data_dir }}/server/db-removed-{{ run.stamp }}"
             removes: "{{ layout.data_dir }}/server/db"
-          when: bootstrap.action == 'rejoin'
+          when: k3sup_bootstrap.action == 'rejoin'
 
     - name: Request a pod check
       import_tasks: pod-check-request.yml
@@ -208,7 +208,7 @@
     - name: Start the manifests
       kube_manifests:
         state: started
-      when: node.has_api and not node.ready and not run.past_fence and not ansible_check_mode
+      when: k3sup_node.has_api and not k3sup_node.ready and not run.past_fence and not ansible_check_mode
     - name: Wait until the server is a ready voter
       ready:
         timeout: 300
@@ -221,7 +221,7 @@
         mode: "0600"
       vars:
         enter: false
-      when: not k3s_external and (not k3s_kept or bootstrap.action in ['init', 'join', 'rejoin', 'migrate'])
+      when: not k3s_external and (not k3s_kept or k3sup_bootstrap.action in ['init', 'join', 'rejoin', 'migrate'])
     - name: Configure the snapshot monitor
       import_tasks: k3s/snapshot-monitor.yml
   handlers:
@@ -230,7 +230,7 @@
     - name: Wait for the re-encryption of Secrets
       listen: restart the node
       command:
-        argv: ["{{ layout.binary }}", secrets-encrypt, status, --output=json, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
+        argv: ["{{ layout.binary }}", secrets-encrypt, status, --output=json, "--data-dir={{ layout.data_dir }}", "--server=https://{{ k3sup_node.supervisor }}"]
         removes: "{{ layout.data_dir }}/server/cred/encryption-config.json"
       changed_when: false
       failed_when: false
@@ -238,18 +238,18 @@
       until: reencryption.stdout | default('') is not search('reencrypt_(active|request)')
       retries: "{{ (reencrypt_timeout | default(3600) | int) // 2 }}"
       delay: 2
-      when: bootstrap.action == 'none' and not ansible_check_mode
+      when: k3sup_bootstrap.action == 'none' and not ansible_check_mode
     - name: Schedule a pod check after the restart
       listen: restart the node
       copy:
         content: ""
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
-      when: node.ready and pod_check | default(true) | bool and not run.past_fence
+      when: k3sup_node.ready and pod_check | default(true) | bool and not run.past_fence
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
-      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
+      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
@@ -260,11 +260,11 @@
       listen: restart the node
       ready:
         timeout: 300
-      when: node.ready
+      when: k3sup_node.ready
     - name: Return the node to service
       listen: restart the node
       include_tasks: maintenance-finish.yml
-      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
+      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
 
 - name: Store the S3 credentials in the cluster
   hosts: servers
@@ -350,7 +350,7 @@
       block:
         - name: Write the token file
           copy:
-            content: "{{ cluster.agent_token }}\n"
+            content: "{{ k3sup_cluster.agent_token }}\n"
             dest: "{{ layout.token_file }}"
             mode: "0600"
         - name: Update the labels and taints in the configuration
@@ -367,14 +367,14 @@
             src: k3s/register.yaml.j2
             dest: "{{ layout.config_file }}.d/bootstrap.yaml"
             mode: "0600"
-          when: not node.ready or api_endpoint is defined or join_through_loadbalancer | default(false) | bool
+          when: not k3sup_node.ready or api_endpoint is defined or join_through_loadbalancer | default(false) | bool
           notify: restart the node
     - name: Update the agent after a restore
       import_tasks: k3s/restore-agent.yml
       when: k3s_after_restore is defined
     - name: Remove a stale node password
       import_tasks: k3s/forget-password.yml
-      when: not node.ready
+      when: not k3sup_node.ready
     - name: Request a pod check
       import_tasks: pod-check-request.yml
     - name: Restart if something changed
@@ -395,11 +395,11 @@
         content: ""
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
-      when: node.ready and pod_check | default(true) | bool and not run.past_fence
+      when: k3sup_node.ready and pod_check | default(true) | bool and not run.past_fence
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
-      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
+      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
@@ -410,11 +410,11 @@
       listen: restart the node
       ready:
         timeout: 300
-      when: node.ready
+      when: k3sup_node.ready
     - name: Return the node to service
       listen: restart the node
       include_tasks: maintenance-finish.yml
-      when: node.ready and (node.has_kubelet or hooks is defined) and not run.past_fence
+      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
 
 - name: Apply the labels, taints and manifests
   hosts: servers:agents

@@ -1,4 +1,4 @@
-# Implements `k3sup-rs token rotate` for K3s. `cluster.token` is the new token. Once the cluster has the new token, no
+# Implements `k3sup-rs token rotate` for K3s. `k3sup_cluster.token` is the new token. Once the cluster has the new token, no
 # K3s node can start with the old one, so all servers get it before the first restart. Each play is idempotent.
 #
 # The command first runs the tasks tagged `ask` on their own, before it generates a new token.
@@ -37,7 +37,7 @@
   tasks:
     - name: Rotate the token
       token:
-        value: "{{ cluster.token }}"
+        value: "{{ k3sup_cluster.token }}"
       run_once: true
 
 - name: Write the new token on all servers
@@ -47,7 +47,7 @@
     - name: Write the token file
       import_tasks: k3s/token-file.yml
       vars:
-        node_token: "{{ cluster.token }}"
+        node_token: "{{ k3sup_cluster.token }}"
 
 - name: Restart servers one at a time, leader last
   hosts: servers
@@ -70,7 +70,7 @@
         - name: Write the token file
           import_tasks: k3s/token-file.yml
           vars:
-            node_token: "{{ cluster.token }}"
+            node_token: "{{ k3sup_cluster.token }}"
         - name: Restart the service
           service:
             name: "{{ layout.service }}"

@@ -56,7 +56,7 @@
         src: "{{ layout.binary }}"
         dest: "{{ layout.binary }}.previous"
         mode: "0755"
-      when: not under_way.stat.exists or (node.ready and (own.changed or given.changed))
+      when: not under_way.stat.exists or (k3sup_node.ready and (own.changed or given.changed))
     - name: Mark the upgrade as in progress
       file:
         path: "{{ layout.binary }}.upgrading"

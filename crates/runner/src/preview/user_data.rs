@@ -104,7 +104,10 @@ impl Run<'_> {
         if host.fleet.role == Some(Role::Server) {
             let action = if is_first { "init" } else { "join" };
             let bootstrap = json!({ "action": action, "via": null, "server_url": null, "remove": [], "api": null });
-            overrides.insert("bootstrap".to_owned(), Var::Plain(bootstrap));
+            // A `site.yml` that overrides the built-in one may use either name.
+            for name in ["bootstrap", "k3sup_bootstrap"] {
+                overrides.insert(name.to_owned(), Var::Plain(bootstrap.clone()));
+            }
         }
         let bin_dir =
             self.cluster.locations.get(host.name()).map(|location| &location.layout.bin_dir);

@@ -8,13 +8,16 @@ use super::input::is_template;
 use crate::template::{Var, Vars};
 
 /// The variables that a run provides once it has contacted the hosts, other than facts.
-const RUN_VARIABLES: [&str; 14] = [
+const RUN_VARIABLES: [&str; 17] = [
     "bootstrap",
     "cluster",
     "entry_address",
     "entry_names",
     "entry_url",
     "hostvars",
+    "k3sup_bootstrap",
+    "k3sup_cluster",
+    "k3sup_node",
     "layout",
     "loadbalancers",
     "node",

@@ -19,9 +19,7 @@ use super::references::{direct_references, template_of};
 use super::{catalog, foreign};
 
 /// The variables that a run computes for the built-in playbooks, and that an inventory overrides.
-const RESERVED: [&str; 18] = [
-    "bootstrap",
-    "cluster",
+const RESERVED: [&str; 15] = [
     "doors",
     "entry_address",
     "entry_names",
@@ -35,7 +33,6 @@ const RESERVED: [&str; 18] = [
     "kubernetes_source",
     "layout",
     "loadbalancers",
-    "node",
     "peers",
     "servers",
 ];
