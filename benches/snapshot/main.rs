@@ -123,8 +123,8 @@ fn write_snapshot(binary: &Path, file: &Path, count: usize, version: u8) {
     assert!(is_written && saved.status.success(), "{saved:?}");
 }
 
-/// Returns the seconds and the peak resident memory in KiB of one run.
-fn measure(binary: &Path, directory: &Path, command: &str, expected: &str) -> (f64, u64) {
+/// Returns the seconds and the peak resident memory in MiB of one run.
+fn measure(binary: &Path, directory: &Path, command: &str, expected: &str) -> (f64, f64) {
     let mut time = Command::new("time");
     time.args(["-f", "%M"]).arg(binary).arg("snapshot").args(command.split(' '));
     let started_at = Instant::now();
@@ -132,30 +132,38 @@ fn measure(binary: &Path, directory: &Path, command: &str, expected: &str) -> (f
     let seconds = started_at.elapsed().as_secs_f64();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{command}: {errors}");
-    (seconds, errors.trim().parse().expect("the peak memory"))
+    (seconds, errors.trim().parse::<f64>().expect("the peak memory in KiB") / 1024.0)
+}
+
+/// Returns the heading of the column for `count` objects, and the median run of each command.
+fn measure_commands(binary: &Path, count: usize) -> (String, [(f64, f64); COMMANDS.len()]) {
+    let directory = tempfile::tempdir().expect("a directory");
+    for (name, version) in [("a.db", 1), ("b.db", 2)] {
+        write_snapshot(binary, &directory.path().join(name), count, version);
+    }
+    let size = std::fs::metadata(directory.path().join("a.db")).expect("the file").len() >> 20;
+    let medians = COMMANDS.map(|(command, expected)| {
+        let expected = expected.replace('N', &count.to_string());
+        let mut runs = [(); RUNS].map(|()| measure(binary, directory.path(), command, &expected));
+        runs.sort_by(|one, other| one.0.total_cmp(&other.0));
+        runs[RUNS / 2]
+    });
+    (format!("{count} objects ({size} MiB)"), medians)
 }
 
 fn main() {
     let named = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
     let binary = std::fs::canonicalize(named.as_deref().unwrap_or(env!("CARGO_BIN_EXE_k3sup-rs")));
     let binary = binary.expect("the binary exists");
-    println!("| Objects | File | `snapshot …` | Time | Peak memory |\n|--:|--:|---|--:|--:|");
-    for count in SIZES {
-        let directory = tempfile::tempdir().expect("a directory");
-        for (name, version) in [("a.db", 1), ("b.db", 2)] {
-            write_snapshot(&binary, &directory.path().join(name), count, version);
-        }
-        let size = std::fs::metadata(directory.path().join("a.db")).expect("the file").len() >> 20;
-        for (command, expected) in COMMANDS {
-            let expected = expected.replace('N', &count.to_string());
-            let mut runs =
-                [(); RUNS].map(|()| measure(&binary, directory.path(), command, &expected));
-            runs.sort_by(|one, other| one.0.total_cmp(&other.0));
-            let (seconds, memory) = runs[RUNS / 2];
-            println!(
-                "| {count} | {size} MiB | `{command}` | {seconds:.2} s | {} MiB |",
-                memory >> 10
-            );
-        }
+    let [(few_heading, few), (many_heading, many)] =
+        SIZES.map(|count| measure_commands(&binary, count));
+    println!(
+        "| `snapshot …` | {few_heading} | {many_heading} | Growth of time | Growth of memory |"
+    );
+    println!("|---|--:|--:|--:|--:|");
+    let cell = |(seconds, memory): (f64, f64)| format!("{seconds:.2} s, {memory:.0} MiB");
+    for (((command, _), few), many) in COMMANDS.into_iter().zip(few).zip(many) {
+        let (time, memory) = (many.0 / few.0, many.1 / few.1);
+        println!("| `{command}` | {} | {} | {time:.1} | {memory:.1} |", cell(few), cell(many));
     }
 }
