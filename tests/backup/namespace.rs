@@ -9,14 +9,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::shop::{self, Cluster as _, PASSWORD, assert_has};
+use crate::support::mirror::Mirror;
 use crate::support::{Lab, kubernetes, shown, wait_for};
 
 /// The steps share one control plane, which takes long to start.
 #[test]
 #[ignore = "needs Kubernetes: run `cargo xtask tools kubernetes`"]
 fn a_deleted_namespace_comes_back() {
-    let lab = kubernetes::lab(1);
-    lab.up(&[]);
+    let lab = lab_with_downloaded_kubernetes();
     shop::populate(&lab);
     let snapshot = lab.save("before");
     let file = lab.dir.path().join("before.snap");
@@ -30,6 +30,27 @@ fn a_deleted_namespace_comes_back() {
     an_interrupted_copy_is_completed(&lab, &restore);
     obstacles_are_reported_before_any_change(&lab, &restore);
     a_rehearsal_serves_the_snapshot(&lab, &snapshot);
+}
+
+/// The rehearsal then takes its API server from the download cache.
+fn lab_with_downloaded_kubernetes() -> Lab {
+    let lab = Lab::new(1, 0);
+    let Mirror { url, certificate } = Mirror::start(lab.dir.path());
+    lab.add_vars(&format!(
+        "    kubernetes_version: {}\n    kubernetes_artifact_url: {url}\n",
+        kubernetes::VERSION
+    ));
+    let up = |more: &[&str]| {
+        shown(
+            &lab.command(lab.args("up", more)).env("SSL_CERT_FILE", &certificate).output().unwrap(),
+        )
+    };
+    assert_has(
+        &up(&["-e", "kubernetes_version=v1.34.99"]),
+        &["404 Not Found", "Nothing was changed"],
+    );
+    assert_has(&up(&[]), &["The cluster is up"]);
+    lab
 }
 
 fn existing_objects_are_overwritten_only_on_request(lab: &Lab, restore: &str) {

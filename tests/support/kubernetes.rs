@@ -24,13 +24,6 @@ pub fn variables(version: &str) -> String {
     format!("    kubernetes_version: {version}\n    kubernetes_bin_dir: {}\n", dir.display())
 }
 
-/// Creates a lab whose servers run Kubernetes once it is brought up.
-pub fn lab(servers: usize) -> Lab {
-    let lab = Lab::new(servers, 0);
-    lab.add_vars(&variables(VERSION));
-    lab
-}
-
 /// Runs kubectl with the kubeconfig that `up` has stored.
 pub fn try_kubectl(lab: &Lab, line: &str) -> Output {
     let mut kubectl = Command::new(programs(VERSION).join("kubectl"));

@@ -22,6 +22,7 @@ pub mod k3s;
 pub mod k3s_lifecycle;
 pub mod kubernetes;
 pub mod member;
+pub mod mirror;
 pub mod namespace;
 pub mod prerequisites;
 pub mod s3;

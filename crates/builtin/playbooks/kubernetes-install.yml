@@ -44,7 +44,7 @@
   loop: "{{ kubernetes_source.programs }}"
   loop_control:
     label: "{{ item.name }}"
-  when: not ansible_facts.lab_root
+  when: not (ansible_facts.lab_root and item.is_executable)
 - name: Link the Kubernetes programs of a lab host
   file:
     src: "{{ item.path }}"
@@ -53,7 +53,7 @@
   loop: "{{ kubernetes_source.programs }}"
   loop_control:
     label: "{{ item.name }}"
-  when: ansible_facts.lab_root
+  when: ansible_facts.lab_root and item.is_executable
 # The control node cannot run the programs of another architecture.
 - name: Check the version of the programs
   command:

@@ -25,8 +25,8 @@
 #   k3sup_api_servers   the servers whose API worked when the run started
 #   k3sup_api_host      the server through which to reach the API while this host is maintained
 #   kubernetes_node     releases_dir, runs_pods, nodes_without_pods, start_timeout, cluster_cidr, dns_address and domain
-#   kubernetes_source   the release: version, current (the installed version), programs (name and path on the control
-#                       node) and images
+#   kubernetes_source   the release: version, current (the installed version), programs (name, path on the control
+#                       node and is_executable) and images
 
 - name: Check the inventory against the cluster
   hosts: servers:agents

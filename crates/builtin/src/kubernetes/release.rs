@@ -1,6 +1,7 @@
 //! Finds the programs of a Kubernetes release: in `kubernetes_bin_dir`, or in the download cache.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::template::{Engine, Vars};
@@ -93,7 +94,9 @@ impl ReleaseResolver {
         let mut programs = Vec::new();
         for name in node.programs().into_iter().filter(|_| !choice.is_kept) {
             let path = self.program(node, name).await?;
-            programs.extend(path.map(|path| json!({ "name": name, "path": path })));
+            programs.extend(path.map(
+                |path| json!({ "name": name, "path": path, "is_executable": is_executable(&path) }),
+            ));
         }
         let mut images = Vec::new();
         let listed =
@@ -168,6 +171,10 @@ impl ReleaseResolver {
         }
         Ok(path)
     }
+}
+
+fn is_executable(path: &Path) -> bool {
+    path.metadata().is_ok_and(|metadata| metadata.mode() & 0o100 != 0)
 }
 
 /// Checks a program's architecture, its checksum if a `.sha256` file is next to it, and its version.

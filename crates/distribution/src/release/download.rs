@@ -2,7 +2,9 @@
 //! until its SHA-256 matches the release's checksum list.
 
 use std::fmt::Write as _;
+use std::fs::Permissions;
 use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -150,7 +152,10 @@ impl ReleaseDownloader {
             move |source| DownloadError::Io { path, source }
         };
         std::fs::create_dir_all(&dir).map_err(io_error(&dir))?;
-        let mut temp_file = tempfile::Builder::new().tempfile_in(&dir).map_err(io_error(&dir))?;
+        // The lab and `snapshot rehearse` run programs from the cache.
+        let executable = Permissions::from_mode(0o700);
+        let temp_file = tempfile::Builder::new().permissions(executable).tempfile_in(&dir);
+        let mut temp_file = temp_file.map_err(io_error(&dir))?;
         let found = self.fetch(url, temp_file.as_file_mut(), &path).await?;
         if !found.eq_ignore_ascii_case(&expected) {
             return Err(DownloadError::Checksum { url: url.to_owned(), found, expected });
