@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 use crate::built_in_kubernetes::cluster::{Cluster, HOSTS, SINGLE, WEB, application};
 use crate::k3s::{SERVER_FLAGS, fleet, node_flags};
 use crate::machines::{Login, NET};
-use crate::pods::IMAGE;
+use crate::pods::{IMAGE, network_plugin};
 use crate::support::k3s_lifecycle::edit;
 use crate::support::{prerequisites, shown, wait_for};
 
@@ -215,27 +215,6 @@ fn manual_real_k3s_gets_its_network_from_a_manifest() {
     assert_eq!(cluster.kubectl(chart), "replicas: 2\n");
     cluster.wait_for_output("-n kube-system get jobs -o name", "job.batch/helm-install-shop\n");
     assert!(cluster.ok("up", &["--yes"]).contains(UP_TO_DATE));
-}
-
-/// Returns a `DaemonSet` that writes a CNI configuration to its node, as network add-ons do.
-fn network_plugin() -> Json {
-    let ipam = json!({ "type": "host-local", "subnet": "10.42.0.0/24" });
-    let config = json!({ "cniVersion": "0.3.1", "name": "pods", "type": "bridge", "isDefaultGateway": true, "ipam": ipam });
-    let container = json!({
-        "name": "install",
-        "image": IMAGE,
-        "command": ["sh", "-c", "echo \"$0\" >/net.d/pods.conf && exec sleep 86400", config.to_string()],
-        "volumeMounts": [{ "name": "config", "mountPath": "/net.d" }],
-    });
-    let volume = json!({ "name": "config", "hostPath": { "path": "/etc/cni/net.d", "type": "DirectoryOrCreate" } });
-    let pod = json!({ "hostNetwork": true, "tolerations": [{ "operator": "Exists" }], "containers": [container], "volumes": [volume] });
-    let labels = json!({ "app": "network" });
-    json!({
-        "apiVersion": "apps/v1",
-        "kind": "DaemonSet",
-        "metadata": { "name": "network", "namespace": "kube-system" },
-        "spec": { "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels }, "spec": pod } },
-    })
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::json;
+use serde_json::{Value as Json, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::fleet::Fleet;
@@ -181,4 +181,25 @@ pub fn pack_image(name: &str, files: &Path, entry_point: &[&str], archive: &Path
         json!([{ "Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"] }]);
     write("manifest.json", &manifest.to_string());
     tar(archive, work.path(), &["manifest.json", "config.json", "layer.tar"]);
+}
+
+/// Returns a `DaemonSet` that writes a CNI configuration to its node, as network add-ons do.
+pub fn network_plugin() -> Json {
+    let ipam = json!({ "type": "host-local", "subnet": "10.42.0.0/24" });
+    let config = json!({ "cniVersion": "0.3.1", "name": "pods", "type": "bridge", "isDefaultGateway": true, "ipam": ipam });
+    let container = json!({
+        "name": "install",
+        "image": IMAGE,
+        "command": ["sh", "-c", "echo \"$0\" >/net.d/pods.conf && exec sleep 86400", config.to_string()],
+        "volumeMounts": [{ "name": "config", "mountPath": "/net.d" }],
+    });
+    let volume = json!({ "name": "config", "hostPath": { "path": "/etc/cni/net.d", "type": "DirectoryOrCreate" } });
+    let pod = json!({ "hostNetwork": true, "tolerations": [{ "operator": "Exists" }], "containers": [container], "volumes": [volume] });
+    let labels = json!({ "app": "network" });
+    json!({
+        "apiVersion": "apps/v1",
+        "kind": "DaemonSet",
+        "metadata": { "name": "network", "namespace": "kube-system" },
+        "spec": { "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels }, "spec": pod } },
+    })
 }

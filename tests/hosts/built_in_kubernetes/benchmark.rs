@@ -19,7 +19,7 @@ fn time_up(fleet: &Fleet) -> f64 {
 fn manual_time_to_ready_nodes() {
     let built_in = {
         // K3s runs without its add-ons here, and so does the built-in node.
-        let mut cluster = Cluster::boot(VERSION);
+        let mut cluster = Cluster::boot(VERSION, &HOSTS);
         cluster.fleet.common =
             cluster.fleet.common.replace("manifests: [web.yaml]", "kubernetes_dns: false");
         let seconds = time_up(&cluster.fleet);

@@ -43,15 +43,15 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Boots the machines and writes an inventory for `version`. Nothing is installed yet.
-    pub fn boot(version: &str) -> Self {
+    /// Boots `hosts` and writes an inventory for `version`. Nothing is installed yet.
+    pub fn boot(version: &str, hosts: &[MachineSpec]) -> Self {
         let tree = tree();
         let mut network = Network::new(tree.clone());
         network.runs_pods = true;
         let dir = network.dir.path().to_owned();
         let images = [pods::image_archive(&tree, &dir), coredns_archive(&dir)];
         std::fs::write(dir.join("web.yaml"), application("web", WEB, 3).to_string()).unwrap();
-        let mut fleet = Fleet::boot_in(network, &HOSTS);
+        let mut fleet = Fleet::boot_in(network, hosts);
         // Overlays cannot be stacked on the machines' own overlay, and the size of the conntrack
         // table belongs to the machine that runs the tests.
         let config = json!({
@@ -65,7 +65,7 @@ impl Cluster {
             kubernetes::variables(version),
             json!(images)
         );
-        for (name, ..) in HOSTS {
+        for &(name, ..) in hosts {
             let group = if name.starts_with("server") { "servers" } else { "agents" };
             fleet.groups.entry(group).or_default().push(name.to_owned());
             pods::prepare_kubelet(&fleet, name);

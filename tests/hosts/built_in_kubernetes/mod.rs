@@ -6,7 +6,7 @@ pub mod cluster;
 use serde_json::Value as Json;
 
 use self::cluster::{Cluster, HOSTS, SINGLE, WEB, application};
-use crate::pods::IMAGE;
+use crate::pods::{IMAGE, network_plugin};
 use crate::support::kubernetes::{self, OLDER_VERSION, VERSION};
 use crate::support::wait_for;
 
@@ -16,7 +16,7 @@ const KUBELET_VERSIONS: &str = "get nodes -o jsonpath={..kubeletVersion}";
 #[test]
 #[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
 fn applications_keep_serving_through_the_life_of_a_cluster() {
-    let mut cluster = Cluster::boot(OLDER_VERSION);
+    let mut cluster = Cluster::boot(OLDER_VERSION, &HOSTS);
     comes_up(&mut cluster);
     cluster.start_clients();
     labels_change_without_a_restart(&mut cluster);
@@ -30,6 +30,19 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
     replaces_the_server(&mut cluster);
     restores(&mut cluster);
     reset_ends_the_pods(&mut cluster);
+}
+
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
+fn a_manifest_provides_the_network_with_cni_none() {
+    let mut cluster = Cluster::boot(VERSION, &HOSTS[..1]);
+    std::fs::write(cluster.file("network.json"), network_plugin().to_string()).unwrap();
+    let common = cluster.fleet.common.replace("[web.yaml]", "[web.yaml, network.json]");
+    cluster.fleet.common = common + "    cni: none\n";
+    cluster.ok("up", &["--yes"]);
+    wait_for("the Service", || cluster.is_serving("server1", WEB).then_some(()));
+    assert_eq!(cluster.fleet.on("server1", "ls /var/lib/cni/networks").trim(), "pods");
+    assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
 }
 
 fn comes_up(cluster: &mut Cluster) {
