@@ -1,4 +1,4 @@
-//! Helpers for private files that must survive a power cut.
+//! Helpers for paths, and for private files that must survive a power cut.
 //!
 //! Directories are created with mode 0700 and files with mode 0600.
 
@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Creates `dir` and its missing parents with mode 0700. Existing directories keep their mode. New
 /// directories are synced, because even a synced file is lost in a power cut if its parent
@@ -23,6 +23,12 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Expands a leading `~/` in `path` to the current user's home directory.
+pub fn expand_home(path: &str) -> PathBuf {
+    let in_home = path.strip_prefix("~/").zip(std::env::home_dir());
+    in_home.map_or_else(|| PathBuf::from(path), |(rest, home)| home.join(rest))
 }
 
 /// Creates a file that must not exist yet, 0600, for reading and writing. A symbolic link at

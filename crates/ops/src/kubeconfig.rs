@@ -9,6 +9,7 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::files::write_private;
 use k3sup_rs_core::yaml;
@@ -157,10 +158,7 @@ fn connection_address(host: &Host) -> String {
 fn inventory_kubeconfig_path(inventory: &Inventory) -> Option<PathBuf> {
     let server = inventory.servers().next()?;
     let file = settings::eval_host_var(&Engine::new(), &server.vars, "kubeconfig")?;
-    Some(match (file.strip_prefix("~/"), etcetera::home_dir()) {
-        (Some(rest), Ok(home)) => home.join(rest),
-        _ => PathBuf::from(file),
-    })
+    Some(expand_home(&file))
 }
 
 /// Serializes a kubeconfig as YAML.

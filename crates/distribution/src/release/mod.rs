@@ -6,14 +6,13 @@ mod elf;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_core::fs::expand_home;
+
 pub use download::{DownloadError, ReleaseDownloader};
 
 /// Makes a path absolute, expanding `~/` to the current user's home directory.
 pub fn expand_path(path: &str) -> PathBuf {
-    let path = match (path.strip_prefix("~/"), etcetera::home_dir()) {
-        (Some(rest), Ok(home)) => home.join(rest),
-        _ => PathBuf::from(path),
-    };
+    let path = expand_home(path);
     std::path::absolute(&path).unwrap_or(path)
 }
 

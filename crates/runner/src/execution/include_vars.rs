@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_ansible::plan::keywords::KeywordValue as _;
 use k3sup_rs_ansible::playbook::{SourceFile, TaskLocation, VarLayer, load_vars};
 use k3sup_rs_ansible::template::{Var, Vars, plain_text, tagged_unsafe, unsafe_content};
+use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::secret::MASK;
 use k3sup_rs_core::yaml::report;
 use serde_json::{Map, Value as Json, json};
 
 use super::job::ItemOutcome;
 use crate::files::library::Library;
-use crate::files::source_files::{expand_home, source_file};
+use crate::files::source_files::source_file;
 
 /// The arguments that select the files of a directory.
 const DIRECTORY_ARGS: [&str; 6] =

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use k3sup_rs_ansible::config::Config;
 use k3sup_rs_ansible::playbook::{ParseSettings, SourceFile, TaskLocation};
 use k3sup_rs_ansible::template::is_safe_name;
+use k3sup_rs_core::fs::expand_home;
 
 use super::local_files::{LocalContent, LocalFiles};
 use super::python::Python;
-use super::source_files::{display_path, expand_home, read, source_file};
+use super::source_files::{display_path, read, source_file};
 use crate::distribution::{embedded_files, playbook_names};
 use crate::hosts::fleet::Fleet;
 use crate::inspect::is_local_host;

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::playbook::{ParseSettings, PlaybookSource, SourceFile, TaskLocation};
+use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 
 use super::library::Library;
@@ -96,12 +97,6 @@ pub(crate) fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, S
 pub(crate) fn display_path(path: &Path) -> String {
     let text = path.display().to_string();
     if text.is_empty() { ".".to_owned() } else { text }
-}
-
-/// Expands a leading `~` in `name` to the home directory.
-pub(crate) fn expand_home(name: &str) -> PathBuf {
-    let rest = name.strip_prefix("~/").zip(std::env::var_os("HOME"));
-    rest.map_or_else(|| PathBuf::from(name), |(rest, home)| Path::new(&home).join(rest))
 }
 
 /// Reads the file `path` for a user-defined playbook, whose links may lead anywhere.

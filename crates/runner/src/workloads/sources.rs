@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::template::{Engine, RenderedText, Vars};
+use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::vault::is_encrypted;
 use k3sup_rs_distribution::settings::eval_host_var;
 
-use crate::files::source_files::{expand_home, source_file};
+use crate::files::source_files::source_file;
 
 /// Returns the path for `name`, which is relative to the inventory or else to the working directory.
 pub(super) fn find(
