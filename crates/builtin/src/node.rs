@@ -3,9 +3,10 @@
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::{MeasureRequest, MetricsSource, Read};
+use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, AGENT_LB_PORT, CLIENT_PORT, PEER_PORT};
 use k3sup_rs_distribution::NodeReads;
-use k3sup_rs_distribution::settings::{bracketed, eval_host_var, server_port};
+use k3sup_rs_distribution::settings::{eval_host_var, server_port};
 
 /// Builds the reads that observe a built-in node.
 pub struct BuiltInReads<'a> {
@@ -46,7 +47,7 @@ impl NodeReads for BuiltInReads<'_> {
     fn metrics(&self, node_ip: &str, _: bool) -> MetricsSource {
         MetricsSource::Embedded {
             data_dir: self.layout.data_dir.clone(),
-            authority: format!("{}:{CLIENT_PORT}", bracketed(node_ip)),
+            authority: authority(node_ip, CLIENT_PORT),
         }
     }
 

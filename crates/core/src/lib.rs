@@ -5,10 +5,12 @@
 //! - [`yaml`]: YAML parsing with source positions.
 //! - [`pki`]: certificates and tokens.
 //! - [`member`], [`quorum`]: Raft member IDs and quorum arithmetic.
+//! - [`address`]: hosts and ports in URLs.
 //! - [`fs`]: durable private files.
 //! - [`vault`]: `ansible-vault` encryption.
 //! - [`digest`]: SHA-256 for bulk data.
 
+pub mod address;
 mod compat;
 pub mod digest;
 pub mod error;

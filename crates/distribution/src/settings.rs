@@ -1,6 +1,7 @@
 //! Reads a node's addresses and ports from its inventory variables.
 
 use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use serde_json::{Value as Json, json};
 
@@ -29,11 +30,6 @@ pub fn configured_vip(engine: &Engine, vars: &Vars) -> Option<String> {
     Some(vip.split('/').next().unwrap_or_default().to_owned())
 }
 
-/// Returns `address` as the host part of a URL: an IPv6 address is put in brackets.
-pub fn bracketed(address: &str) -> String {
-    if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
-}
-
 /// Returns the port of a server's supervisor.
 pub fn server_port(engine: &Engine, vars: &Vars) -> u16 {
     let port = eval_host_var(engine, vars, "(config | default({}))['https-listen-port']");
@@ -48,7 +44,7 @@ pub fn server_port(engine: &Engine, vars: &Vars) -> u16 {
 
 /// Returns the URL of a supervisor.
 pub fn server_url(address: &str, port: u16) -> String {
-    format!("https://{}:{port}", bracketed(address))
+    format!("https://{}", authority(address, port))
 }
 
 /// Returns the address at which other hosts reach a server's API, according to the inventory.

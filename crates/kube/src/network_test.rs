@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::checks::workloads::NetworkResult;
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
+use k3sup_rs_core::address::bracketed;
 use serde_json::{Value as Json, json};
 
 use crate::client::POLL_INTERVAL;
@@ -72,9 +73,8 @@ async fn test(
         .collect();
     let client_pod = |(index, (node, _)): (usize, &(&str, &str))| {
         let peers = running.iter().cycle().skip(index + 1).take(PEERS_MAX.min(running.len() - 1));
-        let address = |ip: &str| if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
         let peers: Vec<String> =
-            peers.map(|(peer, ip)| format!("{peer}={}", address(ip))).collect();
+            peers.map(|(peer, ip)| format!("{peer}={}", bracketed(ip))).collect();
         pod("client", node, image, CLIENT, &peers)
     };
     let clients = running.iter().enumerate().map(client_pod).collect();

@@ -8,6 +8,7 @@ use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_core::address::bracketed;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
@@ -141,7 +142,7 @@ pub(crate) fn api_url(inventory: &Inventory, host: &Host) -> String {
 pub(crate) fn is_address_of(url: &str, host: &Host) -> bool {
     let node_ip = settings::eval_host_var(&Engine::new(), &host.vars, "node_ip | first_address");
     let mut addresses = node_ip.into_iter().chain([connection_address(host), host.name.clone()]);
-    addresses.any(|address| url.starts_with(&format!("https://{}:", settings::bracketed(&address))))
+    addresses.any(|address| url.starts_with(&format!("https://{}:", bracketed(&address))))
 }
 
 /// Returns the address used to connect to `host`.

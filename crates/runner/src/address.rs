@@ -8,9 +8,10 @@ use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{Facts, Read};
+use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::AGENT_HEALTH_PORT;
 use k3sup_rs_distribution::network::NodeNetwork;
-use k3sup_rs_distribution::settings::{bracketed, configured_address, server_port, server_url};
+use k3sup_rs_distribution::settings::{configured_address, server_port, server_url};
 use k3sup_rs_distribution::{KubernetesNode, NodeInputs};
 use serde_json::Value as Json;
 
@@ -71,7 +72,7 @@ impl NodeLocation {
             // An agent's health endpoint is on loopback. A lab host (a simulated host, which has a
             // `lab_root`) has its own loopback address.
             Role::Agent if facts.lab_root.is_none() => format!("127.0.0.1:{AGENT_HEALTH_PORT}"),
-            Role::Agent => format!("{}:{AGENT_HEALTH_PORT}", bracketed(&node_ip)),
+            Role::Agent => authority(&node_ip, AGENT_HEALTH_PORT),
             Role::Server | Role::LoadBalancer => url.trim_start_matches("https://").to_owned(),
         };
         let layout = Layout::on_host(distribution, role, facts);

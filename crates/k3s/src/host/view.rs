@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::{ClusterView, MemberView, NodeView};
+use k3sup_rs_core::address::bracketed;
 use k3sup_rs_store::rpc::pb::etcdserverpb::StatusResponse;
 use serde_json::Value as Json;
 use time::OffsetDateTime;
@@ -146,7 +147,7 @@ fn member_from_annotations(node: &Json) -> Option<Member> {
     let annotations = node.pointer("/metadata/annotations")?;
     let id = annotations.get(MEMBER_ANNOTATION)?.as_str()?;
     let address = annotations.get(ADDRESS_ANNOTATION).and_then(Json::as_str).unwrap_or_default();
-    let address = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
+    let address = bracketed(address);
     Some(Member {
         id: id.to_owned(),
         name: member_name_for(id, text(node, "/metadata/name")),

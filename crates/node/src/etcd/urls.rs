@@ -50,11 +50,7 @@ impl MemberUrl {
 
     /// Returns `host:port`, for dialing a peer.
     pub fn authority(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
-        }
+        k3sup_rs_core::address::authority(&self.host, self.port)
     }
 
     /// Parses a list of URLs and sorts them as etcd does.

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use k3sup_rs_core::address::authority;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -136,11 +137,7 @@ pub(super) fn unreachable_error(
     hint: Option<&str>,
 ) -> RemoteError {
     let SshTarget { address, port, .. } = target;
-    let endpoint = if address.contains(':') {
-        format!("[{address}]:{port}")
-    } else {
-        format!("{address}:{port}")
-    };
+    let endpoint = authority(address, *port);
     RemoteError::Unreachable {
         message: format!("cannot connect to {endpoint}: {reason}"),
         hint: hint.map(str::to_owned),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use k3sup_rs_core::address::authority;
 use pb::auth_client::AuthClient;
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
@@ -138,7 +139,7 @@ pub fn connect_with(
         .collect::<Result<Vec<_>, _>>()?;
     let first = targets.first().ok_or(ClientError::NoEndpoint)?;
     // The scheme names only the inner protocol; the connector handles TLS.
-    let uri = format!("http://{}:{}", bracketed(&first.host), first.port);
+    let uri = format!("http://{}", authority(&first.host, first.port));
     let endpoint = Endpoint::from_shared(uri)
         .map_err(|_| ClientError::BadEndpoint(endpoints.join(",")))?
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
@@ -191,11 +192,6 @@ struct DialTarget {
     host: String,
     port: u16,
     tls: Option<(TlsConnector, ServerName<'static>)>,
-}
-
-/// Wraps an IPv6 address in brackets for use in a URI.
-fn bracketed(host: &str) -> String {
-    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
 impl DialTarget {
@@ -256,7 +252,7 @@ impl FailoverDialer {
                     return Ok(stream);
                 }
                 Err(error) => {
-                    let reason = format!("{}:{}: {error}", bracketed(&target.host), target.port);
+                    let reason = format!("{}: {error}", authority(&target.host, target.port));
                     failure = io::Error::new(error.kind(), reason);
                 }
             }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use files::AgentFiles;
 pub use files::is_registered;
 use futures::future::BoxFuture;
+use k3sup_rs_core::address::authority;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, CLIENT_PORT, SUPERVISOR_PORT};
 use k3sup_rs_core::pki::{KeyPairPem, tls};
@@ -404,10 +405,6 @@ fn hosts(authorities: &[String]) -> Vec<String> {
 
 fn port_of(authority: &str) -> Option<u16> {
     authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok())
-}
-
-fn authority(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 fn to_failure(error: &dyn std::error::Error) -> Failure {

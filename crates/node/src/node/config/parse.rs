@@ -49,11 +49,7 @@ impl ServerUrl {
 
     /// Returns `host:port`, with an IPv6 address in brackets.
     pub fn authority(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
-        }
+        k3sup_rs_core::address::authority(&self.host, self.port)
     }
 }
 
