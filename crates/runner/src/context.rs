@@ -152,7 +152,7 @@ pub(super) struct EventSinks<'a> {
 impl RunContext<'_> {
     pub(super) fn emit(&self, event: &Event) {
         let mut sinks = self.sinks.lock();
-        // Write the journal first, so that anything the user has seen is on disk.
+        // Write the journal first, so that anything the user has seen is recorded.
         if let Some(journal) = &mut sinks.journal {
             journal.event(event);
         }

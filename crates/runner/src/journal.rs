@@ -1,4 +1,7 @@
-//! The run's journal: one line per event, written to disk before the run continues.
+//! The run's journal: one line per event, written before the run continues.
+//!
+//! A killed run loses no line. Lines are synced in the background, so a power cut of the control
+//! node can lose those of the last second.
 //!
 //! The journal is for users who want to know what a run did ([`super::history`] reads it). Runs
 //! never read it, because the hosts are the source of truth. A run locks its journal for as long as
@@ -8,7 +11,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use k3sup_rs_core::error::ExitCode;
 use rustix::fs::FlockOperation;
@@ -16,6 +20,9 @@ use serde::{Deserialize, Serialize};
 
 use super::RunSummary;
 use super::event::{Event, EventSink};
+
+/// The time for which new lines are collected before they are synced together.
+const SYNC_DELAY: Duration = Duration::from_secs(1);
 
 /// The first line of a journal, which identifies the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +86,7 @@ pub struct Journal {
     file: File,
     path: PathBuf,
     failed: bool,
+    sync_requests: SyncSender<()>,
 }
 
 impl Journal {
@@ -92,8 +100,11 @@ impl Journal {
         let path = directory.join(format!("{}.jsonl", header.id));
         let file = OpenOptions::new().append(true).create_new(true).mode(0o600).open(&path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        let mut journal = Self { file, path, failed: false };
+        // A clone of `file` would share its lock, and hold it after the journal is dropped.
+        let sync_requests = sync_in_background(File::open(&path)?)?;
+        let mut journal = Self { file, path, failed: false, sync_requests };
         journal.append(&BoundaryEntry::Begin(header))?;
+        journal.file.sync_data()?;
         File::open(directory)?.sync_all()?;
         Ok(journal)
     }
@@ -107,6 +118,9 @@ impl Journal {
     /// progress.
     pub fn end(&mut self, footer: &JournalFooter) {
         self.append_or_warn(&BoundaryEntry::End(footer));
+        if let Err(error) = self.file.sync_data() {
+            tracing::warn!("cannot sync the journal {}: {error}", self.path.display());
+        }
     }
 
     // A full disk on the control node must not abort work on hosts halfway.
@@ -129,8 +143,23 @@ impl Journal {
         let mut line = serde_json::to_vec(&JournalLine { at_unix_ms, entry })?;
         line.push(b'\n');
         self.file.write_all(&line)?;
-        self.file.sync_data()
+        // If the queue is full, the pending sync covers this line.
+        let _ = self.sync_requests.try_send(());
+        Ok(())
     }
+}
+
+/// Starts a thread that syncs `file` on request, until the returned sender is dropped.
+fn sync_in_background(file: File) -> io::Result<SyncSender<()>> {
+    let (sender, requests) = sync_channel(1);
+    std::thread::Builder::new().name("journal".to_owned()).spawn(move || {
+        for () in requests {
+            std::thread::sleep(SYNC_DELAY);
+            // The sync at the end of the run reports the same error.
+            let _ = file.sync_data();
+        }
+    })?;
+    Ok(sender)
 }
 
 impl EventSink for Journal {
