@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::channel::Connection;
+use super::quick_ack::with_quick_acks;
 use crate::RemoteError;
 use crate::shell::Distance;
 use crate::target::{ConnectOptions, Family, ProgressFn, SshTarget};
@@ -53,7 +54,7 @@ pub(super) async fn dial(
             _ => Distance::Far,
         };
         return Ok(SshTransport {
-            stream: Box::new(stream),
+            stream: Box::new(with_quick_acks(stream)),
             peer: peer.to_string(),
             distance,
             via: None,

@@ -10,6 +10,7 @@ pub mod hops;
 pub mod keys;
 mod offers;
 mod public;
+mod quick_ack;
 mod signer;
 
 use super::RemoteError;
