@@ -2,16 +2,17 @@
 //! Agent forwarding is never requested.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use k3sup_rs_core::secret::Secret;
 use russh::client::{AuthResult, Handle, KeyboardInteractiveAuthResponse};
 use russh::keys::agent::client::AgentClient;
-use russh::keys::{HashAlg, PublicKey};
+use russh::keys::{HashAlg, PrivateKeyWithHashAlg, PublicKey};
 use russh::{MethodKind, MethodSet};
 use tokio::net::UnixStream;
 
 use super::client::Client;
-use super::keys::KeyRing;
+use super::keys::{KeyRing, read_unencrypted};
 use super::offers::{AuthOffer, AvailableCredentials, PrivateKeySource, PublicCredential, order};
 use super::public;
 use super::signer::Signer;
@@ -131,6 +132,19 @@ impl LoginAttempt<'_> {
         agent: Option<&mut AgentClient<UnixStream>>,
         offer: &AuthOffer,
     ) -> Result<bool, russh::Error> {
+        // Asking first whether the server accepts a key costs a round trip. That only pays if
+        // signing is slow or needs the user.
+        if let (PublicCredential::Key(public), PrivateKeySource::File(path)) =
+            (&offer.credential, &offer.private_key)
+            && !public.algorithm().is_rsa()
+            && let Some(key) = read_unencrypted(path)
+        {
+            self.record_offer(offer.name.clone());
+            let key = PrivateKeyWithHashAlg::new(Arc::new(key), None);
+            let result = self.handle.authenticate_publickey(self.target.user.clone(), key).await;
+            // The server disconnects after too many attempts, which the caller reports.
+            return Ok(result.is_ok_and(|result| self.record_result(result)));
+        }
         let credential = match (&offer.credential, &offer.private_key) {
             // The public key is unknown until the file is decrypted.
             (PublicCredential::Encrypted, PrivateKeySource::File(path)) => {

@@ -84,6 +84,11 @@ impl KeyRing {
     }
 }
 
+/// Returns the key in a file if it can be used without a passphrase.
+pub(super) fn read_unencrypted(path: &Path) -> Option<PrivateKey> {
+    read(path, None).ok()
+}
+
 fn read(path: &Path, prompt: Option<&AskPassphrase>) -> Result<PrivateKey, String> {
     let describe_error = |error: &dyn fmt::Display| format!("{}: {error}", path.display());
     let metadata = std::fs::metadata(path).map_err(|error| describe_error(&error))?;
