@@ -259,7 +259,9 @@ impl Run<'_> {
     ) -> Result<Option<Vec<SafetyFinding>>, Failure> {
         let changes_by_host: Vec<(usize, Vec<&Change>)> =
             jobs.iter().map(|job| (job.target, job.changes().collect())).collect();
-        if changes_by_host.iter().all(|(_, changes)| changes.is_empty()) {
+        // Playbooks request a daemon reload on every run, and it cannot disturb another operator.
+        let mut changes = changes_by_host.iter().flat_map(|(_, changes)| changes);
+        if changes.all(|change| matches!(change, Change::ReloadUnits)) {
             return Ok(None);
         }
         if !self.context.options.unlocked {
