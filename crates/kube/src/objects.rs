@@ -129,6 +129,7 @@ impl Node {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct PodSpec {
     pub(crate) node_name: String,
+    pub(crate) restart_policy: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -3,7 +3,7 @@
 mod benchmark;
 pub mod cluster;
 
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use self::cluster::{Cluster, HOSTS, SINGLE, WEB, application};
 use crate::pods::{IMAGE, network_plugin};
@@ -22,6 +22,7 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
     labels_change_without_a_restart(&mut cluster);
     restart_leaves_the_pods_running(&mut cluster);
     a_blocked_drain_is_predicted_and_undone(&mut cluster);
+    the_pod_of_an_operator_is_awaited(&mut cluster);
     cluster.ok("reboot", &["--all", "--yes"]);
     cluster.assert_no_call_failed("reboot");
     upgrades(&mut cluster);
@@ -112,6 +113,23 @@ fn a_blocked_drain_is_predicted_and_undone(cluster: &mut Cluster) {
     assert_eq!(cluster.kubectl("get node server3 -o jsonpath={.spec.unschedulable}"), "");
     assert_eq!(boot(cluster), before);
     cluster.kubectl("delete pod/lone pdb/strict");
+}
+
+/// A `ConfigMap` stands in for the custom resource, so nothing replaces the evicted pod.
+fn the_pod_of_an_operator_is_awaited(cluster: &mut Cluster) {
+    let uid = cluster.kubectl("create configmap db -o jsonpath={.metadata.uid}");
+    let owner = json!({ "apiVersion": "v1", "kind": "ConfigMap", "name": "db", "uid": uid, "controller": true });
+    let pod = json!({
+        "metadata": { "ownerReferences": [owner] },
+        "spec": { "nodeName": "agent1", "terminationGracePeriodSeconds": 1 },
+    });
+    cluster.kubectl(&format!("run db --image={IMAGE} '--overrides={pod}'"));
+    cluster.kubectl("wait --for=condition=Ready pod/db --timeout=120s");
+    let only_db = ["--drain-selector", "run=db", "-e", "drain_ready_timeout=2"];
+    let (code, output) = cluster.run("remove", &[&["agent1", "--yes"], &only_db[..]].concat());
+    assert!(code != Some(0) && output.contains("default/db has 0 of 1 pods ready"), "{output}");
+    // The next drain must not wait for an owner that is gone.
+    cluster.kubectl("delete configmap db");
 }
 
 fn upgrades(cluster: &mut Cluster) {

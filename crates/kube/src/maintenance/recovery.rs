@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::planning::pods_in;
+use crate::Client;
 use crate::client::POLL_INTERVAL;
+use crate::discovery::{Discovery, ObjectName};
 use crate::objects::Pod;
-use crate::{Client, escape};
 
 /// A controller that keeps a number of pods running.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -18,8 +19,9 @@ pub(super) struct Workload {
     pub(super) name: String,
     pub(super) namespace: String,
     pub(super) uid: String,
-    /// The controller's path in the API.
-    path: String,
+    /// The controller's API version. Records of earlier releases lack it.
+    #[serde(default)]
+    api_version: Option<String>,
     /// The number of its pods that were ready.
     pub(super) ready: usize,
 }
@@ -28,20 +30,46 @@ impl Workload {
     /// Returns the workload of `pod`, counting its ready pods among `pods`.
     pub(super) fn of(pod: &Pod, pods: &[Pod]) -> Option<Self> {
         let (owner, namespace) = (pod.metadata.controller()?, &pod.metadata.namespace);
-        let (group, resource) = match (owner.api_version.as_str(), owner.kind.as_str()) {
-            ("apps/v1", "ReplicaSet") => ("/apis/apps/v1", "replicasets"),
-            ("apps/v1", "StatefulSet") => ("/apis/apps/v1", "statefulsets"),
-            ("v1", "ReplicationController") => ("/api/v1", "replicationcontrollers"),
-            _ => return None,
-        };
+        // Any controller counts, such as a database's operator. A pod that runs to completion need
+        // not come back.
+        if matches!(pod.spec.restart_policy.as_str(), "Never" | "OnFailure") {
+            return None;
+        }
         let workload = Self {
             name: format!("{} {namespace}/{}", owner.kind, owner.name),
             namespace: namespace.clone(),
             uid: owner.uid.clone(),
-            path: format!("{group}/namespaces/{namespace}/{resource}/{}", escape(&owner.name)),
+            api_version: Some(owner.api_version.clone()),
             ready: 0,
         };
         Some(Self { ready: workload.count_ready(pods), ..workload })
+    }
+
+    /// Returns the number of pods to wait for. The workload may have been scaled down, deleted or
+    /// superseded by a rollout in the meantime.
+    async fn needed_pods(&self, client: &Client) -> Result<usize, ApiError> {
+        let Some(path) = Discovery::new(client).path(&self.controller()).await? else {
+            return Ok(0);
+        };
+        let controller = client.find::<Json>(&path).await?.unwrap_or_default();
+        if controller.pointer("/metadata/uid").is_none_or(|uid| *uid != self.uid) {
+            return Ok(0);
+        }
+        let replicas = controller.pointer("/spec/replicas").and_then(Json::as_u64);
+        Ok(replicas
+            .and_then(|count| usize::try_from(count).ok())
+            .map_or(self.ready, |count| count.min(self.ready)))
+    }
+
+    fn controller(&self) -> ObjectName {
+        let kind = self.name.split(' ').next().unwrap_or_default();
+        let built_in = if kind == "ReplicationController" { "v1" } else { "apps/v1" };
+        ObjectName {
+            api_version: self.api_version.as_deref().unwrap_or(built_in).to_owned(),
+            kind: kind.to_owned(),
+            namespace: self.namespace.clone(),
+            name: self.name.rsplit('/').next().unwrap_or_default().to_owned(),
+        }
     }
 
     pub(super) fn owns(&self, pod: &Pod) -> bool {
@@ -93,17 +121,44 @@ async fn lacking(
         if ready >= workload.ready || (skips_unschedulable && problem.is_some()) {
             continue;
         }
-        // It may have been scaled down, deleted or superseded by a rollout in the meantime.
-        let controller = client.find::<Json>(&workload.path).await?.unwrap_or_default();
-        let is_same = controller.pointer("/metadata/uid").is_some_and(|uid| *uid == workload.uid);
-        let replicas =
-            controller.pointer("/spec/replicas").and_then(Json::as_u64).filter(|_| is_same);
-        let needed =
-            workload.ready.min(usize::try_from(replicas.unwrap_or(0)).unwrap_or(usize::MAX));
+        let needed = workload.needed_pods(client).await?;
         if ready < needed {
             let cause = problem.map(|problem| format!(" ({problem})")).unwrap_or_default();
             lacking.push(format!("{} has {ready} of {needed} pods ready{cause}", workload.name));
         }
     }
     Ok(lacking)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::samples::{parse, pod};
+
+    #[test]
+    fn the_pods_of_any_controller_count_unless_they_run_to_completion() {
+        let mut pods = [pod("db-1", "a", Some("Cluster")), pod("db-2", "b", Some("Cluster"))];
+        let workload = Workload::of(&pods[0], &pods).unwrap();
+        assert_eq!(
+            (workload.controller().to_string().as_str(), workload.ready),
+            ("Cluster shop/db", 2)
+        );
+        pods[0].spec.restart_policy = "OnFailure".to_owned();
+        assert!(Workload::of(&pods[0], &pods).is_none());
+    }
+
+    #[test]
+    fn the_record_of_an_earlier_release_names_its_controller() {
+        let workload: Workload = parse(json!({
+            "name": "ReplicaSet shop/web", "namespace": "shop", "uid": "1", "ready": 2,
+            "path": "/apis/apps/v1/namespaces/shop/replicasets/web",
+        }));
+        let controller = workload.controller();
+        assert_eq!(
+            [controller.api_version, controller.kind, controller.name],
+            ["apps/v1", "ReplicaSet", "web"]
+        );
+    }
 }
