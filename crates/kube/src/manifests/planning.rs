@@ -9,11 +9,14 @@ use serde_json::Value as Json;
 use super::display::{comparable, sides};
 use super::ledger::{self, Fate};
 use super::{Desired, apply_path, in_order, is_invalid};
-use crate::Client;
 use crate::discovery::Discovery;
+use crate::{Client, escape};
 
 /// The number of objects that are compared in parallel.
 const CONCURRENCY: usize = 16;
+
+/// A namespace that every cluster has, and whose objects a manifest is unlikely to collide with.
+const EMPTY_NAMESPACE: &str = "kube-node-lease";
 
 /// An object as it is, and the result of the dry run; `None` if its kind is not served.
 type Comparison = Option<(Option<Json>, Result<Json, ApiError>)>;
@@ -82,8 +85,33 @@ async fn compare(
 ) -> Result<Comparison, ApiError> {
     let Some(path) = path else { return Ok(None) };
     let live = client.find(&path).await?;
-    let dry_run = format!("{}&dryRun=All", apply_path(&path));
-    Ok(Some((live, client.write(ApiVerb::Apply, &dry_run, &desired.object).await)))
+    let result = match dry_run(client, &path, &desired.object).await {
+        Err(error) if error.is("NotFound") && !desired.name.namespace.is_empty() => {
+            Err(error_in_other_namespace(client, desired, &path).await.unwrap_or(error))
+        }
+        result => result,
+    };
+    Ok(Some((live, result)))
+}
+
+async fn dry_run(client: &Client, path: &str, object: &Json) -> Result<Json, ApiError> {
+    client.write(ApiVerb::Apply, &format!("{}&dryRun=All", apply_path(path)), object).await
+}
+
+/// Validates an object whose namespace does not exist yet, by trying it in one that always does.
+async fn error_in_other_namespace(
+    client: &Client,
+    desired: &Desired<'_>,
+    path: &str,
+) -> Option<ApiError> {
+    let own = format!("/namespaces/{}/", escape(&desired.name.namespace));
+    let path = path.replacen(&own, &format!("/namespaces/{EMPTY_NAMESPACE}/"), 1);
+    let mut object = desired.object.clone();
+    *object.pointer_mut("/metadata/namespace")? = EMPTY_NAMESPACE.into();
+    let error = dry_run(client, &path, &object).await.err()?;
+    // The verdict of a webhook or a policy may depend on the namespace.
+    let is_about_fields = error.is("Invalid") && !error.message.contains(" denied ");
+    is_about_fields.then_some(error)
 }
 
 /// Returns the error for a kind that is not served. A group without a domain is one of Kubernetes'
