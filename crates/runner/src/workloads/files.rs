@@ -23,6 +23,9 @@ struct File {
 
 /// Returns the arguments of `copy` for each of a host's files. `root` is the root of a lab host.
 pub(super) fn read(engine: &Engine, vars: &Vars, root: &str) -> Result<Var, String> {
+    if belongs_to_a_playbook(vars) {
+        return Ok(Var::data(json!([]), false));
+    }
     let (mut files, mut is_secret) = list::<File>(engine, vars, "files")?;
     let mut paths = Vec::new();
     for file in &mut files {
@@ -57,4 +60,16 @@ pub(super) fn read(engine: &Engine, vars: &Vars, root: &str) -> Result<Var, Stri
         paths.push(dest);
     }
     Ok(Var::data(json!(files), is_secret))
+}
+
+/// Returns whether `files` cannot have a destination, as with a list of names for the user's own
+/// playbook. The inventory's validation has warned about it.
+fn belongs_to_a_playbook(vars: &Vars) -> bool {
+    let Some(Var::Plain(files) | Var::Template(files) | Var::Sensitive { value: files, .. }) =
+        vars.get("files")
+    else {
+        return false;
+    };
+    let text = files.to_string();
+    !["\"dest\":", "\"src\":", "{{", "{%"].iter().any(|part| text.contains(part))
 }
