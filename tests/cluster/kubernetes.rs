@@ -60,6 +60,9 @@ fn files_and_hooks_work_without_kubernetes() {
     assert!(lab.up(&["-e", "site=two"]).contains("Restart"));
     assert_eq!(policy(), "site two\n");
     assert_eq!(std::fs::read_to_string(&log).unwrap(), "before server1\nafter server1\n");
+    let foreign = lab.operate(&["up", "-e", r#"{"files": ["a.txt", "b.txt"]}"#]);
+    let text = crate::support::shown(&foreign);
+    assert!(foreign.status.success() && text.contains("`files`"), "{text}");
     let output = lab.operate(&["restart", "-e", r#"{"hooks": {"before": "false"}}"#]);
     assert!(
         !output.status.success()
@@ -93,6 +96,7 @@ fn a_running_store_becomes_a_control_plane_that_the_inventory_owns() {
     assert_eq!(try_kubectl(&lab, "auth can-i get secrets --as nobody").stdout, b"no\n");
 
     manifests_follow_the_inventory(&lab);
+    a_misspelt_argument_restarts_nothing(&lab);
     lab.operate_ok(&["certificate", "rotate"]);
     assert_eq!(kubectl(&lab, "get secret login -o jsonpath={.data.password}"), "aHVudGVyMg==");
     assert!(
@@ -113,10 +117,25 @@ fn manifests_follow_the_inventory(lab: &Lab) {
         !output.status.success() && text.contains("settings.yaml:1:1") && text.contains(".date"),
         "{text}"
     );
+    let in_new_namespace = "{apiVersion: v1, kind: Namespace, metadata: {name: new}}\n---\n\
+        {apiVersion: v1, kind: Service, metadata: {name: web, namespace: new}, spec: {ports: [{port: 70000}]}}";
+    write(lab, "manifests/settings.yaml", in_new_namespace);
+    let text = crate::support::shown(&lab.operate(&["up"]));
+    assert!(text.contains("settings.yaml:3:1") && text.contains("70000"), "{text}");
+    assert_eq!(kubectl(lab, "get namespace new --ignore-not-found"), "");
     std::fs::remove_file(lab.dir.path().join("manifests/settings.yaml")).unwrap();
     lab.up(&[]);
     let names = kubectl(lab, "get configmaps -o name");
     assert!(names.contains("foreign") && !names.contains("settings"), "{names}");
+}
+
+fn a_misspelt_argument_restarts_nothing(lab: &Lab) {
+    let typo = r#"{"config": {"kube-scheduler-arg": ["profiling", "--v+=2", "leader-elct=true"]}}"#;
+    for arguments in [&["-e", typo, "--check"][..], &["-e", typo]] {
+        let output = lab.refused("up", arguments, 2);
+        assert!(output.contains("unknown flag: --leader-elct"), "{output}");
+    }
+    assert!(lab.up(&[]).contains("nothing to change"));
 }
 
 fn upgrade_refuses_an_api_in_use(lab: &Lab) {

@@ -62,3 +62,25 @@
   register: program_version
   failed_when: program_version.stdout | trim != 'Kubernetes ' ~ kubernetes_source.version
   when: kubernetes_source.programs | length > 0 and kubernetes_source.version != kubernetes_source.current and not ansible_check_mode
+# With `--version`, a program parses its flags and exits. The release of an upgrade may have dropped a flag.
+- name: Check the arguments of the programs
+  command:
+    argv: "{{ ['/bin/sh', '-c', k3sup_probe, k3sup_program] + k3sup_flags + ['--version'] }}"
+    expand_argument_vars: false
+  vars:
+    k3sup_program: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}/{{ item }}"
+    # The node also accepts `name`, `name+=value` and `name-=value`.
+    k3sup_flags: >-
+      {{ [config[item ~ '-arg']] | flatten | map('regex_replace', '^([^=]*)$', '\1=true')
+      | map('regex_replace', '^-*([^=]*?)[+-]*=', '--\1=') | list }}
+    # With --check, the release may not be on the host yet.
+    k3sup_probe: |
+      [ -x "$0" ] || exit 0
+      output=$("$0" "$@" 2>&1) && exit
+      printf '%s\n' "$output" | grep -E '^(Error|E[0-9])' >&2
+      echo "correct ${0##*/}-arg in the variable config; no node was reconfigured or restarted" >&2
+      exit 1
+  loop: "{{ kubernetes_source.programs | map(attribute='name') | list }}"
+  changed_when: false
+  check_mode: false
+  when: config is defined and item ~ '-arg' in config
