@@ -189,6 +189,41 @@ fn python_modules_use_the_configured_interpreter() {
     let path = crate::support::prerequisites::path_with_ansible();
     let path = shell_words::quote(path.to_str().unwrap());
     project.run(&format!("PATH={path} play play.yml"), 2, &["/missing/python"]);
+    let by_name = format!("PATH={path} play play.yml -e ansible_python_interpreter=python0");
+    project.run(&by_name, 2, &["python0"]);
+}
+
+#[test]
+#[ignore = "needs ansible-core: run `cargo xtask test`"]
+fn python_modules_do_not_log_their_arguments() {
+    let project = project("", "{mine: {password: hunter2}, no_log: true}");
+    let module = "from ansible.module_utils.basic import AnsibleModule\n\
+                  AnsibleModule.log = lambda module, *_, **__: module.fail_json('logged')\n\
+                  AnsibleModule({'password': {}}).exit_json()\n";
+    project.write("library/mine.py", module);
+    let path = crate::support::prerequisites::path_with_ansible();
+    let path = shell_words::quote(path.to_str().unwrap());
+    project.run(&format!("PATH={path} play play.yml"), 0, &["failed=0"]);
+}
+
+#[test]
+#[ignore = "needs Python 3"]
+fn custom_code_without_effect_is_named() {
+    let project = project("", "{debug: {}}");
+    let filters = "class FilterModule:\n    def filters(self): return {'to_json': str}\n";
+    project.write("filter_plugins/mine.py", filters);
+    project.write("filter_plugins/broken.py", "import no_such_library\n");
+    for empty in ["library/debug.py", "lookup_plugins/env.py", "vars_plugins/mine.py"] {
+        project.write(empty, "");
+    }
+    let warnings = [
+        "the filter `to_json` does not replace the built-in one",
+        "cannot load broken.py: ModuleNotFoundError",
+        "the custom module `debug` does not replace the built-in one",
+        "the lookup `env` does not replace the built-in one",
+        "vars_plugins has no effect",
+    ];
+    project.run("play play.yml", 0, &warnings);
 }
 
 #[test]

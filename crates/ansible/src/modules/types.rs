@@ -166,7 +166,7 @@ pub struct PythonModule {
     pub package: String,
     /// The source code.
     pub source: Bytes,
-    /// The archives that contain its imports.
+    /// The archives that contain its imports. A module that does not use Ansible's libraries has none.
     pub archives: Vec<PythonArchive>,
     /// The version of ansible-core that provides it.
     pub version: String,

@@ -23,6 +23,27 @@ const COMMANDS: &[&str] = &["command", "shell", "script", "raw"];
 const ACTION_PLUGINS: &[&str] =
     &["assemble", "copy", "fetch", "script", "synchronize", "template", "unarchive", "uri"];
 
+/// The other modules that Ansible or the runner treat specially on the control node.
+const CONTROL_NODE_ACTIONS: &[&str] = &[
+    "add_host",
+    "assert",
+    "async_status",
+    "debug",
+    "fail",
+    "gather_facts",
+    "group_by",
+    "include_vars",
+    "package",
+    "pause",
+    "reboot",
+    "service",
+    "set_fact",
+    "set_stats",
+    "setup",
+    "validate_argument_spec",
+    "wait_for_connection",
+];
+
 /// Modules whose arguments Ansible validates while it reads the playbook.
 const STRUCTURAL: &[&str] =
     &["import_role", "import_tasks", "include_role", "include_tasks", "meta"];
@@ -77,7 +98,7 @@ impl TaskParser<'_> {
     pub(super) fn module(&mut self, invocation: &ModuleInvocation) -> Option<&'static ModuleSpec> {
         let name = if has_template(&invocation.name) { "include_tasks" } else { &*invocation.name };
         if let Some(module) = modules::find(name) {
-            return Some(module);
+            return Some(self.custom_replacement(invocation).unwrap_or(module));
         }
         match self.find_external_module(name) {
             Ok(module) => Some(module),
@@ -91,6 +112,21 @@ impl TaskParser<'_> {
                 None
             }
         }
+    }
+
+    /// Returns the project's own module if it has the name of the built-in one that is invoked.
+    fn custom_replacement(&mut self, invocation: &ModuleInvocation) -> Option<&'static ModuleSpec> {
+        let name = invocation.name.strip_prefix("ansible.legacy.").unwrap_or(&invocation.name);
+        if name.contains('.') || !self.source.has_custom_module(name) {
+            return None;
+        }
+        if [COMMANDS, ACTION_PLUGINS, CONTROL_NODE_ACTIONS, STRUCTURAL].concat().contains(&name) {
+            let message = format!("the custom module `{name}` does not replace the built-in one");
+            self.warnings.push(invocation.mark.finding(message).hint("give it another name"));
+            return None;
+        }
+        // The prefix keeps the runner from treating it like the built-in module.
+        Some(modules::external_module(&format!("ansible.legacy.{name}")))
     }
 
     /// Finds a module that is not built in. A short name is first looked up in the collections that

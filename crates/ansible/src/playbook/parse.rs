@@ -84,6 +84,7 @@ impl<'a> PlaybookParser<'a> {
         let (document, diagnostics) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
         self.diagnostics.extend(diagnostics);
         let Some(document) = document else { return Vec::new() };
+        self.source.add_plugin_root(&file.directory);
         let root = document.root();
         match &root.value {
             Value::Seq(items) => {

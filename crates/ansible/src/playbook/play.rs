@@ -88,8 +88,9 @@ fn parse_task_lists(parser: &mut TaskParser<'_>, play: &mut Play, node: &Node) {
     let items = |parser: &mut TaskParser<'_>, key: &str| {
         node.get(key).map(|value| parser.items(value, key)).unwrap_or_default()
     };
-    let pre_tasks = items(parser, "pre_tasks");
     let roles = node.get("roles").map(|value| parser.diagnostics.seq(value, "`roles`"));
+    parser.add_plugins_of_roles(roles.unwrap_or_default());
+    let pre_tasks = items(parser, "pre_tasks");
     let mut tasks = parser.listed_roles(roles.unwrap_or_default());
     tasks.extend(items(parser, "tasks"));
     play.sections = [pre_tasks, tasks, items(parser, "post_tasks")];

@@ -105,6 +105,14 @@ impl TaskParser<'_> {
         Some(Block::with_body(task.mark, task.inherited, items))
     }
 
+    /// Makes the modules of a play's `roles` available to its `pre_tasks`, which are parsed first.
+    pub(super) fn add_plugins_of_roles(&self, roles: &[Node]) {
+        let names = roles.iter().map(|role| role.get("role").or(role.get("name")).unwrap_or(role));
+        for directory in names.filter_map(|name| self.role_directory(name.as_str()?)) {
+            self.source.add_plugin_root(&directory.path);
+        }
+    }
+
     /// Loads the role that a task imports or includes.
     pub(super) fn included_role(
         &mut self,
@@ -166,6 +174,7 @@ impl TaskParser<'_> {
         directory: RoleDirectory,
         mark: &SourcePosition,
     ) -> (Arc<PlaybookRole>, Vec<TaskItem>) {
+        self.source.add_plugin_root(&directory.path);
         let meta = self.read_role_meta(&directory.path);
         let mut role = self.read_role(reference, directory, &meta, mark);
         let outer = Arc::clone(&self.location);

@@ -47,6 +47,18 @@ pub trait PlaybookSource {
         ParseSettings::default()
     }
 
+    /// Makes the modules and plugins in the `directory` of a playbook or role available. As in
+    /// Ansible, they stay available for the rest of the run.
+    fn add_plugin_root(&self, directory: &str) {
+        let _ = directory;
+    }
+
+    /// Returns whether the project or the configured `library` has its own module `name`.
+    fn has_custom_module(&self, name: &str) -> bool {
+        let _ = name;
+        false
+    }
+
     /// Returns the source code of the external module `name` for tasks at `location`. The error
     /// explains why it was not found and what to install.
     fn module(&self, name: &str, location: &TaskLocation) -> Result<String, String> {

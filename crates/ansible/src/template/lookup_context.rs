@@ -197,6 +197,25 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
         self.now().map(|now| *now.offset())
     }
 
+    /// Adds the plugins in the directory of a playbook or role.
+    fn add_plugin_root(&self, directory: &Path) {
+        let _ = directory;
+    }
+
+    /// Like [`Self::plugin`], for a lookup that may read variables. `variable` evaluates one of
+    /// `variable_names`, and may call other plugins.
+    fn lookup_plugin(
+        &self,
+        name: &str,
+        terms: &[Json],
+        named: &Map<String, Json>,
+        variable_names: &[&str],
+        variable: &dyn Fn(&str) -> Result<Json, String>,
+    ) -> Result<Json, String> {
+        let _ = (variable_names, variable);
+        self.plugin(PluginKind::Lookup, name, terms, named)
+    }
+
     /// Returns whether the project or an installed collection has a plugin with this name.
     fn has_plugin(&self, kind: PluginKind, name: &str) -> bool {
         let _ = (kind, name);

@@ -22,7 +22,7 @@ use k3sup_rs_ansible::template::{
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
 use parking_lot::Mutex;
-use plugins::Plugins;
+use plugins::{PluginVariables, Plugins};
 use serde_json::{Map, Value as Json};
 
 /// The maximum size of a file that a template can read, in bytes.
@@ -34,7 +34,7 @@ pub struct ControlMachine {
     vault: Vault,
     /// The working directory for commands, which is the playbook's directory.
     directory: PathBuf,
-    plugins: Mutex<Plugins>,
+    plugins: OnceLock<Plugins>,
     /// The plaintexts by ciphertext. Deriving a vault's key takes milliseconds.
     decrypted: Mutex<HashMap<String, Secret>>,
     /// The plaintexts, and the strings that they define as variables.
@@ -56,17 +56,25 @@ impl ControlMachine {
     /// Creates the lookup context for a playbook in `directory`, using the passwords in `vault`.
     pub fn new(vault: Vault, directory: &Path) -> Self {
         let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
-        let plugins = Mutex::new(Plugins::new(directory));
         Self {
             vault,
             directory: directory.to_owned(),
-            plugins,
+            plugins: OnceLock::new(),
             decrypted: Mutex::default(),
             vault_values: Mutex::default(),
             config: OnceLock::new(),
             warnings: Mutex::default(),
             has_side_effects: AtomicBool::new(false),
         }
+    }
+
+    fn config(&self) -> Result<&Config, String> {
+        let config = self.config.get_or_init(|| Config::load().map_err(|error| error.to_string()));
+        config.as_ref().map_err(String::clone)
+    }
+
+    fn plugins(&self) -> &Plugins {
+        self.plugins.get_or_init(|| Plugins::new(&self.directory, self.config().ok()))
     }
 
     fn resolve_path(&self, path: &Path) -> PathBuf {
@@ -139,8 +147,7 @@ impl LookupContext for ControlMachine {
     }
 
     fn setting(&self, name: &str) -> Result<Option<(Json, String)>, String> {
-        let config = self.config.get_or_init(|| Config::load().map_err(|error| error.to_string()));
-        let config = config.as_ref().map_err(String::clone)?;
+        let config = self.config()?;
         Ok(config.value(name).zip(config.origin(name)))
     }
 
@@ -274,7 +281,7 @@ impl LookupContext for ControlMachine {
     }
 
     fn has_plugin(&self, kind: PluginKind, name: &str) -> bool {
-        self.plugins.lock().has(kind, name)
+        self.plugins().has(kind, name)
     }
 
     fn plugin(
@@ -284,7 +291,31 @@ impl LookupContext for ControlMachine {
         arguments: &[Json],
         keyword_arguments: &Map<String, Json>,
     ) -> Result<Json, String> {
-        self.plugins.lock().call(kind, name, arguments, keyword_arguments)
+        self.plugins().call(kind, name, arguments, keyword_arguments, PluginVariables::NONE)
+    }
+
+    fn lookup_plugin(
+        &self,
+        name: &str,
+        terms: &[Json],
+        named: &Map<String, Json>,
+        names: &[&str],
+        evaluate: &dyn Fn(&str) -> Result<Json, String>,
+    ) -> Result<Json, String> {
+        self.has_side_effects.store(true, Ordering::Relaxed);
+        self.plugins().call(
+            PluginKind::Lookup,
+            name,
+            terms,
+            named,
+            PluginVariables { names, evaluate },
+        )
+    }
+
+    fn add_plugin_root(&self, directory: &Path) {
+        for warning in self.plugins().add_root(directory) {
+            self.warn(warning);
+        }
     }
 }
 

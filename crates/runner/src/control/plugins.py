@@ -1,89 +1,170 @@
-# Runs a project's custom filter, test and lookup plugins. Each request and each response is one line of JSON.
+"""Runs filter, test and lookup plugins for plugins.rs. Each message is one line of JSON."""
+from __future__ import annotations
+
+import sys
+
+# A file in the working directory must not replace a library.
+sys.path[:] = [path for path in sys.path if path]
+
+import functools
 import importlib.util
 import json
 import os
-import sys
+from collections import ChainMap
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any
 
-FORMS = {"filter": ("FilterModule", "filters"), "test": ("TestModule", "tests")}
+HAS_ANSIBLE = importlib.util.find_spec("ansible") is not None
 
-
-def module(path):
-    spec = importlib.util.spec_from_file_location("plugin_" + os.path.basename(path)[:-3], path)
-    loaded = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(loaded)
-    return loaded
-
-
-def files(directory, kind):
-    for place in (directory, "."):
-        folder = os.path.join(place, kind + "_plugins")
-        if os.path.isdir(folder):
-            for name in sorted(os.listdir(folder)):
-                if name.endswith(".py") and not name.startswith("_"):
-                    yield os.path.join(folder, name)
+# What a plugin prints must not be mistaken for a message.
+MESSAGES = os.fdopen(os.dup(1), "w")
+os.dup2(2, 1)
 
 
-def own(directory):
-    found = {"filter": {}, "test": {}, "lookup": {}}
-    for kind, (form, method) in FORMS.items():
-        for path in files(directory, kind):
-            for name, call in getattr(module(path), form)().__getattribute__(method)().items():
-                found[kind].setdefault(name, call)
-    for path in files(directory, "lookup"):
-        made = getattr(module(path), "LookupModule")
-        found["lookup"].setdefault(
-            os.path.basename(path)[:-3], lambda *terms, made=made, **named: made().run(list(terms), {}, **named)
-        )
-    return found
+def send(**message: Any) -> None:
+    print(json.dumps(message), file=MESSAGES, flush=True)
 
 
-def of_collection(kind, name):
-    """Returns a plugin from an installed collection, or None if ansible-core is missing or cannot load it."""
-    if name.count(".") < 2:
-        return None
+class Variables(Mapping):
+    """The task's variables. Each is evaluated only when a lookup reads it."""
+
+    def __init__(self, names: list[str]) -> None:
+        self.names = dict.fromkeys(names)
+
+    def __contains__(self, name: object) -> bool:
+        return name in self.names
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.names)
+
+    def __len__(self) -> int:
+        return len(self.names)
+
+    def __getitem__(self, name: str) -> Any:
+        if name not in self.names:
+            raise KeyError(name)
+        send(variable=name)
+        result = json.loads(sys.stdin.readline())
+        if "Err" in result:
+            raise ValueError(result["Err"])
+        return result["Ok"]
+
+
+def describe(error: Exception) -> str:
+    return f"{type(error).__name__}: {error}"
+
+
+def import_file(path: Path) -> Any:
+    spec: Any = importlib.util.spec_from_file_location(f"plugin_{path.stem}", path)
+    module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+@functools.lru_cache(maxsize=None)
+def ansible_loaders(playbook_dir: str) -> Any:
+    """Returns Ansible's module of plugin loaders, which also makes collections importable."""
+    from ansible.plugins import loader
+
+    # Before ansible-core 2.15, the import does this.
+    if hasattr(loader, "init_plugin_loader"):
+        loader.init_plugin_loader([os.path.join(playbook_dir, "collections")])
+    return loader
+
+
+@functools.lru_cache(maxsize=None)
+def read_folder(kind: str, folder: str, playbook_dir: str) -> tuple[dict[str, Any], list[str]]:
+    """Returns a folder's plugins by name, and why any files cannot be loaded. A lookup is the path of its file."""
+    plugins: dict[str, Any] = {}
+    problems = []
+    for path in sorted(Path(folder).glob("[!_.]*.py")):
+        try:
+            if kind == "lookup":
+                plugins[path.stem] = path
+                continue
+            if HAS_ANSIBLE and b"ansible_collections" in path.read_bytes():
+                ansible_loaders(playbook_dir)
+            provider = getattr(import_file(path), f"{kind.title()}Module")()
+            plugins = {**getattr(provider, f"{kind}s")(), **plugins}
+        except Exception as error:
+            problems.append(f"cannot load {path.name}: {describe(error)}")
+    return plugins, problems
+
+
+def find(request: dict[str, Any], name: str) -> Callable[..., Any] | None:
+    """Returns a plugin of the project, or else one of Ansible or of a collection."""
+    kind, playbook_dir = request["kind"], request["playbook_dir"]
+    name = name.replace("ansible.legacy.", "", 1)
+    folders = (read_folder(kind, folder, playbook_dir)[0] for folder in request["folders"])
+    custom = next((plugins[name] for plugins in folders if name in plugins), None)
+    if kind == "lookup":
+        return find_lookup(name, custom, playbook_dir, ChainMap({}, Variables(request["variables"])))
+    if custom or not HAS_ANSIBLE:
+        return custom and require_plain_function(custom)
     try:
-        from ansible.plugins import loader
-        loader.init_plugin_loader()
-        if kind == "lookup":
-            made = loader.lookup_loader.get(name)
-            return made and (lambda *terms, **named: made.run(list(terms), {}, **named))
-        plugin = getattr(loader, kind + "_loader").get(name)
-        return plugin and plugin.j2_function
-    except Exception:
+        plugin = getattr(ansible_loaders(playbook_dir), f"{kind}_loader").get(name)
+    except KeyError:
         return None
+    return plugin and require_plain_function(plugin.j2_function)
 
 
-def plain(value):
+def require_plain_function(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Refuses a function that expects Jinja's state, which it would otherwise take its input for."""
+    if hasattr(function, "jinja_pass_arg"):
+        raise NotImplementedError("it needs Jinja's context or environment, which is not available")
+    return function
+
+
+def find_lookup(name: str, path: Path | None, playbook_dir: str, variables: Mapping) -> Callable[..., Any] | None:
+    if HAS_ANSIBLE:
+        from ansible import template
+        from ansible.parsing.dataloader import DataLoader
+
+        loader, files = ansible_loaders(playbook_dir).lookup_loader, DataLoader()
+        files.set_basedir(playbook_dir)
+        if path:
+            loader.add_directory(str(path.parent))
+        # Before ansible-core 2.19, a templar evaluates any string, including a host's output.
+        templar = template.Templar(files, variables) if hasattr(template, "trust_as_template") else None
+        plugin = loader.get(name, loader=files, templar=templar)
+    else:
+        plugin = path and import_file(path).LookupModule()
+    return plugin and (lambda *terms, **named: plugin.run(list(terms), variables, **named))
+
+
+def plain(value: Any) -> Any:
     if isinstance(value, (str, int, float, bool, type(None))):
         return value
-    if isinstance(value, dict):
+    if isinstance(value, bytes):
+        return value.decode()
+    if isinstance(value, Mapping):
         return {str(key): plain(item) for key, item in value.items()}
-    if hasattr(value, "__iter__"):
+    if isinstance(value, Iterable):
         return [plain(item) for item in value]
     return str(value)
 
 
-def main():
-    answers = os.fdopen(os.dup(1), "w")
-    # Redirect stdout to stderr, so that a plugin's output is not mistaken for a response.
-    os.dup2(2, 1)
-    plugins = None
-    for line in sys.stdin:
-        asked = json.loads(line)
+def respond(request: dict[str, Any]) -> Any:
+    action = request["action"]
+    if "list" in action:
+        plugins, problems = read_folder(request["kind"], action["list"], request["playbook_dir"])
+        return list(plugins), problems
+    if "find" in action:
         try:
-            plugins = plugins or own(asked["directory"])
-            known = plugins[asked["kind"]]
-            if asked["name"] not in known:
-                known[asked["name"]] = of_collection(asked["kind"], asked["name"])
-            call = known[asked["name"]]
-            if "arguments" in asked:
-                answer = {"value": plain(call(*asked["arguments"], **asked["named"]))}
-            else:
-                answer = {"value": call is not None}
+            return find(request, action["find"]) is not None
+        except Exception:
+            return True
+    plugin: Any = find(request, action["call"])
+    return plugin(*action["arguments"], **action["named"])
+
+
+def main() -> None:
+    for line in iter(sys.stdin.readline, ""):
+        try:
+            send(value=plain(respond(json.loads(line))))
         except Exception as error:
-            answer = {"error": f"{type(error).__name__}: {error}"}
-        answers.write(json.dumps(answer) + "\n")
-        answers.flush()
+            send(error=describe(error))
 
 
 main()

@@ -125,6 +125,7 @@ impl Library {
 
     /// Returns this library with the parse settings of a run on `fleet` with `config`.
     pub(crate) fn for_run(&self, fleet: &Fleet, config: &Config) -> Self {
+        self.python.set_module_utils(config.list("DEFAULT_MODULE_UTILS_PATH"));
         let private = "DEFAULT_PRIVATE_ROLE_VARS";
         let is_configured = config.origin(private).is_some_and(|origin| origin != "default");
         let parse_settings = ParseSettings {
@@ -234,18 +235,10 @@ impl Library {
         &self.python
     }
 
-    /// Returns the directories around `location` that may have modules in `library`, and the
-    /// directories that contain collections.
-    pub(crate) fn module_search_paths(
-        &self,
-        location: &TaskLocation,
-    ) -> (Vec<String>, Vec<String>) {
-        let directories = location.search_paths();
-        let local_collections =
-            directories.iter().map(|location| format!("{location}/collections"));
-        let collections =
-            local_collections.chain(self.shared.collections.iter().cloned()).collect();
-        (directories, collections)
+    /// Returns the directories that may contain collections for a task at `location`.
+    pub(crate) fn collection_paths(&self, location: &TaskLocation) -> Vec<String> {
+        let local = location.search_paths().into_iter().map(|path| format!("{path}/collections"));
+        local.chain(self.shared.collections.iter().cloned()).collect()
     }
 
     fn find_at(

@@ -1,5 +1,6 @@
 //! Files on the control node: playbooks, templates, Python modules and files for hosts.
 
+pub(crate) mod ansible_core;
 pub(crate) mod fetch_file;
 pub(crate) mod library;
 pub(crate) mod local_files;

@@ -277,17 +277,15 @@ fn python(
     vars: &Vars,
     input: &mut ModuleInput,
 ) -> ContentResult {
-    let (directories, collections) = context.library.module_search_paths(&step.task.place);
+    let collections = context.library.collection_paths(&step.task.place);
     let python = context.library.python();
-    let module = python.module(step.task.module.name, &directories, &collections);
+    let module = python.module(step.task.module.name, &collections);
     input.python = Some(module.map_err(failed_outcome)?);
-    let interpreter = "{{ ansible_python_interpreter | default('') }}";
-    let interpreter =
-        context.engine.render(interpreter, vars).map(|rendered| rendered.text).unwrap_or_default();
-    let interpreter = Some(interpreter).filter(|interpreter| !interpreter.is_empty());
-    let interpreter =
-        interpreter.or_else(|| context.options.plays.config.text("INTERPRETER_PYTHON"));
-    // `auto` and similar values leave the choice to interpreter discovery.
-    input.interpreter = interpreter.filter(|interpreter| interpreter.starts_with('/'));
+    let interpreter = context.engine.render("{{ ansible_python_interpreter | default('') }}", vars);
+    let interpreter = interpreter
+        .map_err(|error| failed_outcome(format!("`ansible_python_interpreter`: {error}")))?;
+    input.interpreter = Some(interpreter.text)
+        .filter(|interpreter| !interpreter.is_empty())
+        .or_else(|| context.options.plays.config.text("INTERPRETER_PYTHON"));
     Ok(())
 }

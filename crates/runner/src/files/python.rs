@@ -2,12 +2,11 @@
 //! Ansible installation. The modules run on hosts. This module only locates them and packs their
 //! imports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{Cursor, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use k3sup_rs_ansible::modules::{PythonArchive, PythonModule};
@@ -16,11 +15,13 @@ use sha2::{Digest as _, Sha256};
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
-/// A script that prints the location of the `ansible` package without importing it.
-const LOCATE_ANSIBLE: &str = "import importlib.util as i; s = i.find_spec('ansible'); \
-                     print(s.submodule_search_locations[0] if s else '')";
+use super::ansible_core::AnsibleCore;
 
-/// The Ansible installation on the control node. It is cheap to clone and is located lazily.
+/// The extensions of files that are not modules for Linux, such as documentation and backups.
+const IGNORED_EXTENSIONS: [&str; 12] =
+    ["bak", "ini", "md", "ps1", "pyc", "pyo", "rpm", "rst", "swp", "txt", "yaml", "yml"];
+
+/// The modules that are not built in. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Python(Arc<PythonCache>);
 
@@ -28,16 +29,13 @@ pub(crate) struct Python(Arc<PythonCache>);
 struct PythonCache {
     /// The directories to search for modules after the playbook's own.
     module_dirs: Vec<String>,
-    core: OnceLock<Option<AnsibleCore>>,
-    archives: Mutex<BTreeMap<String, PythonArchive>>,
-}
-
-/// An installed ansible-core.
-#[derive(Clone, Debug)]
-struct AnsibleCore {
-    /// The directory of the `ansible` package.
-    path: PathBuf,
-    version: String,
+    /// The directories of the playbooks and roles that have modules or their libraries, in the
+    /// order in which they were loaded.
+    roots: Mutex<Vec<PathBuf>>,
+    /// The configured directories of libraries.
+    module_utils: Mutex<Vec<PathBuf>>,
+    /// The archives, by the directories that they contain.
+    archives: Mutex<BTreeMap<Vec<PathBuf>, PythonArchive>>,
 }
 
 /// The location of a module.
@@ -55,15 +53,35 @@ impl Python {
         Self(Arc::new(PythonCache { module_dirs, ..PythonCache::default() }))
     }
 
-    /// Returns the source of the module `name` for a playbook whose files are in `search_dirs`. An
-    /// error explains what is missing and how to install it.
-    pub(crate) fn source(
-        &self,
-        name: &str,
-        search_dirs: &[String],
-        collections: &[String],
-    ) -> Result<String, String> {
-        let location = self.find(name, search_dirs, collections)?;
+    /// Adds the `library` and `module_utils` in the directory of a playbook or role.
+    pub(crate) fn add_root(&self, root: &Path) {
+        let mut roots = self.0.roots.lock();
+        let has_code = ["library", "module_utils"].iter().any(|name| root.join(name).is_dir());
+        if has_code && !roots.iter().any(|known| known == root) {
+            roots.push(root.to_owned());
+        }
+    }
+
+    /// Sets the directories of the setting `module_utils`.
+    pub(crate) fn set_module_utils(&self, directories: Vec<String>) {
+        *self.0.module_utils.lock() = directories.into_iter().map(PathBuf::from).collect();
+    }
+
+    /// Returns the file of the user's own module `name`.
+    pub(crate) fn find_custom(&self, name: &str) -> Option<PathBuf> {
+        let configured = self.0.module_dirs.iter().map(PathBuf::from);
+        let mut directories = self.in_roots("library").into_iter().chain(configured);
+        directories.find_map(|directory| find_in_directory(&directory, name))
+    }
+
+    fn in_roots(&self, name: &str) -> Vec<PathBuf> {
+        self.0.roots.lock().iter().map(|root| root.join(name)).collect()
+    }
+
+    /// Returns the source of the module `name`. An error explains what is missing and how to
+    /// install it.
+    pub(crate) fn source(&self, name: &str, collections: &[String]) -> Result<String, String> {
+        let location = self.find(name, collections)?;
         let read_error = |error| format!("cannot read {}: {error}", location.path.display());
         fs::read(&location.path)
             .map(|text| String::from_utf8_lossy(&text).into_owned())
@@ -75,26 +93,30 @@ impl Python {
     pub(crate) fn module(
         &self,
         name: &str,
-        search_dirs: &[String],
         collections: &[String],
     ) -> Result<PythonModule, String> {
-        let location = self.find(name, search_dirs, collections)?;
+        let location = self.find(name, collections)?;
         let read_error = |error| format!("cannot read {}: {error}", location.path.display());
         let source = fs::read(&location.path).map_err(read_error)?;
         let text = String::from_utf8_lossy(&source).into_owned();
-        let is_python = location.path.extension().is_some_and(|extension| extension == "py");
-        if location.shared && !text.contains("module_utils") {
+        let uses_ansible = text.contains(".module_utils") && !source.contains(&0);
+        if location.shared && !uses_ansible {
             return Err(format!(
                 "`{name}` is implemented inside Ansible itself and is not a module that a \
                      host can run"
             ));
         }
-        let core = self.core().ok_or_else(|| missing_core_message(name));
-        let (version, archives) = match core {
-            Ok(core) => (core.version.clone(), self.archives(core, &text, collections)?),
-            // A module that is not written in Python needs none of Ansible's code.
-            Err(_) if !is_python => (String::new(), Vec::new()),
-            Err(reason) => return Err(reason),
+        if text.contains("<<INCLUDE_ANSIBLE_MODULE_") && !uses_ansible {
+            return Err(format!(
+                "`{name}` expects its source to be rewritten, which is not supported: use \
+                 AnsibleModule or WANT_JSON"
+            ));
+        }
+        let (version, archives) = if uses_ansible {
+            let core = AnsibleCore::installed().ok_or_else(|| missing_core_message(name))?;
+            (core.version.clone(), self.archives(core, &location, &text, collections)?)
+        } else {
+            Default::default()
         };
         let package = location.collection.map_or_else(String::new, |collection| {
             format!("ansible_collections.{collection}.plugins.modules")
@@ -103,26 +125,14 @@ impl Python {
         Ok(PythonModule { name, package, source: Bytes::from(source), archives, version })
     }
 
-    fn core(&self) -> Option<&AnsibleCore> {
-        self.0.core.get_or_init(AnsibleCore::find).as_ref()
-    }
-
-    fn find(
-        &self,
-        name: &str,
-        search_dirs: &[String],
-        collections: &[String],
-    ) -> Result<ModuleLocation, String> {
+    fn find(&self, name: &str, collections: &[String]) -> Result<ModuleLocation, String> {
         let short_name = name.strip_prefix("ansible.legacy.").unwrap_or(name);
-        if !short_name.contains('.') {
-            let local_dirs = search_dirs.iter().map(|dir| Path::new(dir).join("library"));
-            for directory in local_dirs.chain(self.0.module_dirs.iter().map(PathBuf::from)) {
-                if let Some(path) = find_in_directory(&directory, short_name) {
-                    return Ok(ModuleLocation { path, collection: None, shared: false });
-                }
-            }
+        if !short_name.contains('.')
+            && let Some(path) = self.find_custom(short_name)
+        {
+            return Ok(ModuleLocation { path, collection: None, shared: false });
         }
-        let core = self.core().ok_or_else(|| missing_core_message(name))?;
+        let core = AnsibleCore::installed().ok_or_else(|| missing_core_message(name))?;
         let short_name = short_name.strip_prefix("ansible.builtin.").unwrap_or(short_name);
         if !short_name.contains('.') {
             if let Some(path) = find_in_directory(&core.path.join("modules"), short_name) {
@@ -141,6 +151,7 @@ impl Python {
     fn archives(
         &self,
         core: &AnsibleCore,
+        location: &ModuleLocation,
         source: &str,
         collections: &[String],
     ) -> Result<Vec<PythonArchive>, String> {
@@ -148,6 +159,8 @@ impl Python {
         let mut archives = Vec::new();
         let mut required = vec![String::new()];
         required.extend(imported_collections(source));
+        // A relative import does not name the module's own collection.
+        required.extend(location.collection.clone().filter(|own| !required.contains(own)));
         let mut next = 0;
         while let Some(name) = required.get(next).cloned() {
             next += 1;
@@ -164,7 +177,13 @@ impl Python {
                     format!("ansible_collections/{}/plugins", name.replace('.', "/")),
                 )
             };
-            let files = python_files(&root.join("module_utils"));
+            let mut directories = vec![root.join("module_utils")];
+            if name.is_empty() {
+                let custom = [self.in_roots("module_utils"), self.0.module_utils.lock().clone()];
+                // In the archive, a later file replaces an earlier one.
+                directories.extend(custom.concat().into_iter().rev());
+            }
+            let files: Vec<_> = directories.iter().flat_map(|path| python_files(path)).collect();
             for (_, text) in files.iter().filter(|_| !name.is_empty()) {
                 for other in imported_collections(&String::from_utf8_lossy(text)) {
                     if !required.contains(&other) {
@@ -172,13 +191,13 @@ impl Python {
                     }
                 }
             }
-            let archive = match cache.get(&name) {
+            let archive = match cache.get(&directories) {
                 Some(archive) => archive.clone(),
                 None => pack(&package_path, files).map_err(|error| {
                     format!("cannot build the Python archive for {name}: {error}")
                 })?,
             };
-            cache.insert(name, archive.clone());
+            cache.insert(directories, archive.clone());
             archives.push(archive);
         }
         Ok(archives)
@@ -221,50 +240,6 @@ fn missing_core_message(name: &str) -> String {
     )
 }
 
-impl AnsibleCore {
-    /// Finds the ansible-core that `ansible-playbook` belongs to, falling back to that of the
-    /// Python interpreter.
-    fn find() -> Option<Self> {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let script = std::env::split_paths(&path)
-            .map(|directory| directory.join("ansible-playbook"))
-            .find_map(|path| fs::read_to_string(path).ok());
-        let shebang = script.as_ref().and_then(|script| script.lines().next()?.strip_prefix("#!"));
-        let shebang = shebang.map(|line| line.trim().to_owned());
-        let configured = std::env::var("ANSIBLE_PYTHON_INTERPRETER").ok();
-        let interpreters = shebang.into_iter().chain(configured).chain(["python3".to_owned()]);
-        interpreters.into_iter().find_map(|python| Self::from_interpreter(&python))
-    }
-
-    fn from_interpreter(python: &str) -> Option<Self> {
-        let mut words = python.split_whitespace();
-        let output =
-            Command::new(words.next()?).args(words).args(["-c", LOCATE_ANSIBLE]).output().ok()?;
-        let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        let path = PathBuf::from(stdout);
-        let release = fs::read_to_string(path.join("release.py")).ok()?;
-        let line = release.lines().find_map(|line| line.strip_prefix("__version__ = "));
-        let version = line.unwrap_or_default().trim_matches(['\'', '"']).to_owned();
-        Some(Self { path, version })
-    }
-
-    /// Returns a collection's directory, searching next to the playbook, then the user's and
-    /// system-wide locations, and then Ansible's own.
-    fn collection(&self, name: &str, search_dirs: &[String]) -> Option<PathBuf> {
-        let home = std::env::var_os("HOME").unwrap_or_default();
-        let local_dirs = search_dirs.iter().map(PathBuf::from);
-        let shared = [
-            Path::new(&home).join(".ansible/collections"),
-            PathBuf::from("/usr/share/ansible/collections"),
-        ];
-        let packaged = self.path.parent().map(Path::to_owned);
-        let relative_path = format!("ansible_collections/{}", name.replace('.', "/"));
-        let mut candidates =
-            local_dirs.chain(shared).chain(packaged).map(|dir| dir.join(&relative_path));
-        candidates.find(|path| path.join("plugins").is_dir())
-    }
-}
-
 /// Finds the module `name` in `directory` or its subdirectories.
 fn find_in_directory(directory: &Path, name: &str) -> Option<PathBuf> {
     let direct = [directory.join(format!("{name}.py")), directory.join(name)];
@@ -272,8 +247,16 @@ fn find_in_directory(directory: &Path, name: &str) -> Option<PathBuf> {
         return Some(path);
     }
     let entries = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
-    let subdirectories = entries.filter(|path| path.is_dir() && !path.ends_with("__pycache__"));
-    subdirectories.into_iter().find_map(|path| find_in_directory(&path, name))
+    let entries: BTreeSet<PathBuf> = entries.collect();
+    let is_module = |path: &&PathBuf| {
+        let extension = path.extension().unwrap_or_default().to_string_lossy();
+        let is_ignored = IGNORED_EXTENSIONS.contains(&&*extension) || extension.ends_with('~');
+        path.file_stem().is_some_and(|stem| stem == name) && !is_ignored && path.is_file()
+    };
+    let mut subdirectories =
+        entries.iter().filter(|path| path.is_dir() && !path.ends_with("__pycache__"));
+    let found = entries.iter().find(is_module).cloned();
+    found.or_else(|| subdirectories.find_map(|path| find_in_directory(path, name)))
 }
 
 /// Returns the new name of `module` from a collection's routing file: the `redirect:` under its
@@ -316,7 +299,7 @@ fn imported_collections(source: &str) -> Vec<String> {
     collections
 }
 
-/// Returns the Python files under `root`, with paths relative to the parent of `root`.
+/// Returns the Python files under `root`, with paths that start with `module_utils`.
 fn python_files(root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files = Vec::new();
     let mut directories = vec![root.to_owned()];
@@ -326,10 +309,9 @@ fn python_files(root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
             if path.is_dir() {
                 directories.push(path);
             } else if path.extension().is_some_and(|extension| extension == "py")
-                && let (Ok(text), Some(parent)) = (fs::read(&path), root.parent())
-                && let Ok(name) = path.strip_prefix(parent)
+                && let (Ok(text), Ok(name)) = (fs::read(&path), path.strip_prefix(root))
             {
-                files.push((name.to_owned(), text));
+                files.push((Path::new("module_utils").join(name), text));
             }
         }
     }
@@ -398,8 +380,9 @@ mod tests {
         fs::create_dir(directory.path().join("library")).unwrap();
         fs::write(directory.path().join("library/greet.sh"), "").unwrap();
         fs::write(directory.path().join("library/greet"), "#!/bin/sh\n").unwrap();
-        let dir = [directory.path().to_str().unwrap().to_owned()];
-        let module = Python::default().module("greet", &dir, &[]).unwrap();
+        let python = Python::default();
+        python.add_root(directory.path());
+        let module = python.module("greet", &[]).unwrap();
         assert_eq!((module.name.as_str(), &module.source[..]), ("greet", &b"#!/bin/sh\n"[..]));
     }
 

@@ -46,12 +46,25 @@ impl PlaybookSource for Library {
         self.parse_settings().clone()
     }
 
+    fn add_plugin_root(&self, directory: &str) {
+        if !self.is_user_playbook() || directory.is_empty() {
+            return;
+        }
+        self.python().add_root(Path::new(directory));
+        if let Some(control_node) = &self.parse_settings().outside {
+            control_node.add_plugin_root(Path::new(directory));
+        }
+    }
+
+    fn has_custom_module(&self, name: &str) -> bool {
+        self.is_user_playbook() && self.python().find_custom(name).is_some()
+    }
+
     fn module(&self, name: &str, location: &TaskLocation) -> Result<String, String> {
         if !self.is_user_playbook() {
             return Err(format!("the module `{name}` is not built in"));
         }
-        let (places, collections) = self.module_search_paths(location);
-        self.python().source(name, &places, &collections)
+        self.python().source(name, &self.collection_paths(location))
     }
 }
 

@@ -18,19 +18,22 @@ use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, PythonModule, module_spec, no_reads,
     path_read,
 };
+use crate::template::plain_text;
 
 /// The timeout of a module in milliseconds (one day).
 const TIMEOUT_MS: u64 = 24 * 3600 * 1000;
 
 /// A script that finds Python and runs the program. Its arguments are the interpreter from the
-/// inventory, which may be a command line, and the program.
+/// inventory, which may be a command line, the program, and the program's arguments.
 const LAUNCH_SCRIPT: &str = r#"
-case $1 in
+python=$1
+shift
+case $python in
   "" | auto | auto_*) ;;
-  *) [ -x "$1" ] && exec "$1" -c "$2"; exec $1 -c "$2" ;;
+  *) [ -x "$python" ] && exec "$python" -c "$@"; exec $python -c "$@" ;;
 esac
 for python in python3 /usr/bin/python3 /usr/libexec/platform-python python; do
-  command -v "$python" >/dev/null 2>&1 && exec "$python" -c "$2"
+  command -v "$python" >/dev/null 2>&1 && exec "$python" -c "$@"
 done
 echo "no Python on the host" >&2
 exit 127
@@ -86,13 +89,17 @@ sys.argv = [main.__file__]
 exec(compile(sent['source'], main.__file__, 'exec'), main.__dict__)
 ";
 
-/// A script that runs a program with the path of a file that contains its arguments.
+/// A script that runs a command with the path of a file that contains the module's arguments.
 const ARGS_FILE_SCRIPT: &str = r#"
 args=$(mktemp) || exit 1
 trap 'rm -f "$args"' EXIT
 cat >"$args"
-"$0" "$args"
+"$@" "$args"
 "#;
+
+/// Runs a Python program that does not use Ansible's libraries.
+const PLAIN_PROGRAM: &str =
+    "import runpy, sys; del sys.argv[0]; runpy.run_path(sys.argv[0], run_name='__main__')";
 
 /// The specs of the modules that are not built in, by name.
 static EXTERNAL_SPECS: Mutex<BTreeMap<String, &'static ModuleSpec>> = Mutex::new(BTreeMap::new());
@@ -120,7 +127,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         ));
     };
     let mut plan = ModulePlan::default();
-    if !module.is_python() {
+    if module.archives.is_empty() {
         if input.check {
             plan.skipped = Some("the module cannot predict its changes in check mode".to_owned());
             return Ok(plan);
@@ -188,14 +195,32 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     Ok(plan)
 }
 
-impl PythonModule {
-    /// Returns whether the module is written for `AnsibleModule`, as opposed to another kind of
-    /// program.
-    fn is_python(&self) -> bool {
-        let source = String::from_utf8_lossy(&self.source);
-        let first = source.lines().next().unwrap_or_default();
-        !first.starts_with("#!") || first.contains("python")
-    }
+/// Returns the task's arguments with those that Ansible passes to every module.
+fn module_arguments(input: &ModuleInput, module: &PythonModule) -> Map<String, Json> {
+    let mut args = input.args.clone();
+    let internal_args = json!({
+        "_ansible_check_mode": input.check,
+        "_ansible_diff": input.diff,
+        "_ansible_verbosity": input.verbosity,
+        "_ansible_version": module.version,
+        "_ansible_module_name": module.name,
+        // Otherwise the module writes its arguments to the host's system log.
+        "_ansible_no_log": true,
+        "_ansible_debug": false,
+        "_ansible_syslog_facility": "LOG_USER",
+        "_ansible_selinux_special_fs": ["fuse", "nfs", "vboxsf", "ramfs", "9p", "vfat"],
+        "_ansible_keep_remote_files": false,
+        "_ansible_remote_tmp": "~/.ansible/tmp",
+        "_ansible_shell_executable": "/bin/sh",
+    });
+    args.extend(internal_args.as_object().cloned().unwrap_or_default());
+    args
+}
+
+/// Returns the command line that runs the Python code `program` with the host's interpreter.
+fn python_argv<'a>(input: &'a ModuleInput, program: &'a str) -> [&'a str; 6] {
+    let interpreter = input.interpreter.as_deref().unwrap_or_default();
+    ["/bin/sh", "-c", LAUNCH_SCRIPT, "python", interpreter, program]
 }
 
 /// Builds the command that runs `module`, with its imports in `paths` or `archives`.
@@ -205,41 +230,19 @@ fn python_command(
     paths: &[String],
     archives: &[String],
 ) -> CommandSpec {
-    let mut args = input.args.clone();
-    let internal_args = json!({
-        "_ansible_check_mode": input.check,
-        "_ansible_diff": input.diff,
-        "_ansible_verbosity": input.verbosity,
-        "_ansible_version": module.version,
-        "_ansible_module_name": module.name,
-        "_ansible_no_log": false,
-        "_ansible_debug": false,
-        "_ansible_syslog_facility": "LOG_USER",
-        "_ansible_selinux_special_fs": ["fuse", "nfs", "vboxsf", "ramfs", "9p", "vfat"],
-        "_ansible_keep_remote_files": false,
-        "_ansible_remote_tmp": "~/.ansible/tmp",
-        "_ansible_shell_executable": "/bin/sh",
-    });
-    args.extend(internal_args.as_object().cloned().unwrap_or_default());
-    let fqn = match module.package.as_str() {
-        "" => format!("ansible.modules.{}", module.name),
-        package => format!("{package}.{}", module.name.rsplit('.').next().unwrap_or_default()),
-    };
+    let package = if module.package.is_empty() { "ansible.modules" } else { &module.package };
+    let fqn = format!("{package}.{}", module.name.rsplit('.').next().unwrap_or_default());
     let payload = json!({
         "name": module.name,
-        "package": module.package,
+        "package": package,
         "fqn": fqn,
         "source": String::from_utf8_lossy(&module.source),
-        "args": args,
+        "args": module_arguments(input, module),
         "paths": paths,
         "archives": archives,
     });
-    let interpreter = input.interpreter.as_deref().unwrap_or_default();
-    let argv = ["/bin/sh", "-c", LAUNCH_SCRIPT, "python", interpreter, PROGRAM]
-        .map(str::to_owned)
-        .to_vec();
     CommandSpec {
-        argv,
+        argv: python_argv(input, PROGRAM).map(str::to_owned).to_vec(),
         stdin: Some(Bytes::from(payload.to_string())),
         env: input.environment.clone(),
         timeout_ms: TIMEOUT_MS,
@@ -247,22 +250,28 @@ fn python_command(
     }
 }
 
-/// Builds the command for a module in another language. The module receives a file with its
-/// arguments: JSON if its source contains `WANT_JSON`, otherwise `key=value` pairs. On the host,
-/// `%s` is replaced by the path of the uploaded module.
+/// Builds the command for a module that does not use Ansible's libraries. The module receives a
+/// file with its arguments: JSON if it is a binary or contains `WANT_JSON`, otherwise `key=value`
+/// pairs. On the host, `%s` is replaced by the path of the uploaded module.
 fn args_file_command(input: &ModuleInput, module: &PythonModule) -> CommandSpec {
-    let wants_json = module.source.windows(9).any(|window| window == b"WANT_JSON");
-    let args = if wants_json {
-        Json::Object(input.args.clone()).to_string()
+    let arguments = module_arguments(input, module);
+    let is_binary = module.source.contains(&0);
+    let source = String::from_utf8_lossy(if is_binary { b"" } else { &module.source });
+    let args = if is_binary || source.contains("WANT_JSON") {
+        Json::Object(arguments).to_string()
     } else {
         let format_pair = |(key, value): (&String, &Json)| {
-            let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            format!("{key}={}", shell_words::quote(&value))
+            format!("{}={}", shell_words::quote(key), shell_words::quote(&plain_text(value)))
         };
-        input.args.iter().map(format_pair).collect::<Vec<_>>().join(" ")
+        arguments.iter().map(format_pair).collect::<Vec<_>>().join(" ")
     };
+    let mut argv = vec!["/bin/sh", "-c", ARGS_FILE_SCRIPT, "sh"];
+    // The conventional `#!/usr/bin/python` stands for the host's interpreter.
+    if source.lines().next().is_some_and(|line| line.trim_end().ends_with("/python")) {
+        argv.extend(python_argv(input, PLAIN_PROGRAM));
+    }
     CommandSpec {
-        argv: ["/bin/sh", "-c", ARGS_FILE_SCRIPT, "%s"].map(str::to_owned).to_vec(),
+        argv: argv.into_iter().chain(["%s"]).map(str::to_owned).collect(),
         stdin: Some(Bytes::from(args)),
         env: input.environment.clone(),
         timeout_ms: TIMEOUT_MS,

@@ -1,0 +1,3 @@
+#!/bin/sh
+. "$1"
+echo "{\"value\": \"$word $loud $_ansible_check_mode\"}"

@@ -1,0 +1,3 @@
+class TestModule:
+    def tests(self) -> dict:
+        return {"loud": lambda text: text.isupper()}

@@ -1,0 +1,1 @@
+- assert: {that: "'a' is not loud"}
