@@ -28,7 +28,9 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     step("packaging tools", || tools::packaging_tools(sh))?;
     let test_tools = Job::spawn(sh, "tools", cmd!(sh, "{xtask} tools"))?;
     // Only the last step needs the packages, so they are built with the CPU time that is left over.
-    let packages = Job::spawn(sh, "dist", cmd!(sh, "nice -n 19 {xtask} dist --quick"))?;
+    // Another architecture would compile everything once more, so it has its own job in the workflow.
+    let arch = std::env::consts::ARCH;
+    let packages = Job::spawn(sh, "dist", cmd!(sh, "nice -n 19 {xtask} dist --quick {arch}"))?;
 
     // Tests read this variable when they are compiled.
     sh.set_var("K3SUP_TEST_PROGRAM", install::program(sh)?);

@@ -104,15 +104,10 @@ fn ssh_tools(sh: &Shell) -> Result<()> {
     apt::provide(sh, &programs)
 }
 
-/// Installs strace (records disk writes), faketime (skews clocks), Chromium (renders the report of
-/// the linearizability test) and QEMU (runs the aarch64 build).
+/// Installs strace (records disk writes), faketime (skews clocks) and Chromium (renders the report
+/// of the linearizability test).
 fn fault_injection_tools(sh: &Shell) -> Result<()> {
-    let programs = [
-        ("strace", "strace"),
-        ("faketime", "faketime"),
-        ("chromium", "chromium"),
-        ("qemu-aarch64-static", "qemu-user-static"),
-    ];
+    let programs = [("strace", "strace"), ("faketime", "faketime"), ("chromium", "chromium")];
     apt::provide(sh, &programs)
 }
 
