@@ -26,14 +26,20 @@ pub const SINGLE: &str = "10.43.0.81";
 
 const COREDNS_IMAGE: &str = "k3sup.test/coredns:1";
 
-/// Calls the Service ten times a second, once the host has a route to it, and logs each result.
+/// Calls the Service ten times a second, once the host has a route to it, and logs each result. A
+/// failure is logged with the unfinished connections, which name the pod that did not respond.
+///
+/// The logged calls have a port of their own. A call that is made before kube-proxy has its rules
+/// leaves an untranslated conntrack entry for two minutes, and a later call between the same ports
+/// would match that entry and hang.
 const CLIENT_UNIT: &str = r#"[Unit]
 After=network.target k3sup.service k3sup-agent.service
 [Service]
 KillMode=mixed
-ExecStart=/bin/sh -c 'call() { busybox timeout $1 busybox wget -qO- http://10.43.0.80/ 2>&1; }; \
-    until call 1 >/dev/null; do sleep 0.2; done; \
-    while sleep 0.1; do result=$(call 30) || result="failed at $(date): $result"; echo "$result" >>/var/log/calls; done'
+ExecStart=/bin/sh -c 'call() { busybox timeout $1 busybox wget -qO- http://10.43.0.80:$2/ 2>&1; }; \
+    connections() { grep -F 10.43.0.80 /proc/net/nf_conntrack | grep -v TIME_WAIT; }; \
+    until call 1 80 >/dev/null; do sleep 0.2; done; \
+    while sleep 0.1; do result=$(call 30 81) || result="failed at $(date): $result $(connections)"; echo "$result" >>/var/log/calls; done'
 [Install]
 WantedBy=multi-user.target
 "#;
@@ -141,10 +147,7 @@ impl Cluster {
     pub fn start_clients(&self) {
         for (host, ..) in HOSTS {
             wait_for("the Service to be routed", || self.is_serving(host, WEB).then_some(()));
-            let unit = CLIENT_UNIT
-                .replace("$1", "$$1")
-                .replace("$(", "$$(")
-                .replace("$result", "$$result");
+            let unit = CLIENT_UNIT.replace('$', "$$");
             std::fs::write(
                 self.fleet.machine(host).root.join("etc/systemd/system/client.service"),
                 unit,
@@ -208,6 +211,8 @@ pub fn application(name: &str, address: &str, replicas: u32) -> Json {
     let pod = json!({ "terminationGracePeriodSeconds": 7, "containers": [container], "tolerations": [toleration], "affinity": affinity });
     let template = json!({ "metadata": { "labels": { "app": name } }, "spec": pod });
     let object = |version: &str, kind: &str, spec: Json| json!({ "apiVersion": version, "kind": kind, "metadata": { "name": name }, "spec": spec });
+    let ports = [80, 81]
+        .map(|port| json!({ "name": format!("http-{port}"), "port": port, "targetPort": 8080 }));
     let items = [
         object(
             "apps/v1",
@@ -217,7 +222,7 @@ pub fn application(name: &str, address: &str, replicas: u32) -> Json {
         object(
             "v1",
             "Service",
-            json!({ "clusterIP": address, "selector": { "app": name }, "ports": [{ "port": 80, "targetPort": 8080 }] }),
+            json!({ "clusterIP": address, "selector": { "app": name }, "ports": ports }),
         ),
         object(
             "policy/v1",
