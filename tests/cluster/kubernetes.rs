@@ -35,6 +35,7 @@ fn bad_input_is_refused_before_anything_is_installed() {
     refused(&["manifests=bad.yaml"], "bad.yaml:6:1");
     refused(&["manifests=missing.yaml"], "missing.yaml is neither next to the inventory");
     refused(&[r#"{"files": [{"dest": "/etc/a"}]}"#], "needs either `src` or `content`");
+    refused(&[r#"{"files": [{"content": "a"}]}"#], "`files`");
     refused(&[r#"{"config": {"service-cidr": "10.42.0.0/24"}}"#], "overlap");
     write(&lab, "bin/kube-scheduler.sha256", "00\n");
     refused(&[], "but its .sha256 file says 00");

@@ -70,6 +70,6 @@ fn belongs_to_a_playbook(vars: &Vars) -> bool {
     else {
         return false;
     };
-    let text = files.to_string();
-    !["\"dest\":", "\"src\":", "{{", "{%"].iter().any(|part| text.contains(part))
+    // A brace starts a mapping or a template.
+    !files.to_string().contains('{')
 }
