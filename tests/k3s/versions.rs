@@ -122,12 +122,15 @@ fn a_failed_upgrade_is_rolled_back_only_if_etcd_allows_it() {
     let running = release(&path("running"), "v1.33.10+k3s1", false);
     lab.replace_in_inventory(fake(), &running);
     lab.up(&[]);
+    // A hook that fails as well must not hide the outcome.
+    let variables = "{k3s_start_timeout: 3, hooks: {after: 'exit 1'}}";
     let upgrade = |to: &str| {
-        let output = lab.operate(&["upgrade", "--to", to, "-e", "k3s_start_timeout=3"]);
+        let output = lab.operate(&["upgrade", "--to", to, "-e", variables]);
         assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
         shown(&output)
     };
     let printed = upgrade(&release(&path("same-etcd"), "v1.33.10+k3s2", true));
+    assert!(printed.contains("FAILED server1: Run the after hook"), "{printed}");
     assert!(printed.contains("it runs the previous one again"), "{printed}");
     assert_eq!(std::fs::read(program(&lab, "server1")).unwrap(), std::fs::read(&running).unwrap());
     assert_eq!(lab.up(&[]).matches("changed=0").count(), 1);
@@ -138,6 +141,7 @@ fn a_failed_upgrade_is_rolled_back_only_if_etcd_allows_it() {
         printed.contains("cannot be rolled back") && printed.contains("etcd 3.5 in v1.33.10+k3s1"),
         "{printed}"
     );
+    assert!(printed.contains("stays in maintenance") && !printed.contains("Uncordon"), "{printed}");
     assert_eq!(std::fs::read(program(&lab, "server1")).unwrap(), std::fs::read(&newer).unwrap());
 }
 

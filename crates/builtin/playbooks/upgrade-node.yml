@@ -126,6 +126,7 @@
         upgrade_failure: >-
           {{ inventory_hostname }} did not start with the new binary (the step "{{ ansible_failed_task.name }}"
           failed)
+        upgrade_left_node_down: true
     - name: Roll back
       block:
         - name: Restore the previous binary
@@ -154,6 +155,7 @@
         - name: Record the rollback
           set_fact:
             upgrade_failure: "{{ upgrade_failure }}; it runs the previous one again"
+            upgrade_left_node_down: false
       rescue:
         - name: Record the failed rollback
           set_fact:
@@ -170,11 +172,5 @@
     path: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.current }}"
     state: absent
   when: new_kubernetes and binary_installed is defined and upgrade_failure is not defined
-- name: Return the node to service
-  import_tasks: maintenance-finish.yml
-  vars: {maintenance_failed: "{{ upgrade_failure is defined }}"}
-# This is the last step because a failure stops the whole batch: the other hosts must have finished by then.
-- name: Report the failed upgrade
-  fail:
-    msg: "{{ upgrade_failure }}. No further node was upgraded"
-  when: upgrade_failure is defined
+- name: Return the node to service, and report a failure
+  import_tasks: upgrade-finish.yml

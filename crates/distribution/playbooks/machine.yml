@@ -119,9 +119,11 @@
     - name: Return the node to service
       import_tasks: maintenance-finish.yml
       vars: {maintenance_failed: true}
+  always:
     - name: Report the failed drain
       fail:
         msg: the step "{{ failed_step }}" failed on {{ inventory_hostname }}; the host was not rebooted
+      when: failed_step is defined
 - name: Reboot the host
   reboot:
     reboot_timeout: "{{ reboot_timeout | default(900) }}"

@@ -35,6 +35,7 @@ pub static SHARED_FILES: Files = crate::embed![
     "playbooks/remove-executor.yml",
     "playbooks/remove-loadbalancer.yml",
     "playbooks/take-out.yml",
+    "playbooks/upgrade-finish.yml",
     "playbooks/workloads.yml",
     "templates/cloud-init.yaml.j2",
     "templates/haproxy.cfg.j2",

@@ -116,6 +116,7 @@
       set_fact:
         upgrade_failure: >-
           {{ inventory_hostname }} did not start with the new K3s (the step "{{ ansible_failed_task.name }}" failed)
+        upgrade_left_node_down: true
     - name: Read the new and the previous version
       command:
         argv: ["{{ item }}", --version]
@@ -160,6 +161,7 @@
         - name: Record the rollback
           set_fact:
             upgrade_failure: "{{ upgrade_failure }}; it runs the previous one again"
+            upgrade_left_node_down: false
       rescue:
         - name: Record the failed rollback
           set_fact:
@@ -171,11 +173,5 @@
     path: "{{ layout.binary }}.upgrading"
     state: absent
   when: binary_installed is defined and upgrade_failure is not defined
-- name: Return the node to service
-  import_tasks: maintenance-finish.yml
-  vars: {maintenance_failed: "{{ upgrade_failure is defined }}"}
-# This is the last step because a failure stops the whole batch: the other hosts must have finished by then.
-- name: Report the failed upgrade
-  fail:
-    msg: "{{ upgrade_failure }}. No further node was upgraded"
-  when: upgrade_failure is defined
+- name: Return the node to service, and report a failure
+  import_tasks: upgrade-finish.yml
