@@ -491,7 +491,8 @@ pub enum Change {
         id: String,
     },
     /// Remove a member of K3s's embedded etcd and its node, through this host's node. A missing
-    /// member is not an error.
+    /// member is not an error. If the member's server is still running, the caller must stop it at
+    /// once, and then delete the node.
     RemoveK3sMember {
         /// The local node to send the request to.
         node: K3sNode,

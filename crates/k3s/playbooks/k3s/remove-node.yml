@@ -23,3 +23,13 @@
       when: role == 'agent'
 - name: Uninstall K3s
   import_tasks: k3s/uninstall.yml
+# The Node is still there if the server was running when its member was removed, or if it had no member.
+- name: Delete the server's node
+  vars:
+    leaving_node: "{{ node_name }}"
+    remaining_api_servers: "{{ k3sup_api_servers | difference(ansible_play_hosts_all) }}"
+  delegate_to: "{{ remaining_api_servers | first | default(inventory_hostname) }}"
+  when: role == 'server' and not run.ends_cluster and remaining_api_servers | length > 0
+  block:
+    - name: Delete the node and its password
+      import_tasks: k3s/forget-node.yml

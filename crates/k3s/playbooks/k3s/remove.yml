@@ -24,6 +24,12 @@
 - name: Clean up the host
   hosts: "{{ leaving_host }}"
   tasks:
+    # This comes first because a removed server that still runs would rejoin.
+    - name: Stop the service
+      service:
+        name: "{{ layout.service }}"
+        state: stopped
+        enabled: false
     - name: Close the firewall ports
       import_tasks: firewall-close.yml
     - name: Remove K3s

@@ -1,12 +1,11 @@
-# Stops a server before its etcd member is removed, if the other servers have quorum without it. Otherwise its unit
-# would restart K3s after the removal, and K3s would rejoin or, with `--cluster-init`, create a separate cluster.
+# Stops a server before its etcd member is removed, if the other servers have quorum without it. If they do not, callers
+# must stop it directly after the removal: its unit restarts K3s, which then rejoins or, with `--cluster-init`, creates a
+# separate cluster.
 
 - name: Stop the server before its removal
   vars:
     stores: "{{ servers | selectattr('store') | map(attribute='name') | list }}"
-  when:
-    - inventory_hostname in stores | intersect(doors)
-    - stores | intersect(doors) | difference(ansible_play_hosts) | length * 2 > stores | length
+  when: inventory_hostname in stores | intersect(doors)
   block:
     - name: Transfer leadership
       member:
@@ -17,3 +16,4 @@
         name: "{{ layout.service }}"
         state: stopped
         enabled: false
+      when: stores | intersect(doors) | difference(ansible_play_hosts) | length * 2 > stores | length

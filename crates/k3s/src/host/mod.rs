@@ -7,6 +7,7 @@
 
 pub mod authorities;
 mod disk;
+mod removal;
 mod settings;
 pub mod snapshots;
 mod store;
@@ -24,16 +25,12 @@ use k3sup_rs_cluster::protocol::{HostError, ServiceAction};
 use k3sup_rs_cluster::restore::LogEnd;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_kube::{Client, LocalTransport};
+pub use removal::remove;
 use serde_json::Value as Json;
 pub use store::tls_files as store_tls_files;
 
 /// The interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The time that K3s gets to remove a deleted node's member before the member is removed from the
-/// store directly, and then again to release the node. The responsible controller may first have to
-/// fail over from the lost server, whose lease expires after 45 s (wrangler `leader/leader.go`).
-const REMOVAL_TIME: Duration = Duration::from_secs(90);
 
 /// The maximum interval between a kubelet's node status reports (`nodeStatusReportFrequency`). A
 /// kubelet also reports at startup and on every change.
@@ -168,89 +165,6 @@ fn client(node: &K3sNode) -> Client {
 /// Sends a GET request to the API server on this host.
 async fn api_get(node: &K3sNode, path: &str) -> Result<Json, String> {
     client(node).get(path).await.map_err(|error| error.to_string())
-}
-
-/// Deletes the object at `path`, with retries. If the removed member was the leader, the API is
-/// unavailable until a new leader is elected.
-async fn delete_with_retry(node: &K3sNode, path: &str) -> Result<(), String> {
-    let delete = || async {
-        client(node).delete(path).await.map(|()| true).map_err(|error| error.to_string())
-    };
-    poll_until(REMOVAL_TIME, delete).await.map(drop)
-}
-
-/// Removes the named member and its node. K3s removes a member when its node is deleted. A missing
-/// member or node is not an error.
-pub async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
-    let to_host_error =
-        |reason: String| HostError::other(format!("cannot remove member {member}: {reason}"));
-    let nodes = all_nodes(node).await.map_err(to_host_error)?;
-    let Some(name) = view::owning_node(member, &nodes) else {
-        // Deleting the node that used to own this member would remove that node's current member.
-        return remove_from_store(node, member).await.map_err(to_host_error);
-    };
-    // A K3s finalizer holds the node until its member is removed.
-    delete_with_retry(node, &format!("/api/v1/nodes/{name}")).await.map_err(to_host_error)?;
-    // Newer K3s releases delete this secret with the node. A reinstalled node has a different
-    // password.
-    let secret = format!("/api/v1/namespaces/kube-system/secrets/{name}.node-password.k3s");
-    delete_with_retry(node, &secret).await.map_err(to_host_error)?;
-    let removal =
-        poll_until(REMOVAL_TIME, || async { Ok(find_member_id(node, member).await?.is_none()) });
-    if !removal.await.map_err(to_host_error)? {
-        remove_from_store(node, member).await.map_err(to_host_error)?;
-    }
-    // Wait for the deletion: a node that rejoined earlier would be deleted while running.
-    let is_named = |node_object: &Json| {
-        node_object.pointer("/metadata/name").and_then(Json::as_str) == Some(name)
-    };
-    let removal =
-        poll_until(REMOVAL_TIME, || async { Ok(!all_nodes(node).await?.iter().any(is_named)) });
-    if removal.await.map_err(to_host_error)? {
-        return Ok(());
-    }
-    Err(to_host_error(format!("node {name} is still being deleted"))
-        .hint("`kubectl describe node` shows the finalizer that blocks the deletion"))
-}
-
-/// Removes a member directly from the store, if it exists.
-async fn remove_from_store(node: &K3sNode, member: &str) -> Result<(), String> {
-    let Some(member_id) = find_member_id(node, member).await? else { return Ok(()) };
-    let manual_hint =
-        "you can also run `etcdctl member remove` with the certificates in server/tls/etcd";
-    store::remove(&node.data_dir, member_id)
-        .await
-        .map_err(|reason| format!("{reason}; {manual_hint}"))
-}
-
-/// Polls `condition` until it returns `true` or `timeout` elapses, and returns the last result.
-/// Errors count as `false`, except on the last attempt.
-async fn poll_until<F>(timeout: Duration, condition: impl Fn() -> F) -> Result<bool, String>
-where
-    F: Future<Output = Result<bool, String>>,
-{
-    let deadline = Instant::now() + timeout;
-    loop {
-        match condition().await {
-            Ok(true) => return Ok(true),
-            result if Instant::now() > deadline => return result,
-            _ => tokio::time::sleep(POLL_INTERVAL).await,
-        }
-    }
-}
-
-/// Returns the ID of the member named `member`, or `None` if there is no such member.
-async fn find_member_id(node: &K3sNode, member: &str) -> Result<Option<u64>, String> {
-    let Ok(info) = api_get(node, "/db/info").await else {
-        // Old K3s releases do not serve this endpoint, so query the store.
-        return store::member_id(&node.data_dir, member).await;
-    };
-    let members = info.get("members").and_then(Json::as_array);
-    let member_entry = members
-        .into_iter()
-        .flatten()
-        .find(|entry| entry.get("name").and_then(Json::as_str) == Some(member));
-    Ok(member_entry.and_then(|entry| entry.get("ID").and_then(Json::as_u64)))
 }
 
 #[cfg(test)]

@@ -24,6 +24,9 @@ const BOOTSTRAP: &str = "/bootstrap/";
 /// The exclusive end of the bootstrap key range.
 const BOOTSTRAP_END: &str = "/bootstrap0";
 
+/// etcd's error for a member ID that is unknown or was removed (`rpctypes.ErrGRPCMemberNotFound`).
+const MEMBER_NOT_FOUND: &str = "etcdserver: member not found";
+
 /// The client URL of the local member.
 const LOCAL_ENDPOINT: &str = "https://127.0.0.1:2379";
 
@@ -130,14 +133,15 @@ pub(super) async fn member_id(data_dir: &str, name: &str) -> Result<Option<u64>,
     Ok(response.members.iter().find(|member| member.name == name).map(|member| member.id))
 }
 
-/// Removes the member with this ID.
-pub(super) async fn remove(data_dir: &str, id: u64) -> Result<(), String> {
-    let mut cluster = client(data_dir, LOCAL_ENDPOINT)?.cluster;
-    tokio::time::timeout(TIMEOUT, cluster.member_remove(MemberRemoveRequest { id }))
-        .await
-        .map_err(|_| "the request to etcd timed out".to_owned())?
-        .map_err(|status| status.message().to_owned())
-        .map(drop)
+/// Removes the member with this ID through the member at `endpoint`. A missing member is not an
+/// error.
+pub(super) async fn remove(data_dir: &str, endpoint: &str, id: u64) -> Result<(), String> {
+    let mut cluster = client(data_dir, endpoint)?.cluster;
+    match tokio::time::timeout(TIMEOUT, cluster.member_remove(MemberRemoveRequest { id })).await {
+        Ok(Err(status)) if status.message() != MEMBER_NOT_FOUND => Err(status.message().to_owned()),
+        Ok(_) => Ok(()),
+        Err(_) => Err("the request to etcd timed out".to_owned()),
+    }
 }
 
 /// Transfers leadership to another voter if the local member is the leader.
