@@ -202,3 +202,23 @@ fn replace_waits_for_a_server_that_is_restarting() {
     assert!(replace.wait().unwrap().success(), "{}", output_text());
     assert!(!output_text().contains("recover"), "{}", output_text());
 }
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_running_server_is_removed_only_if_it_can_be_stopped() {
+    let lab = lab(2, 0, "");
+    lab.up(&[]);
+    let inventory = std::fs::read_to_string(lab.inventory_path()).unwrap();
+    let line = inventory.lines().find(|line| line.contains("server2:")).unwrap();
+    lab.replace_in_inventory(line, "");
+    let output_text = lab.refused("remove", &["server2"], 6);
+    assert!(output_text.contains("not in the inventory, so it would rejoin"), "{output_text}");
+    assert!(!output_text.contains("shut it down"), "that would cost the quorum: {output_text}");
+    assert_eq!(cluster(&lab)["members"].as_array().unwrap().len(), 2);
+
+    std::fs::write(lab.inventory_path(), &inventory).unwrap();
+    lab.operate_ok(&["remove", "server2"]);
+    let state = cluster(&lab);
+    assert_eq!(state["members"].as_array().unwrap().len(), 1);
+    assert!(state["nodes"]["server2"].is_null());
+}

@@ -11,6 +11,9 @@ use crate::server::ServerSession;
 /// Reads the state of servers.
 #[async_trait(?Send)]
 pub(crate) trait Inspect {
+    /// Returns whether a server joins again by itself if it keeps running after its removal.
+    fn removed_servers_rejoin(&self) -> bool;
+
     /// Returns the endpoint at which the executor on `server` reaches its store member. `retry_ms`
     /// is the time to keep retrying while the member is unavailable.
     fn store_endpoint(&self, server: &ServerSession, retry_ms: u64) -> StoreEndpoint;

@@ -69,8 +69,27 @@ async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
             .hint(format!("the cluster's nodes: {node_name}")));
     }
     let reachable = is_reachable(&inventory, &connector, node).await;
+    let keeps_running = impact.member.is_some() && impact.healthy && !reachable;
+    if keeps_running && distribution::select(inventory.distribution).removed_servers_rejoin() {
+        return Err(would_rejoin(&inventory, node, &impact));
+    }
     let name = node.to_owned();
     Ok(LeavingNode { name, node: node_name, inventory, impact, reachable })
+}
+
+/// Returns the refusal to remove a running server that cannot be stopped.
+fn would_rejoin(inventory: &Inventory, name: &str, impact: &RemovalImpact) -> Failure {
+    let (obstacle, fix) = match inventory.host(name) {
+        Some(_) => ("cannot be reached", "restore SSH access to the host"),
+        None => ("is not in the inventory", "keep the host in the inventory until it is removed"),
+    };
+    // A single remaining voter has no quorum until the other member is removed.
+    let alternative = if impact.voters_left > 1 { ", or shut it down" } else { "" };
+    let message = format!(
+        "{name} is a running server whose host {obstacle}, so it would rejoin after its removal"
+    );
+    Failure::new(ExitCode::Refused, message)
+        .hint(format!("{fix}{alternative}; nothing was changed"))
 }
 
 /// Lets runs on `inventory` change the K3s of the hosts that are `joining` and of no other member:

@@ -12,6 +12,10 @@ use crate::server::ServerSession;
 
 #[async_trait(?Send)]
 impl Inspect for Builtin {
+    fn removed_servers_rejoin(&self) -> bool {
+        false
+    }
+
     fn store_endpoint(&self, server: &ServerSession, retry_ms: u64) -> StoreEndpoint {
         let data_dir = server.location.layout.data_dir.clone();
         StoreEndpoint { data_dir, is_k3s: false, addresses: node_address(server), retry_ms }

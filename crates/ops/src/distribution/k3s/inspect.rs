@@ -22,6 +22,10 @@ const SNAPSHOTS_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[async_trait(?Send)]
 impl Inspect for K3s {
+    fn removed_servers_rejoin(&self) -> bool {
+        true
+    }
+
     fn store_endpoint(&self, server: &ServerSession, retry_ms: u64) -> StoreEndpoint {
         // K3s's etcd always listens on loopback, which is `::1` in an IPv6-only cluster.
         let addresses = match server.lab_root {
