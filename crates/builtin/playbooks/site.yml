@@ -34,6 +34,9 @@
   tasks:
     - name: Validate the manifests
       import_tasks: manifests-check.yml
+    - name: Validate the paths in the arguments
+      include_tasks: kubernetes-check-files.yml
+      when: kubernetes_source is defined and config is defined
 
 - name: Configure the firewalls
   hosts: servers:agents

@@ -8,6 +8,7 @@ pub(crate) static FILES: Files = embed![
     "playbooks/certificate-rotate-ca-trust.yml",
     "playbooks/certificate-rotate.yml",
     "playbooks/forget-node.yml",
+    "playbooks/kubernetes-check-files.yml",
     "playbooks/kubernetes-configure.yml",
     "playbooks/kubernetes-images.yml",
     "playbooks/kubernetes-install.yml",

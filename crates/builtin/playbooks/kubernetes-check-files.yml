@@ -1,0 +1,28 @@
+# Checks that the files named in the programs' arguments will exist. A program reads them only when it starts, which is
+# after its node was stopped.
+
+- name: Check the files that the arguments name
+  command:
+    argv: "{{ ['/bin/sh', '-c', k3sup_probe, item, layout.data_dir, ansible_facts.lab_root or ''] + k3sup_paths }}"
+    expand_argument_vars: false
+  vars:
+    # The kubelet creates its lock file and kubeconfig, and the ID files are lists of alternatives.
+    k3sup_paths: >-
+      {{ [config[item ~ '-arg']] | flatten | select('match', '-*[a-z-]*(-file|config)=/')
+      | reject('match', '-*(lock-file|kubeconfig|[a-z]+-id-file)=') | map('regex_replace', '^[^=]*=', '')
+      | difference(k3sup_files | default([]) | map(attribute='dest') | list) }}
+    # The node itself creates the files in its data directory.
+    k3sup_probe: |
+      data_dir=$1 lab_root=$2
+      shift 2
+      for path; do
+        case $path in "$data_dir"/*) continue ;; esac
+        [ -e "$path" ] && continue
+        echo "$0-arg names $path, which is not on this host; correct the path or add the file to the variable files" >&2
+        [ -z "$lab_root" ] || echo "a lab host gets its files below $lab_root" >&2
+        exit 1
+      done
+  loop: "{{ kubernetes_source.programs | map(attribute='name') | list }}"
+  changed_when: false
+  check_mode: false
+  when: item ~ '-arg' in config and k3sup_paths | length > 0
