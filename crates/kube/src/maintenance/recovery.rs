@@ -47,8 +47,12 @@ impl Workload {
 
     /// Returns the number of pods to wait for. The workload may have been scaled down, deleted or
     /// superseded by a rollout in the meantime.
-    async fn needed_pods(&self, client: &Client) -> Result<usize, ApiError> {
-        let Some(path) = Discovery::new(client).path(&self.controller()).await? else {
+    async fn needed_pods(
+        &self,
+        client: &Client,
+        discovery: &mut Discovery<'_>,
+    ) -> Result<usize, ApiError> {
+        let Some(path) = discovery.path(&self.controller()).await? else {
             return Ok(0);
         };
         let controller = client.find::<Json>(&path).await?.unwrap_or_default();
@@ -95,8 +99,9 @@ pub(super) async fn wait(
     skips_unschedulable: bool,
 ) -> Result<(), String> {
     let deadline = Instant::now() + timeout;
+    let mut discovery = Discovery::new(client);
     loop {
-        let missing = match lacking(client, workloads, skips_unschedulable).await {
+        let missing = match lacking(client, &mut discovery, workloads, skips_unschedulable).await {
             Ok(lacking) if lacking.is_empty() => return Ok(()),
             Ok(lacking) => lacking.join("; "),
             Err(error) => error.to_string(),
@@ -110,6 +115,7 @@ pub(super) async fn wait(
 
 async fn lacking(
     client: &Client,
+    discovery: &mut Discovery<'_>,
     workloads: &[Workload],
     skips_unschedulable: bool,
 ) -> Result<Vec<String>, ApiError> {
@@ -121,7 +127,7 @@ async fn lacking(
         if ready >= workload.ready || (skips_unschedulable && problem.is_some()) {
             continue;
         }
-        let needed = workload.needed_pods(client).await?;
+        let needed = workload.needed_pods(client, discovery).await?;
         if ready < needed {
             let cause = problem.map(|problem| format!(" ({problem})")).unwrap_or_default();
             lacking.push(format!("{} has {ready} of {needed} pods ready{cause}", workload.name));
