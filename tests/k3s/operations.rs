@@ -222,3 +222,25 @@ fn a_running_server_is_removed_only_if_it_can_be_stopped() {
     assert_eq!(state["members"].as_array().unwrap().len(), 1);
     assert!(state["nodes"]["server2"].is_null());
 }
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_server_without_data_rejoins_servers_that_were_stopped() {
+    let lab = lab(3, 0, "");
+    lab.up(&[]);
+    let members = || cluster(&lab)["members"].as_array().unwrap().clone();
+    let before = members();
+    let playbook = lab.dir.path().join("disable.yml");
+    std::fs::write(&playbook, "- {hosts: servers, tasks: [service: {name: k3s, enabled: false}]}")
+        .unwrap();
+    lab.ok(["play", playbook.to_str().unwrap(), "-i", lab.inventory_path()]);
+    for server in ["server1", "server2", "server3"] {
+        lab.lab("kill", server);
+    }
+    std::fs::remove_dir_all(lab.host_dir("server1").join("var/lib/rancher")).unwrap();
+    let output_text = lab.up(&[]);
+    assert!(output_text.contains("Remove this server's stale member"), "{output_text}");
+    let after = members();
+    let is_old = |member: &&Json| before.iter().any(|old| old["name"] == member["name"]);
+    assert_eq!((after.len(), after.iter().filter(is_old).count()), (3, 2));
+}

@@ -13,8 +13,10 @@
       member:
         state: absent
         node: "{{ inventory_hostname }}"
-      delegate_to: "{{ groups.servers | difference(ansible_play_hosts) | first }}"
+      delegate_to: "{{ (doors + groups.servers) | reject('in', ansible_play_hosts) | first }}"
       when: role == 'server'
+      # A server of a cluster that is down can be reset too.
+      ignore_errors: "{{ doors | difference(ansible_play_hosts) | length == 0 }}"
     - name: Delete the node
       kube_object:
         path: "/api/v1/nodes/{{ node_name | urlencode }}"

@@ -176,12 +176,25 @@
             dest: "{{ k3s_command.file }}"
           no_log: true
           when: k3s_kept and not k3s_external
-        - name: Remove this server's stale member
-          member:
-            state: absent
-            ids: "{{ k3sup_bootstrap.remove }}"
-          delegate_to: "{{ k3sup_bootstrap.via }}"
-          when: k3sup_bootstrap.remove
+        - name: Make room for this server's new member
+          delegate_to: "{{ k3sup_bootstrap.via | default(inventory_hostname, true) }}"
+          vars:
+            # A server that was stopped, or in an election, when the run started has not listed the members.
+            via_was_unavailable: >-
+              {{ hostvars[k3sup_bootstrap.via | default(inventory_hostname, true)].k3sup_bootstrap.action == 'start'
+              and inventory_hostname in servers | selectattr('store') | map(attribute='name') | list }}
+          when: not k3s_external
+          block:
+            - name: Wait for the server to join through
+              member:
+                state: voter
+                node: "{{ k3sup_bootstrap.via }}"
+              when: via_was_unavailable and not ansible_check_mode
+            - name: Remove this server's stale member
+              member:
+                state: absent
+                node: "{{ inventory_hostname }}"
+              when: k3sup_bootstrap.remove | length > 0 or via_was_unavailable
         - name: Remove a stale node password
           import_tasks: k3s/forget-password.yml
         - name: Back up the removed member's data

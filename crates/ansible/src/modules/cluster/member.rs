@@ -141,6 +141,7 @@ pub(crate) fn is_voter(view: Option<&ClusterView>, node: &str) -> Result<(), Str
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
+    let is_k3s = args.k3s.is_some();
     let api = member_api(&args.data_dir, &args.supervisor, args.k3s);
     let read = api.read_cluster();
     let observed = host_state.get(&read)?;
@@ -186,6 +187,13 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             if rolling::should_transfer_leadership(view.as_deref(), &node) {
                 plan.change(api.transfer_leadership(), format!("{node} is the leader"));
             }
+        }
+        // K3s does not respond during an election. Its caller would go on to stop a server that the
+        // quorum may still need.
+        State::Absent if is_k3s && view.is_none() && !input.check => {
+            return Err(PlanError::failed(
+                "K3s does not respond on this server, so no member was removed; try again",
+            ));
         }
         State::Absent => {
             let members = view.as_ref().map(|view| view.members.as_slice()).unwrap_or_default();
