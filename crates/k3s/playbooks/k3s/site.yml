@@ -176,7 +176,7 @@
             dest: "{{ k3s_command.file }}"
           no_log: true
           when: k3s_kept and not k3s_external
-        - name: Make room for this server's new member
+        - name: Prepare etcd for the join
           delegate_to: "{{ k3sup_bootstrap.via | default(inventory_hostname, true) }}"
           vars:
             # A server that was stopped, or in an election, when the run started has not listed the members.
@@ -185,7 +185,7 @@
               and inventory_hostname in servers | selectattr('store') | map(attribute='name') | list }}
           when: not k3s_external
           block:
-            - name: Wait for the server to join through
+            - name: Wait until an existing server responds
               member:
                 state: voter
                 node: "{{ k3sup_bootstrap.via }}"

@@ -188,8 +188,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
                 plan.change(api.transfer_leadership(), format!("{node} is the leader"));
             }
         }
-        // K3s does not respond during an election. Its caller would go on to stop a server that the
-        // quorum may still need.
+        // K3s does not respond during an election. If this task succeeded, the playbook would go on
+        // to stop a server that the quorum may still need.
         State::Absent if is_k3s && view.is_none() && !input.check => {
             return Err(PlanError::failed(
                 "K3s does not respond on this server, so no member was removed; try again",
