@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 /// The most source files that one folder may hold.
 const FILES_PER_FOLDER_MAX: usize = 50;
 
+/// The top-level packages that only embed the files of their folder.
+const ASSET_CRATES: [&str; 2] = ["playbooks", "templates"];
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -47,6 +50,7 @@ fn dependencies(name: &str) -> Vec<(String, bool)> {
             Some(own) => (own.to_owned(), true),
             None => (name.to_owned(), false),
         })
+        .filter(|(name, _)| !ASSET_CRATES.contains(&name.as_str()))
         .collect()
 }
 
@@ -115,7 +119,9 @@ fn the_runner_names_distributions_in_one_module() {
 
 #[test]
 fn crates_have_no_links_and_no_crowded_folders() {
-    for path in ["crates", "src"].iter().flat_map(|folder| walk(&root().join(folder))) {
+    for path in
+        ["crates", "src"].iter().chain(&ASSET_CRATES).flat_map(|folder| walk(&root().join(folder)))
+    {
         assert!(!path.is_symlink(), "{} is a symbolic link", path.display());
         if path.is_dir() {
             let is_source = |file: &&PathBuf| file.extension().is_some_and(|ending| ending == "rs");
@@ -127,15 +133,15 @@ fn crates_have_no_links_and_no_crowded_folders() {
 
 #[test]
 fn every_playbook_and_template_is_compiled_in() {
-    for name in ["k3s", "builtin", "distribution"] {
-        let folder = root().join("crates").join(name);
-        let list = read(folder.join("src/files.rs"));
-        let paths = ["playbooks", "templates"].iter().flat_map(|kind| walk(&folder.join(kind)));
-        for file in paths.filter(|path| path.is_file()) {
-            let relative = file.strip_prefix(&folder).unwrap().display();
+    for name in ASSET_CRATES {
+        let folder = root().join(name);
+        let list = read(folder.join("lib.rs"));
+        for file in walk(&folder).into_iter().filter(|path| path.is_file()) {
+            let relative = file.strip_prefix(&folder).unwrap().to_str().unwrap();
+            let is_listed = list.contains(&format!("\"{relative}\""));
             assert!(
-                list.contains(&format!("\"{relative}\"")),
-                "{name}/src/files.rs lacks {relative}"
+                is_listed || matches!(relative, "Cargo.toml" | "lib.rs"),
+                "{name}/lib.rs lacks {relative}"
             );
         }
     }

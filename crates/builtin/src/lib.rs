@@ -4,7 +4,6 @@
 //! executor on a host. The node itself is in `k3sup-rs-node`.
 
 mod config_check;
-mod files;
 pub mod host;
 mod kubernetes;
 mod node;

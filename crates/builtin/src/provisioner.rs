@@ -18,7 +18,7 @@ use k3sup_rs_distribution::{
 use k3sup_rs_node::node::config::etcd::critical_mismatches;
 use serde_json::Value as Json;
 
-use crate::{config_check, files, kubernetes, node};
+use crate::{config_check, kubernetes, node};
 
 /// The number of log lines to read after a failure. The node logs little, so its last lines hold
 /// the cause.
@@ -32,7 +32,7 @@ pub struct BuiltInProvisioner;
 
 impl Provisioner for BuiltInProvisioner {
     fn files(&self) -> Files {
-        files::FILES
+        k3sup_rs_distribution::BUILT_IN_FILES
     }
 
     fn playbook_folder(&self) -> Option<&'static str> {

@@ -4,6 +4,7 @@
 pub type Files = &'static [(&'static str, &'static str)];
 
 /// Embeds files of the calling crate as [`Files`]. The paths are relative to its manifest.
+#[doc(hidden)]
 #[macro_export]
 macro_rules! embed {
     ($($path:literal),* $(,)?) => {
@@ -11,40 +12,26 @@ macro_rules! embed {
     };
 }
 
+/// Concatenates the playbooks and the templates of one group at compile time.
+macro_rules! group {
+    ($name:ident) => {
+        &{
+            const PLAYBOOKS: Files = k3sup_rs_playbooks::$name;
+            const TEMPLATES: Files = k3sup_rs_templates::$name;
+            let mut files = [("", ""); PLAYBOOKS.len() + TEMPLATES.len()];
+            let (playbooks, templates) = files.split_at_mut(PLAYBOOKS.len());
+            playbooks.copy_from_slice(PLAYBOOKS);
+            templates.copy_from_slice(TEMPLATES);
+            files
+        }
+    };
+}
+
+/// The files of the built-in node.
+pub static BUILT_IN_FILES: Files = group!(BUILT_IN);
+
+/// The files of K3s.
+pub static K3S_FILES: Files = group!(K3S);
+
 /// The files that both distributions use: load balancers, firewalls, workloads and maintenance.
-pub static SHARED_FILES: Files = crate::embed![
-    "playbooks/drain-leaving.yml",
-    "playbooks/firewall-close.yml",
-    "playbooks/firewall.yml",
-    "playbooks/hook.yml",
-    "playbooks/host-files.yml",
-    "playbooks/loadbalancer-haproxy.yml",
-    "playbooks/loadbalancer-keepalived.yml",
-    "playbooks/loadbalancer-nginx.yml",
-    "playbooks/loadbalancer-remember.yml",
-    "playbooks/loadbalancer-selinux.yml",
-    "playbooks/loadbalancer-switch.yml",
-    "playbooks/machine.yml",
-    "playbooks/maintenance-finish.yml",
-    "playbooks/maintenance-start.yml",
-    "playbooks/manifests-check.yml",
-    "playbooks/os-upgrade.yml",
-    "playbooks/pod-check-request.yml",
-    "playbooks/pod-check.yml",
-    "playbooks/reboot.yml",
-    "playbooks/remove-executor.yml",
-    "playbooks/remove-loadbalancer.yml",
-    "playbooks/take-out.yml",
-    "playbooks/upgrade-finish.yml",
-    "playbooks/workloads.yml",
-    "templates/cloud-init.yaml.j2",
-    "templates/haproxy.cfg.j2",
-    "templates/haproxy.service.j2",
-    "templates/k3os.yaml.j2",
-    "templates/keepalived.conf.j2",
-    "templates/kube-vip.yaml.j2",
-    "templates/loadbalancer.yaml.j2",
-    "templates/nginx.conf.j2",
-    "templates/remove-tree.sh.j2",
-    "templates/snapshot-s3.yaml.j2",
-];
+pub static SHARED_FILES: Files = group!(SHARED);

@@ -11,7 +11,7 @@ pub mod release;
 mod run_state;
 pub mod settings;
 
-pub use files::{Files, SHARED_FILES};
+pub use files::{BUILT_IN_FILES, Files, K3S_FILES, SHARED_FILES};
 pub use node::{KubernetesNode, NodeInputs, NodeReads};
 pub use provisioner::{FirewallNeeds, HostPreparation, Preparation, Provisioner, SettingLookup};
 pub use run_state::{RunHost, RunState};

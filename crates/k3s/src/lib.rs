@@ -5,7 +5,6 @@
 
 pub mod adopted;
 mod config_check;
-mod files;
 pub mod host;
 pub mod kubeconfig;
 mod network;

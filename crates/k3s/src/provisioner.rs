@@ -13,7 +13,7 @@ use k3sup_rs_distribution::{
 };
 
 use crate::prepare::ReleasePlanner;
-use crate::{config_check, files, network, node};
+use crate::{config_check, network, node};
 
 /// The number of log lines that are shown.
 const SHOWN_LOG_LINES: usize = 8;
@@ -24,7 +24,7 @@ pub struct K3sProvisioner;
 
 impl Provisioner for K3sProvisioner {
     fn files(&self) -> Files {
-        files::FILES
+        k3sup_rs_distribution::K3S_FILES
     }
 
     fn playbook_folder(&self) -> Option<&'static str> {

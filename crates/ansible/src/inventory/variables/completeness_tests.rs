@@ -64,16 +64,18 @@ fn files(path: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn every_variable_that_built_in_files_read_is_described_or_internal() {
-    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let texts = |folder: &str, extension: &'static str| {
+        let paths = files(&root.join(folder)).into_iter();
+        let paths = paths.filter(move |path| path.extension().is_some_and(|it| it == extension));
+        paths.map(|path| std::fs::read_to_string(path).unwrap())
+    };
     let mut names = Names::default();
-    for name in ["builtin", "distribution", "k3s"] {
-        for path in files(&crates.join(name).join("templates")) {
-            names.add_template(&std::fs::read_to_string(path).unwrap());
-        }
-        for path in files(&crates.join(name).join("playbooks")) {
-            let document = yaml::parse("playbook", &std::fs::read_to_string(path).unwrap());
-            names.add_playbook("", &document.unwrap().root().to_json());
-        }
+    for text in texts("templates", "j2") {
+        names.add_template(&text);
+    }
+    for text in texts("playbooks", "yml") {
+        names.add_playbook("", &yaml::parse("playbook", &text).unwrap().root().to_json());
     }
     assert!(names.read.contains("api_endpoint") && names.read.contains("pod_check"));
     let is_known = |name: &str| {
