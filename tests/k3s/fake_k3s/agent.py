@@ -1,10 +1,9 @@
 """`k3s agent`."""
 
-import json
 import os
 import time
 
-from .api import kubelet_kubeconfig
+from . import release
 from .bootstrap import check_token, cluster_at, password_of
 from .files import write
 from .log import fatal, log
@@ -12,6 +11,21 @@ from .nodes import register
 from .service import come_up, live
 from .settings import token_of
 from .state import Json, State
+from .stdlib import to_json
+
+
+def kubelet_kubeconfig(cluster: str, server: str) -> Json:
+    """Return an agent's kubelet.kubeconfig, which names its credentials by file (K3s pkg/daemons/control/deps/deps.go, v1.21).
+
+    `cluster` is the fake's own key: it tells kubectl which cluster of the state to use.
+    """
+    if not release.TLS:
+        return {"cluster": cluster}
+    return {
+        "cluster": cluster,
+        "clusters": [{"name": "local", "cluster": {"server": server, "certificate-authority": f"{release.TLS}/ca.crt"}}],
+        "users": [{"name": "user", "user": {"client-certificate": f"{release.TLS}/client.crt", "client-key": f"{release.TLS}/client.key"}}],
+    }
 
 
 def agent(config: Json) -> None:
@@ -32,7 +46,7 @@ def agent(config: Json) -> None:
                 if cluster.get("agent_password") != password_of(token):
                     check_token(cluster, token)
                 state["alive"][name] = os.getpid()
-                write(f"{data_dir}/agent/kubelet.kubeconfig", json.dumps(kubelet_kubeconfig(cluster["ca_hash"], config["server"])))
+                write(f"{data_dir}/agent/kubelet.kubeconfig", to_json(kubelet_kubeconfig(cluster["ca_hash"], config["server"])))
                 waiting = not register(cluster, config, "agent")
                 reason = "Node password rejected, duplicate hostname or contents of '/etc/rancher/node/password' may not match server node-passwd entry, try enabling a unique node name with the --with-node-id flag"
             else:

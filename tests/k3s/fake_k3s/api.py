@@ -17,20 +17,6 @@ from .resources import refresh_nodes, respond
 from .state import Json, State, quorum
 
 
-def kubelet_kubeconfig(cluster: str, server: str) -> Json:
-    """Return an agent's kubelet.kubeconfig, which names its credentials by file (K3s pkg/daemons/control/deps/deps.go, v1.21).
-
-    `cluster` is the fake's own key: it tells kubectl which cluster of the state to use.
-    """
-    if not release.TLS:
-        return {"cluster": cluster}
-    return {
-        "cluster": cluster,
-        "clusters": [{"name": "local", "cluster": {"server": server, "certificate-authority": f"{release.TLS}/ca.crt"}}],
-        "users": [{"name": "user", "user": {"client-certificate": f"{release.TLS}/client.crt", "client-key": f"{release.TLS}/client.key"}}],
-    }
-
-
 def serve_api(address: tuple[str, int], cluster: str) -> None:
     """Serve nodes, namespaces and ConfigMaps in the background, from files that all servers share."""
 

@@ -2,14 +2,12 @@
 
 import binascii
 import os
-import re
-from typing import Any
 
-from .encoding import sha256
 from .files import CERTIFICATES, read, write
 from .log import fatal, log
 from .reconcile import agent_password, passwords, reconcile
 from .state import Json, alive, quorum
+from .stdlib import Any, sha256
 
 AUTHORITIES = ["server-ca", "client-ca", "request-header-ca", "etcd/peer-ca", "etcd/server-ca"]
 # Settings that must be equal on all servers. Source: pkg/daemons/config/types.go, CriticalControlArgs (v1.23 to v1.36).
@@ -26,7 +24,7 @@ def hash_of(ca: str) -> str:
 
     Source: pkg/clientaccess/token.go, hashCA (v1.26 to v1.36).
     """
-    blocks = re.findall(r"BEGIN CERTIFICATE-----(.*?)-----END", ca, re.S)
+    blocks = [block.partition("-----END")[0] for block in ca.split("BEGIN CERTIFICATE-----")[1:]]
     return sha256(binascii.a2b_base64(blocks[1]) if blocks[1:] else ca.encode()).hex()
 
 
@@ -46,17 +44,17 @@ def check_token(cluster: Json, token: str) -> None:
 
 def cluster_at(state: Json, url: str) -> Json | None:
     """Return the cluster at a server URL, if that server is running and has a quorum."""
-    address = re.match(r"https://([^:/]+):6443$", url)
-    if not address:
+    address = url.removeprefix("https://").removesuffix(":6443")
+    if url != f"https://{address}:6443":
         fatal(f"Error: only https:// URLs are supported, invalid scheme: {url}")
     for cluster in state["clusters"].values():
         for member in cluster["members"]:
-            if member["address"] == address[1] and alive(state, member["node"]) and quorum(state, cluster):
+            if member["address"] == address and alive(state, member["node"]) and quorum(state, cluster):
                 return cluster
         # Servers without etcd are not members.
         for node in cluster["nodes"].values():
             name, is_server = node["metadata"]["name"], "node-role.kubernetes.io/control-plane" in node["metadata"]["labels"]
-            if is_server and (cluster["external"] or quorum(state, cluster)) and node["status"]["addresses"][0]["address"] == address[1] and alive(state, name):
+            if is_server and (cluster["external"] or quorum(state, cluster)) and node["status"]["addresses"][0]["address"] == address and alive(state, name):
                 return cluster
     return None
 

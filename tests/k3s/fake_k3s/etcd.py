@@ -1,14 +1,13 @@
 """The embedded etcd: its members, its write-ahead log and its bbolt database."""
 
-import json
 import os
 import struct
 
 from . import release
-from .encoding import sha256
 from .files import ROOT, read, write
 from .log import fatal
 from .state import Json, alive, is_alive
+from .stdlib import from_json, sha256, to_json
 
 # The key under which a snapshot holds the cluster's state.
 STATE_KEY = b"/fake/state"
@@ -105,7 +104,7 @@ def saved_state(path: str) -> Json:
     if sha256(data[:-32]) != data[-32:]:
         fatal("Error: starting kubernetes: preparing server: start managed database: expected sha256 does not match")
     text = data[data.index(STATE_KEY) + len(STATE_KEY):]
-    return json.JSONDecoder().raw_decode(text[text.index(b"{"):].decode(errors="replace"))[0]
+    return from_json(text[text.index(b"{"):].decode(errors="replace"))
 
 
 def etcd_minor() -> int:
@@ -128,7 +127,7 @@ def start_etcd(cluster: Json, member: Json) -> None:
 def shelve(state: Json, ca: str) -> None:
     """Keep a copy of a cluster that a reset replaces: the other members still have it on disk."""
     if ca in state["clusters"]:
-        state.setdefault("shelf", []).append(json.loads(json.dumps(state["clusters"][ca])))
+        state.setdefault("shelf", []).append(from_json(to_json(state["clusters"][ca])))
 
 
 def from_shelf(state: Json, member: str) -> Json | None:

@@ -1,7 +1,5 @@
 """`k3s etcd-snapshot`, whose flags and behaviour depend on the version."""
 
-import hashlib
-import json
 import os
 import time
 
@@ -12,6 +10,7 @@ from .files import DEFAULT_DATA_DIR, ROOT, read
 from .log import fatal, log
 from .settings import configuration, settings
 from .state import Json, State, alive, local_nodes
+from .stdlib import sha256, to_json
 
 SWITCHES = {"etcd-s3", "etcd-s3-insecure", "etcd-s3-skip-ssl-verify", "etcd-snapshot-compress", "help"}
 
@@ -102,9 +101,9 @@ def save(flags: Json, cluster: Json, member: Json, directory: str) -> None:
     bucket = s3.Bucket(flags, cluster) if flags.get("etcd-s3") and asks_the_server() else None
     base = flags.get("name", "on-demand")
     name = f"{base}-{member['node']}-{int(time.time())}"
-    bootstrap = "/bootstrap/" + hashlib.sha256(cluster["password"].encode()).hexdigest()[:12]
-    database = bolt([(bootstrap.encode(), b"CA"), (STATE_KEY, json.dumps(cluster).encode())])
-    content = database + hashlib.sha256(database).digest()
+    bootstrap = "/bootstrap/" + sha256(cluster["password"].encode()).hex()[:12]
+    database = bolt([(bootstrap.encode(), b"CA"), (STATE_KEY, to_json(cluster).encode())])
+    content = database + sha256(database)
     os.makedirs(directory, exist_ok=True)
     with open(f"{directory}/{name}", "wb") as file:
         file.write(content)

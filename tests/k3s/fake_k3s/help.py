@@ -1,10 +1,10 @@
 """What K3s prints about itself: its version, and the flags of `server` and `agent`."""
 
 import sys
-from typing import NoReturn
 
 from . import release
 from .log import fatal
+from .stdlib import NoReturn
 
 # Flags from pkg/cli/cmds/agent.go and server.go (v1.36): those that tests use, not all.
 AGENT_FLAGS = """

@@ -1,6 +1,5 @@
 """`k3s kubectl`."""
 
-import json
 import sys
 
 from .arguments import option
@@ -9,6 +8,7 @@ from .etcd import grow_logs
 from .files import DEFAULT_DATA_DIR, ROOT, read, write
 from .resources import refresh_nodes, respond, respond_about_node, respond_about_secret
 from .state import State, alive, local_data_dir, local_nodes, quorum
+from .stdlib import from_json, to_json
 
 
 def kubectl(args: list[str]) -> None:
@@ -20,7 +20,7 @@ def kubectl(args: list[str]) -> None:
         write(ROOT + "/root/.kube/cache/discovery", "what it learned of the API")
     with State() as state:
         if kubeconfig.endswith("kubelet.kubeconfig"):
-            cluster = state["clusters"].get(json.loads(read(kubeconfig))["cluster"])
+            cluster = state["clusters"].get(from_json(read(kubeconfig))["cluster"])
             pid = None
         else:
             cluster = own_cluster(state, local_data_dir(state, base))
@@ -35,11 +35,11 @@ def kubectl(args: list[str]) -> None:
         if "--raw" in args:
             url = [arg for arg in rest if arg.startswith("/")][0]
             method = {"get": "GET", "create": "POST", "replace": "PUT", "delete": "DELETE"}[rest[0]]
-            body = json.load(sys.stdin) if "--filename=-" in args else {}
+            body = from_json(sys.stdin.read()) if "--filename=-" in args else {}
             code, answer = respond(state, cluster, method, url, body) or (404, ("NotFound", f"the fake has no {url}"))
             if code >= 400:
                 sys.exit(f"Error from server ({answer[0]}): {answer[1]}")
-            print(answer.decode() if isinstance(answer, bytes) else json.dumps(answer))
+            print(answer.decode() if isinstance(answer, bytes) else to_json(answer))
         elif rest[:2] == ["delete", "node"]:
             respond_about_node(state, cluster, "DELETE", rest[2], {})
         elif rest[:2] == ["delete", "secret"]:

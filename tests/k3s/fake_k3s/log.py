@@ -2,7 +2,8 @@
 
 import sys
 import time
-from typing import NoReturn
+
+from .stdlib import NoReturn
 
 
 def log(level: str, message: str) -> None:

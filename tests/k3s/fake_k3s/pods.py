@@ -7,9 +7,9 @@ user's pod whose own sandbox fails. `fake-k3s-denies-pods` next to the hosts pla
 
 import os
 
-from .encoding import unquote
 from .files import LAB
 from .state import Json
+from .stdlib import unquote
 
 RUNC_ERROR = "Failed to create pod sandbox: rpc error: code = Unknown desc = failed to create containerd task: can't get final child's PID from pipe: EOF"
 

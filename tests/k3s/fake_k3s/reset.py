@@ -3,7 +3,6 @@
 import os
 import sys
 import time
-from typing import NoReturn
 
 from . import release
 from .bootstrap import own_cluster, password_of
@@ -13,6 +12,7 @@ from .log import fatal, log
 from .reconcile import agent_password, reconcile, write_passwords
 from .settings import token_of
 from .state import Json, State, is_alive
+from .stdlib import NoReturn
 
 START_FAILED = "Error: starting kubernetes: preparing server: start managed database:"
 

@@ -1,13 +1,12 @@
 """The API's resources that are in the state, as both `kubectl --raw` and the HTTPS server return them."""
 
 import os
-from typing import Any
 
-from .encoding import unquote
 from .files import LAB
 from .nodes import lease, readiness
 from .pods import respond_about_drains, respond_about_pods
 from .state import Json, alive
+from .stdlib import Any, unquote
 
 # A status code with an object, with plain text as bytes, or with the reason and the message of a failure.
 Response = tuple[int, Any]

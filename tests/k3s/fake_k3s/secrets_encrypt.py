@@ -7,11 +7,8 @@ The datastore's copy of the two files is `cluster["encryption"]`, and the annota
 SLOW, the command times out, and the rotation stays active until its server has reported that so many times.
 """
 
-import hashlib
-import json
 import os
 import time
-from typing import NoReturn
 
 from . import release
 from .arguments import option
@@ -20,6 +17,7 @@ from .files import DEFAULT_DATA_DIR, LAB, read, write
 from .log import fatal
 from .server_client import connect, note_start, peer_to_copy_from
 from .state import Json, State, quorum
+from .stdlib import NoReturn, from_json, sha256, to_json
 
 SLOW = os.path.join(LAB, "fake-k3s-slow-reencryption")
 CONFIG, STAGE = "encryption-config.json", "encryption-state.json"
@@ -34,18 +32,18 @@ def path_of(data_dir: str, name: str) -> str:
 def write_keys(data_dir: str, names: list[str]) -> None:
     """Write a configuration that encrypts with the first of these keys, or not at all if there is none."""
     providers = [{"aescbc": {"keys": [{"name": name} for name in names]}}] if names else []
-    write(path_of(data_dir, CONFIG), json.dumps({"resources": [{"providers": providers + [IDENTITY]}]}))
+    write(path_of(data_dir, CONFIG), to_json({"resources": [{"providers": providers + [IDENTITY]}]}))
 
 
 def read_keys(data_dir: str) -> list[str]:
     """Return the names of the keys on disk, the active one first."""
-    provider = json.loads(read(path_of(data_dir, CONFIG)))["resources"][0]["providers"][0]
+    provider = from_json(read(path_of(data_dir, CONFIG)))["resources"][0]["providers"][0]
     return [key["name"] for key in provider.get("aescbc", {}).get("keys", [])]
 
 
 def stage_and_hash(data_dir: str, stage: str) -> str:
     """Return the value of the annotation and of the state file for the keys on disk."""
-    return f"{stage}-{hashlib.sha256(read(path_of(data_dir, CONFIG)).encode()).hexdigest()}"
+    return f"{stage}-{sha256(read(path_of(data_dir, CONFIG)).encode()).hex()}"
 
 
 def files_on_disk(data_dir: str) -> Json:
@@ -124,7 +122,9 @@ def status(cluster: Json, server: Json) -> None:
         answer |= {"hashmatch": True} if hashes_match(cluster) else {"hasherror": "hash does not match between servers"}
         if keys[1:]:
             answer["inactivekeys"] = [f"AES-CBC {key}" for key in keys[1:]]
-    print(json.dumps(answer, indent="\t"))
+    from json import dumps
+
+    print(dumps(answer, indent="\t"))
 
 
 def enable(cluster: Json, server: Json) -> None:

@@ -1,12 +1,10 @@
 """`k3s server`."""
 
-import base64
-import json
+import binascii
 import os
 import time
 
 from . import release
-from .api import serve_api
 from .bootstrap import ca_hash, check_token, found, join, own_cluster, password_of
 from .etcd import add_member, from_shelf, start_etcd
 from .files import CERTIFICATES, read, write
@@ -17,7 +15,7 @@ from .secrets_encrypt import take_keys
 from .service import come_up, listen, live
 from .settings import token_of
 from .state import Json, State, quorum
-from .supervisor import supervise
+from .stdlib import to_json
 
 
 def server(config: Json) -> None:
@@ -88,11 +86,11 @@ def server(config: Json) -> None:
         write(f"{data_dir}/server/token", f"K10{ca_hash(data_dir)}::server:{cluster['password']}\n")
         state["alive"][name] = os.getpid()
         state["no_api"] = [node for node in state.get("no_api", []) if node != name] + [name] * bool(config.get("disable-apiserver"))
-        write(f"{data_dir}/agent/kubelet.kubeconfig", json.dumps({"cluster": hash_}))
+        write(f"{data_dir}/agent/kubelet.kubeconfig", to_json({"cluster": hash_}))
         # A server's own password is compared with its own file; a mismatch with the cluster's copy is only a warning.
         if not register(cluster, config, "server", member and member["name"]):
             log("warning", f"error ensuring node password secret for pre-validated node '{name}': hash does not match")
-    data = lambda name: base64.b64encode(read(f"{release.TLS}/{name}").encode()).decode()
+    data = lambda name: binascii.b2a_base64(read(f"{release.TLS}/{name}").encode(), newline=False).decode()
     user = {"client-certificate-data": data("client.crt"), "client-key-data": data("client.key")} if release.TLS else {"client-key-data": "U0VDUkVU"}
     kubeconfig = {
         "apiVersion": "v1", "kind": "Config", "current-context": "default",
@@ -100,11 +98,16 @@ def server(config: Json) -> None:
         "contexts": [{"name": "default", "context": {"cluster": "default", "user": "default"}}],
         "users": [{"name": "default", "user": user}],
     }
-    write(config["write-kubeconfig"], json.dumps(kubeconfig))
+    write(config["write-kubeconfig"], to_json(kubeconfig))
     ports = [2379] if member else []
+    # Importing an HTTPS server takes longer than the rest of the start.
     if release.TLS:
+        from .api import serve_api
+
         serve_api((config["node-ip"], 6443), hash_)
     elif os.path.exists(CERTIFICATES + ".key"):
+        from .supervisor import supervise
+
         supervise(config, password_of(token) if token else cluster["password"])
     else:
         ports.append(6443)

@@ -7,11 +7,11 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from typing import NoReturn
 
 from . import release
 from .log import fatal
 from .state import Json, State
+from .stdlib import NoReturn
 
 
 def listen(address: str, ports: list[int]) -> None:

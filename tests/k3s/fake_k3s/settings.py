@@ -1,12 +1,11 @@
 """The configuration of `k3s server` and `k3s agent`: files, flags and environment variables."""
 
-import json
 import os
-from typing import Any
 
 from .files import DEFAULT_DATA_DIR, ROOT, read, write
 from .log import fatal
 from .state import Json
+from .stdlib import Any, from_json
 
 AGENT_KEYS = {"node-name", "node-ip", "token", "token-file", "server", "data-dir", "bind-address", "node-label", "node-taint", "debug", "snapshotter", "kubelet-arg", "kube-proxy-arg", "with-node-id"}
 LISTS = {"tls-san", "disable", "node-label", "node-taint", "kubelet-arg", "kube-proxy-arg"}
@@ -90,7 +89,7 @@ def settings(command: str, args: list[str]) -> Json:
         if not os.path.exists(path):
             write(path, os.urandom(4).hex() + "\n")
         config["node-name"] += "-" + read(path).strip()
-    config.setdefault("node-ip", json.loads(read(ROOT + "/lab.json"))["address"] if ROOT else "127.0.0.1")
+    config.setdefault("node-ip", from_json(read(ROOT + "/lab.json"))["address"] if ROOT else "127.0.0.1")
     config.setdefault("write-kubeconfig", ROOT + "/etc/rancher/k3s/k3s.yaml")
     return config
 

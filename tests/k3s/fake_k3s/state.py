@@ -1,11 +1,10 @@
 """The state of all clusters of a lab: one JSON file next to the hosts' directories."""
 
 import fcntl
-import json
 import os
-from typing import Any
 
 from .files import LAB, ROOT, read, write
+from .stdlib import Any, from_json, to_json
 
 # A JSON object: the whole state, a cluster, an etcd member, a node or a configuration.
 Json = dict[str, Any]
@@ -20,11 +19,11 @@ class State:
         self.lock = open(STATE + ".lock", "a+")
         fcntl.flock(self.lock, fcntl.LOCK_EX)
         self.text = read(STATE) if os.path.exists(STATE) else ""
-        self.data = json.loads(self.text) if self.text else {"clusters": {}, "alive": {}}
+        self.data = from_json(self.text) if self.text else {"clusters": {}, "alive": {}}
         return self.data
 
     def __exit__(self, *_: object) -> None:
-        text = json.dumps(self.data)
+        text = to_json(self.data)
         if text != self.text:
             # Replace the file atomically: a signal may end the process at any moment.
             write(STATE + ".new", text)
