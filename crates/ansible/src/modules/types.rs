@@ -182,6 +182,11 @@ pub struct PythonArchive {
 }
 
 impl ModuleInput {
+    /// Returns whether the playbook is user-supplied instead of built in.
+    pub(crate) fn is_user_playbook(&self) -> bool {
+        self.ones_own
+    }
+
     /// Deserializes the arguments into a typed value.
     pub(super) fn decode<T: DeserializeOwned>(&self) -> Result<T, PlanError> {
         let value = CoercingDeserializer(Json::Object(self.args.clone()));

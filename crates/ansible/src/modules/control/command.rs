@@ -1,8 +1,7 @@
 //! The `command`, `shell`, `raw` and `script` modules, which run a program. They always report
 //! "changed", unless `creates`, `removes` or `changed_when` overrides that.
 //!
-//! A secret in the arguments or environment is refused unless `ones_own` is set, which means that
-//! the playbook is user-supplied instead of built in.
+//! A secret in the arguments or environment is refused in a built-in playbook.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read, ReadResult};
@@ -228,7 +227,7 @@ fn plan(
     let mut plan = ModulePlan::default();
     let secret =
         ["cmd", "argv", "_raw_params", "environment"].iter().any(|key| input.is_secret(key));
-    if secret && !input.ones_own {
+    if secret && !input.is_user_playbook() {
         return Err(PlanError::failed(
             "a secret in a command's arguments or environment is visible to all users on \
                  the host; pass it through `stdin` or a file",

@@ -1,7 +1,7 @@
 //! The `copy` and `template` modules: create files and directories with a given content.
 //!
-//! `ones_own` is set for a user-supplied playbook. Without it, a new file with a secret defaults to
-//! mode 0600, and a mode that gives all users access to it is refused.
+//! In a built-in playbook, a new file with a secret defaults to mode 0600, and a mode that gives
+//! all users access to it is refused.
 //!
 //! The `true` passed to `path_read`, `path` and `resolve_links` requests the file's SHA-256 hash.
 //! The argument of `Mode::for_new` tells whether the path is a directory.
@@ -136,7 +136,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         (None, _, _, None, Some(file)) => DesiredContent::Local(file.clone()),
         _ => return Err(PlanError::failed("src (or content) is required")),
     };
-    let mode_new = if secret && !input.ones_own { 0o600 } else { 0o644 };
+    let mode_new = if secret && !input.is_user_playbook() { 0o600 } else { 0o644 };
     plan_file(input, host_state, &args, &dest, src.map(file_name), &content, mode_new)
 }
 
@@ -198,7 +198,8 @@ fn plan_file(
     let path = if args.follow { host_state.resolve_links(&path, true)?.0 } else { path };
     let world_accessible =
         attributes.mode.as_ref().is_some_and(|mode| mode.for_new(false) & 0o007 != 0);
-    if matches!(content, DesiredContent::Secret(_)) && !input.ones_own && world_accessible {
+    if matches!(content, DesiredContent::Secret(_)) && !input.is_user_playbook() && world_accessible
+    {
         return Err(PlanError::failed(format!(
             "{path} would contain a secret and be accessible to all users: its mode must end in 0"
         )));

@@ -167,7 +167,7 @@ impl EditableFile {
     }
 
     /// Plans the changes that replace the content with `after`. A new file that contains a secret
-    /// defaults to mode 0600, unless the playbook is user-supplied (`ones_own`).
+    /// defaults to mode 0600, unless the playbook is user-supplied.
     pub(crate) fn plan_write(
         self,
         input: &ModuleInput,
@@ -183,7 +183,7 @@ impl EditableFile {
                 .map_err(|error| PlanError::failed(format!("{}: {error}", self.path)))?,
         };
         let secret = has_secret(input);
-        let mode_new = if secret && !input.ones_own { 0o600 } else { 0o644 };
+        let mode_new = if secret && !input.is_user_playbook() { 0o600 } else { 0o644 };
         let is_new = self.content.is_none();
         let path = self.path.clone();
         let desired = DesiredFile {

@@ -38,7 +38,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
-    if input.check && input.ones_own {
+    if input.check && input.is_user_playbook() {
         plan.skipped = Some("fetch does not run in check mode".to_owned());
         return Ok(plan);
     }

@@ -40,7 +40,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             return Err(PlanError::failed(reason));
         }
     }
-    if input.check && input.ones_own {
+    if input.check && input.is_user_playbook() {
         let skipped = Some("tempfile does not run in check mode".to_owned());
         return Ok(ModulePlan { skipped, ..ModulePlan::default() });
     }

@@ -84,7 +84,7 @@ impl HttpArgs {
             Some(format!("{name}:{}", self.url_password.as_deref().unwrap_or_default()))
         });
         let credentials = match credentials {
-            None if self.use_netrc.unwrap_or(input.ones_own) => {
+            None if self.use_netrc.unwrap_or(input.is_user_playbook()) => {
                 read_netrc(input, host_state, &url)?
             }
             credentials => credentials,

@@ -129,7 +129,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     plan.set_result("match_groupdict", Map::new());
     plan.set_result("elapsed", 0);
     let mut wait = wait(&args, path.clone(), host_state)?;
-    if input.ones_own && wait.message.is_none() {
+    if input.is_user_playbook() && wait.message.is_none() {
         wait.message = Some(timeout_message(&args, path.as_deref()));
     }
     if !matches!(wait.until, WaitCondition::Matches { .. }) {

@@ -1,6 +1,6 @@
 //! The `package` module: installs or removes packages with the host's package manager.
 //!
-//! In a user-supplied playbook (`ones_own`), it delegates to the full `apt` or `dnf` module if the
+//! In a user-supplied playbook, it delegates to the full `apt` or `dnf` module if the
 //! host has that package manager.
 
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, PackageAction, Read};
@@ -60,7 +60,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let request: PackageArgs = input.decode()?;
     let names = request.name;
     let facts = host_state.packages(&names)?;
-    if input.ones_own {
+    if input.is_user_playbook() {
         let requested = argument(&input.args, &["use"]).and_then(|name| name.rsplit('.').next());
         let manager = requested.filter(|name| *name != "auto").or(facts.manager.as_deref());
         let spec = match manager {

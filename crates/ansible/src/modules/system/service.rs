@@ -198,9 +198,8 @@ fn plan_with_executor(
     }
     let stopping = args.state == Some(State::Stopped);
     if !facts.exists && needs_service {
-        // In the built-in playbooks, a missing service counts as stopped. `ones_own` is set for
-        // user-supplied playbooks.
-        if stopping && !input.ones_own && args.enabled.is_none_or(|enabled| !enabled) {
+        // In the built-in playbooks, a missing service counts as stopped.
+        if stopping && !input.is_user_playbook() && args.enabled.is_none_or(|enabled| !enabled) {
             return Ok(plan);
         }
         return Err(PlanError::failed(format!(

@@ -167,7 +167,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         }
         Some(existing) => {
             plan_usermod(host_state, &mut plan, &args, existing)?;
-            if input.ones_own {
+            if input.is_user_playbook() {
                 plan_missing_home(host_state, &mut plan, &args, existing)?;
             }
             set_user_fields(&mut plan.result, existing);
