@@ -67,6 +67,13 @@ pub struct RestoreIntent {
     pub servers: Vec<String>,
 }
 
+impl RestoreIntent {
+    /// Returns whether this resets no server, and only rejoins those that came back with old data.
+    pub fn only_rejoins(&self) -> bool {
+        self.operation == FenceOperation::Restore && !self.servers.contains(&self.first)
+    }
+}
+
 /// One step on one server, or on all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "step", content = "server")]

@@ -338,7 +338,9 @@ fn server_that_missed_the_restore_rejoins() {
         restore_id: "5-superseded".into(),
         ..Fence::default()
     });
+    assert!(!intent(FenceOperation::Restore, 3, 0).only_rejoins());
     let intent = find_unfinished_intent(&seen, "9").unwrap();
+    assert!(intent.only_rejoins());
     assert_eq!(intent.servers, ["s2"]);
     let steps = next(&intent, &seen).unwrap();
     let s2 = || "s2".to_owned();

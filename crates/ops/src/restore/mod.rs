@@ -6,9 +6,7 @@
 //! that, while closed, keeps its node from starting with old data. The state of a restore is stored
 //! on the servers, so an interrupted one can be [resumed](resume) or [rolled back](rollback).
 //!
-//! An intent identifies one restore and its servers. An intent whose ID ends in `-late` only
-//! rejoins servers that came back with old data. A rollback ignores it, so it passes the
-//! placeholder "0" as the timestamp for such an ID.
+//! An intent identifies one restore and its servers.
 
 pub(crate) mod check;
 pub(crate) mod execution;
@@ -164,8 +162,8 @@ async fn undo_last(
     mut servers: RestoreServers<'_>,
     states: &[RestoreServerState],
 ) -> Result<RestoreOutcome, Failure> {
-    let unfinished_intent =
-        find_unfinished_intent(states, "0").filter(|intent| !intent.id.ends_with("-late"));
+    let unfinished_intent = find_unfinished_intent(states, &now_unix_s().to_string())
+        .filter(|intent| !intent.only_rejoins());
     let intent = match unfinished_intent {
         Some(intent) => intent,
         None => servers
