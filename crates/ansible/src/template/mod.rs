@@ -36,6 +36,7 @@ mod mutation_rewrite;
 mod operators;
 mod printf;
 mod python;
+mod references;
 mod scope;
 mod syntax_compat;
 mod tokens;
@@ -53,6 +54,7 @@ pub use limits::OUTPUT_BYTES_MAX;
 pub use lookup_context::{LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport};
 pub use lookups::lookup_options;
 pub use python::{json_text, plain_text};
+pub use references::Reference;
 pub use trust::{Trust, tagged_unsafe, unsafe_content, with_templates_disabled};
 pub use vars::{HostVars, OtherHosts, Var, Vars};
 
