@@ -302,3 +302,16 @@ fn only_a_reference_to_the_bootstrap_decision_enables_the_preflight_checks() {
         assert_eq!(outcome, (is_checked, is_checked), "{message}: {}", shown(&output));
     }
 }
+
+#[test]
+fn an_override_of_the_playbook_of_up_keeps_the_preflight_checks() {
+    let lab = Lab::new(1, 0);
+    let _taken = std::net::TcpListener::bind((lab.server_address(1), 2379)).unwrap();
+    let dir = lab.dir.path().join("playbooks");
+    fs::create_dir_all(&dir).unwrap();
+    fs::write(dir.join("site.yml"), "- {hosts: servers, tasks: [ping: {}]}").unwrap();
+    let output = lab.run(lab.args("up", &[]));
+    let text = shown(&output);
+    assert!(text.contains("not the built-in one"), "{text}");
+    assert!(!output.status.success() && text.contains("port 2379 is taken"), "{text}");
+}

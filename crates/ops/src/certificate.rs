@@ -1,5 +1,4 @@
-//! Lists and rotates the certificates and CAs of a cluster. `Purpose::Tend` marks a playbook run
-//! that changes a running cluster.
+//! Lists and rotates the certificates and CAs of a cluster.
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
@@ -11,7 +10,7 @@ use k3sup_rs_core::pki::Token;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 use k3sup_rs_runner::reach::InventoryConnector;
 
-use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
+use crate::playbook_run::{PlaybookRun, ensure_success};
 use crate::{Context, distribution, kubernetes, server};
 
 /// The certificates of several hosts.
@@ -105,7 +104,7 @@ async fn read(
 
 /// Issues new certificates to all nodes.
 pub async fn rotate(context: &Context) -> Result<(), Failure> {
-    let outcome = PlaybookRun::new("certificate-rotate.yml", Purpose::Tend).run(context).await?;
+    let outcome = PlaybookRun::maintenance("certificate-rotate.yml").run(context).await?;
     if !context.options.check {
         distribution::select(outcome.inventory.distribution).certificates_rotated(&outcome).await?;
     }

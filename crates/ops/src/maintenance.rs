@@ -1,10 +1,9 @@
 //! Rolling maintenance: restarts, reboots and package upgrades, one server at a time.
-//! `Purpose::Tend` marks a playbook run that changes a running cluster.
 
 use k3sup_rs_core::error::Failure;
 
 use crate::Context;
-use crate::playbook_run::{PlaybookRun, Purpose};
+use crate::playbook_run::PlaybookRun;
 
 /// Options for rebooting hosts.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,7 +27,7 @@ pub async fn restart(context: &Context) -> Result<(), Failure> {
         let question = format!("Restart {targets} of cluster {}?", inventory.cluster_name);
         context.confirm(&question)?;
     }
-    PlaybookRun::new("restart.yml", Purpose::Tend).run_to_success(context).await.map(drop)
+    PlaybookRun::maintenance("restart.yml").run_to_success(context).await.map(drop)
 }
 
 /// Reboots the hosts that need it.
@@ -43,11 +42,7 @@ pub async fn reboot(context: &Context, request: RebootRequest) -> Result<(), Fai
         context.confirm(&question)?;
     }
     inventory.set_extra("reboot_all", request.all);
-    PlaybookRun::new("reboot.yml", Purpose::Tend)
-        .on(inventory)
-        .run_to_success(context)
-        .await
-        .map(drop)
+    PlaybookRun::maintenance("reboot.yml").on(inventory).run_to_success(context).await.map(drop)
 }
 
 /// Upgrades the packages and kernels of the hosts.
@@ -61,9 +56,5 @@ pub async fn upgrade_os(context: &Context, request: OsUpgradeRequest) -> Result<
         context.confirm(&question)?;
     }
     inventory.set_extra("reboot_never", request.no_reboot);
-    PlaybookRun::new("os-upgrade.yml", Purpose::Tend)
-        .on(inventory)
-        .run_to_success(context)
-        .await
-        .map(drop)
+    PlaybookRun::maintenance("os-upgrade.yml").on(inventory).run_to_success(context).await.map(drop)
 }

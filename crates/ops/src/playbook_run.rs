@@ -9,8 +9,9 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml::report;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::reach::{InventoryConnector, ProgressCallback, fleet};
+use k3sup_rs_runner::token::TokenPolicy;
 use k3sup_rs_runner::{
-    Fleet, Job, Library, Options, RunSummary, execute, execute_with_token_policy, inspect_run, list,
+    Fleet, Job, Library, Options, Phase, RunSummary, execute_with_phases, inspect_run, list,
 };
 use k3sup_rs_ssh::Progress;
 use parking_lot::Mutex;
@@ -19,7 +20,7 @@ use crate::context::{Context, RunOptions};
 use crate::observer::Discard;
 use crate::preflight::read_only_job;
 use crate::token::{LocalTokens, RunToken};
-use crate::{journal, snapshot};
+use crate::{journal, snapshot, up};
 
 /// The purpose of a playbook run. The name cannot tell: a user's playbook may be `site.yml` too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +72,8 @@ pub struct PlaybookOutcome {
 pub struct PlaybookRun<'a> {
     name: &'a str,
     purpose: Purpose,
+    phases: &'static [Phase],
+    checks_quorum: bool,
     inventory: Option<Inventory>,
     token: Option<Secret>,
     listener: Option<EventListener>,
@@ -79,17 +82,38 @@ pub struct PlaybookRun<'a> {
 }
 
 impl<'a> PlaybookRun<'a> {
-    /// Requests the playbook `name`, for example `site.yml`.
+    /// Requests the playbook `name`, for example `site.yml`, with the checks that `purpose` needs.
     pub fn new(name: &'a str, purpose: Purpose) -> Self {
         Self {
             name,
             purpose,
+            phases: match purpose {
+                Purpose::Up => up::PHASES,
+                Purpose::Reset { .. } | Purpose::Tend | Purpose::LoseQuorum => Phase::MAINTENANCE,
+                Purpose::Own => &[],
+            },
+            checks_quorum: !matches!(purpose, Purpose::Reset { whole: true } | Purpose::LoseQuorum),
             inventory: None,
             token: None,
             listener: None,
             text: None,
             is_validation: false,
         }
+    }
+
+    /// Requests the built-in playbook `name`, with the phases [`Phase::MAINTENANCE`].
+    pub(crate) fn maintenance(name: &'a str) -> Self {
+        Self::with_phases(name, Phase::MAINTENANCE)
+    }
+
+    /// Requests the built-in playbook `name`. The `phases` run even if the user overrides it.
+    pub(crate) fn with_phases(name: &'a str, phases: &'static [Phase]) -> Self {
+        Self { phases, ..Self::new(name, Purpose::Tend) }
+    }
+
+    /// Lets the playbook stop any number of servers.
+    pub(crate) fn without_quorum_check(self) -> Self {
+        Self { checks_quorum: false, ..self }
     }
 
     /// Requests an ad hoc playbook given as `text`. It runs without the cluster's lock.
@@ -128,7 +152,17 @@ impl<'a> PlaybookRun<'a> {
     ///
     /// Stopped lab hosts (hosts simulated on the control node) are started.
     pub async fn run(self, context: &Context) -> Result<PlaybookOutcome, Failure> {
-        let Self { name, purpose, inventory, token, listener, text, is_validation } = self;
+        let Self {
+            name,
+            purpose,
+            phases,
+            checks_quorum,
+            inventory,
+            token,
+            listener,
+            text,
+            is_validation,
+        } = self;
         let options = &context.options;
         let inventory = inventory.map_or_else(|| context.inventory_for(purpose), Ok)?;
         let mut library = context.library(purpose);
@@ -136,23 +170,12 @@ impl<'a> PlaybookRun<'a> {
         if let Some(text) = text {
             library = library.with_playbook(name, text);
         }
-        let hosts = fleet(&inventory, Secret::default());
-        let warnings = inspect_run(&library, name, &hosts, &runner_options(&start))?;
-        if purpose != Purpose::Own || start.is_ad_hoc {
-            require_known_tags(&library, name, &hosts, &start)?;
-        }
-        if purpose == Purpose::Up {
-            require_servers(&inventory)?;
-            snapshot::settings(&inventory)?;
-        }
+        let warnings = validate(&library, name, &inventory, &start)?;
         let local_tokens = LocalTokens::new(&inventory, options.check || start.is_ad_hoc)?;
         let policy = token.is_none().then(|| RunToken::new(local_tokens, &inventory, purpose));
         let token = token.or_else(|| inventory.token.clone()).unwrap_or_default();
         let sink = Arc::new(Mutex::new(context.observer().playbook_started(&start)));
         let mut sink = SharedSink { sink, listener };
-        for warning in report(&inventory.warnings).lines() {
-            sink.event(&Event::Warning { message: warning.to_owned() });
-        }
         for message in warnings {
             sink.event(&Event::Warning { message });
         }
@@ -174,17 +197,15 @@ impl<'a> PlaybookRun<'a> {
             playbook: name,
             library,
             fleet: fleet(&inventory, token),
-            options: runner_options(&start),
+            options: Options { ends_cluster: !checks_quorum, ..runner_options(&start) },
             connector: &connector,
             journal,
             id,
             stamp,
             interrupted,
         };
-        let summary = match &policy {
-            Some(policy) => execute_with_token_policy(job, policy, &mut sink).await,
-            None => execute(job, &mut sink).await,
-        };
+        let token_policy = policy.as_ref().map(|policy| policy as &dyn TokenPolicy);
+        let summary = execute_with_phases(job, phases, token_policy, &mut sink).await;
         watcher.abort();
         let summary = summary?;
         if let Some(policy) = policy {
@@ -194,17 +215,17 @@ impl<'a> PlaybookRun<'a> {
     }
 }
 
-/// Runs the playbook `name` in check mode without any output, and returns whether a run has work to do.
+/// Runs `run` in check mode without any output, and returns whether a run has work to do.
 ///
 /// Invalid settings and missing releases are errors. A failed or unreachable host counts as
 /// work, so that the real run reports it.
 pub(crate) async fn has_work(
-    name: &str,
-    purpose: Purpose,
+    run: &PlaybookRun<'_>,
     context: &Context,
     inventory: &Inventory,
     connector: &InventoryConnector,
 ) -> Result<bool, Failure> {
+    let PlaybookRun { name, purpose, phases, .. } = *run;
     let options = &context.options;
     let start = PlaybookStart { options, purpose, is_ad_hoc: false, is_validation: true };
     let job = Job {
@@ -213,8 +234,27 @@ pub(crate) async fn has_work(
         options: Options { check: true, diff: false, ..runner_options(&start) },
         ..read_only_job(inventory, None, connector)
     };
-    let summary = execute(job, &mut Discard).await?;
+    let summary = execute_with_phases(job, phases, None, &mut Discard).await?;
     Ok(ensure_success(&summary, true).is_err())
+}
+
+/// Checks the playbook `name` and its inputs without contacting a host. Returns the warnings.
+fn validate(
+    library: &Library,
+    name: &str,
+    inventory: &Inventory,
+    start: &PlaybookStart<'_>,
+) -> Result<Vec<String>, Failure> {
+    let hosts = fleet(inventory, Secret::default());
+    let warnings = inspect_run(library, name, &hosts, &runner_options(start))?;
+    if start.purpose != Purpose::Own || start.is_ad_hoc {
+        require_known_tags(library, name, &hosts, start)?;
+    }
+    if start.purpose == Purpose::Up {
+        require_servers(inventory)?;
+        snapshot::settings(inventory)?;
+    }
+    Ok(report(&inventory.warnings).lines().map(str::to_owned).chain(warnings).collect())
 }
 
 fn runner_options(start: &PlaybookStart<'_>) -> Options {
@@ -228,7 +268,7 @@ fn runner_options(start: &PlaybookStart<'_>) -> Options {
         verbosity: options.verbosity,
         break_lock: options.break_lock,
         unlocked: is_ad_hoc,
-        ends_cluster: matches!(purpose, Purpose::Reset { whole: true } | Purpose::LoseQuorum),
+        ends_cluster: false,
         // A fence marks a server with an unfinished restore, and blocks other runs. A reset ignores
         // it, because it deletes the data anyway.
         past_fence: options.past_fence || matches!(purpose, Purpose::Reset { .. }),

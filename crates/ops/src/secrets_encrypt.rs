@@ -1,11 +1,10 @@
-//! Shows and changes the encryption of a cluster's Secrets at rest. The playbooks run with
-//! `Purpose::Tend`, which marks a change to a running cluster.
+//! Shows and changes the encryption of a cluster's Secrets at rest.
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde::{Deserialize, Serialize};
 
-use crate::playbook_run::{PlaybookRun, Purpose};
+use crate::playbook_run::PlaybookRun;
 use crate::{Context, distribution, kubernetes, preflight};
 
 /// The state that K3s reports (`EncryptionState` in its `pkg/server/handlers/secrets-encrypt.go`).
@@ -69,7 +68,7 @@ async fn run_change_playbook(
     if !context.options.check {
         context.confirm(question)?;
     }
-    PlaybookRun::new(playbook, Purpose::Tend).run_to_success(context).await.map(drop)
+    PlaybookRun::maintenance(playbook).run_to_success(context).await.map(drop)
 }
 
 fn require_kubernetes(inventory: &Inventory) -> Result<(), Failure> {

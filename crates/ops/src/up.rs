@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::Phase;
 
 use crate::playbook_run::{PlaybookRun, Purpose};
 use crate::{Context, distribution};
@@ -27,6 +28,19 @@ pub enum ClientCredentials {
     /// Certificates and an `etcdctl.env` in the cluster's state directory.
     EtcdBundle,
 }
+
+/// The phases of [`Purpose::Up`]. They precede the playbook, also if the user overrides it.
+pub(crate) const PHASES: &[Phase] = &[
+    Phase::ObserveCluster,
+    Phase::ResolveRelease,
+    Phase::CheckBootstrap,
+    Phase::RequireToken,
+    Phase::PlanRollout,
+    Phase::ReadWorkloads,
+    Phase::CheckConfiguration,
+    Phase::CheckSnapshots,
+    Phase::Preflight,
+];
 
 /// Brings the cluster up and stores the credentials for its clients.
 pub async fn up(context: &Context) -> Result<UpOutcome, Failure> {

@@ -1,5 +1,4 @@
-//! Upgrades the nodes of a cluster, one server at a time. The playbook runs with `Purpose::Tend`,
-//! which marks a change to a running cluster.
+//! Upgrades the nodes of a cluster, one server at a time.
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::rolling::skew;
@@ -7,14 +6,23 @@ use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::Phase;
 use k3sup_rs_runner::reach::fleet;
 
 use crate::membership::refused;
-use crate::playbook_run::{PlaybookRun, Purpose, has_work};
+use crate::playbook_run::{PlaybookRun, has_work};
 use crate::snapshot::{SaveRequest, SaveTarget};
 use crate::{Context, distribution, kubernetes, server, snapshot};
 
 const PLAYBOOK: &str = "upgrade.yml";
+
+const PHASES: &[Phase] = &[
+    Phase::ObserveCluster,
+    Phase::ResolveRelease,
+    Phase::FindToken,
+    Phase::PlanRollout,
+    Phase::CheckConfiguration,
+];
 
 /// The start of the name of the snapshot that is saved first.
 const SNAPSHOT_NAME: &str = "pre-upgrade";
@@ -70,10 +78,11 @@ pub async fn upgrade(
     if let Some(version) = target.kubernetes.as_ref().filter(|_| is_enabled("upgrade_check_apis")) {
         kubernetes::removed_apis::check(context, &inventory, &connector, version).await?;
     }
+    let playbook = PlaybookRun::with_phases(PLAYBOOK, PHASES);
     if !options.check {
         // Nothing deletes these snapshots, so a run that cannot start or has nothing to do saves none.
         let needs_snapshot = is_enabled("upgrade_snapshot")
-            && has_work(PLAYBOOK, Purpose::Tend, context, &inventory, &connector).await?;
+            && has_work(&playbook, context, &inventory, &connector).await?;
         let target_nodes = options.limit.as_deref().unwrap_or("all nodes");
         let target_version = target
             .kubernetes
@@ -88,7 +97,7 @@ pub async fn upgrade(
             save_snapshot(context, &view, distribution.datastore(&inventory)).await?;
         }
     }
-    PlaybookRun::new(PLAYBOOK, Purpose::Tend).on(inventory).run_to_success(context).await?;
+    playbook.on(inventory).run_to_success(context).await?;
     Ok(target.follow_up.filter(|_| !options.check && request.to.is_some()))
 }
 

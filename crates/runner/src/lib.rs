@@ -1,16 +1,15 @@
 //! The playbook runner: observation, execution, locking, the journal and events.
 //!
-//! A run first observes all hosts in two round trips each: one for facts, and one for the reads of
-//! all tasks. It then decides what each server must do and executes the playbook task by task: plan
-//! on all hosts of the wave (the current `serial` batch), check the combined plan for safety, and
-//! apply it. Observations are reused until a change makes them stale, so a run that changes nothing
-//! needs no further requests. The hosts are the source of truth, so a run that died is simply run
-//! again.
+//! A run first observes its hosts in two round trips each: one for facts, and one for the reads of
+//! all tasks. It then runs its [`Phase`]s and executes the playbook task by task: plan on all hosts
+//! of the wave (the current `serial` batch), check the combined plan for safety, and apply it.
+//! Observations are reused until a change makes them stale, so a run that changes nothing needs no
+//! further requests. The hosts are the source of truth, so a run that died is simply run again.
 //!
-//! A run is refused while a server has a fence, the marker file of an unfinished restore, unless
-//! the option `past_fence` is set.
+//! A run is refused while one of its servers has a fence, the marker file of an unfinished restore,
+//! unless the option `past_fence` is set.
 //!
-//! [`execute`] is the entry point. It reaches hosts only through a [`Connector`].
+//! [`execute_with_phases`] is the entry point. It reaches hosts only through a [`Connector`].
 
 pub mod address;
 mod cluster;
@@ -32,6 +31,7 @@ mod inspect;
 mod journal;
 mod listing;
 pub mod operator;
+mod phases;
 mod preflight;
 mod preview;
 pub mod reach;
@@ -69,10 +69,11 @@ use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Inherited, Playbook, Setting, VarLayer};
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::safety::SafetyRule;
+use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_core::error::{ExitCode, Failure};
 pub use listing::{ListedPlay, ListedTask, list};
 use parking_lot::Mutex;
+pub use phases::Phase;
 pub use preflight::{SurveyPurpose, examine};
 pub use preview::{Preview, PreviewRequest, preview, preview_with_warnings};
 use serde_json::{Value as Json, json};
@@ -138,8 +139,11 @@ struct Run<'a> {
     /// The task of `--start-at-task`, until it is reached.
     start_at: Option<String>,
     changed: bool,
-    /// Whether any task installs a release of K3s or Kubernetes.
-    installs_release: bool,
+    /// The phases that have run or are about to.
+    phases: BTreeSet<Phase>,
+    token_policy: Option<&'a dyn TokenPolicy>,
+    /// The reasons why there is no bootstrap plan.
+    bootstrap_obstacles: Vec<SafetyFinding>,
 }
 
 /// Returns the Ansible variables that describe how the playbook was invoked.
@@ -178,7 +182,8 @@ fn engine(library: &Library) -> k3sup_rs_ansible::template::Engine {
     })
 }
 
-/// Runs a playbook on hosts.
+/// Runs a playbook on hosts. A built-in one gets the phases [`Phase::MAINTENANCE`], and any playbook
+/// those whose variables or modules it refers to.
 ///
 /// # Errors
 /// Returns an error if the playbook is invalid, a safety check fails, the lock is held or the user
@@ -188,23 +193,27 @@ pub fn execute<'a>(
     job: Job<'a>,
     sink: &'a mut dyn EventSink,
 ) -> LocalBoxFuture<'a, Result<RunSummary, Failure>> {
-    // The future is boxed so that the engine is compiled in this crate, not in the caller's.
-    Box::pin(run(job, None, sink))
+    let phases = if job.library.is_user_playbook() { &[] } else { Phase::MAINTENANCE };
+    execute_with_phases(job, phases, None, sink)
 }
 
-/// Like [`execute`], but `policy` chooses the token once the servers' tokens have been read.
-pub fn execute_with_token_policy<'a>(
+/// Like [`execute`], but runs `phases` whatever the playbook contains. A `token_policy` replaces the
+/// job's token once the servers' tokens have been read.
+pub fn execute_with_phases<'a>(
     job: Job<'a>,
-    policy: &'a dyn TokenPolicy,
+    phases: &'a [Phase],
+    token_policy: Option<&'a dyn TokenPolicy>,
     sink: &'a mut dyn EventSink,
 ) -> LocalBoxFuture<'a, Result<RunSummary, Failure>> {
-    Box::pin(run(job, Some(policy), sink))
+    // The future is boxed so that the engine is compiled in this crate, not in the caller's.
+    Box::pin(run(job, phases, token_policy, sink))
 }
 
-async fn run(
-    mut job: Job<'_>,
-    token_policy: Option<&dyn TokenPolicy>,
-    sink: &mut dyn EventSink,
+async fn run<'a>(
+    mut job: Job<'a>,
+    phases: &[Phase],
+    token_policy: Option<&'a dyn TokenPolicy>,
+    sink: &'a mut dyn EventSink,
 ) -> Result<RunSummary, Failure> {
     let started_at = Instant::now();
     job.library = job.library.for_run(&job.fleet, &job.options.plays.config);
@@ -213,41 +222,20 @@ async fn run(
     let starts = inspect::append_playbooks(&mut playbook, &job.library, &job.fleet, &job.options)?;
     job.options.plays.apply_to(&mut playbook);
     inspect::check_start_task(&playbook, &job.options)?;
-    let name = job.playbook.to_owned();
+    let name = job.playbook;
     let mut fact_cache = fact_cache::FactCache::open(&job.options.plays.config)?;
     let mut run = Run::new(job, sink)?;
-    run.context.emit(&Event::Run {
-        id: run.context.id.clone(),
-        playbook: format!("{name} ({})", library_file.origin),
-        check: run.context.options.check,
-    });
-    if library_file.replaces {
-        run.context
-            .warn(format!("{name} is read from {}, not the built-in one", library_file.origin));
-    }
+    run.token_policy = token_policy;
+    run.announce(name, &library_file);
     if let Some(cache) = &mut fact_cache {
         run.load_facts(cache);
     }
-    let mut result = run.run_playbook(&playbook, &starts, token_policy).await;
-    // `BadInput` promises that nothing was changed.
-    if let Err(failure @ Failure { code: ExitCode::BadInput, .. }) = &mut result
-        && run.changed
-        && !run.context.options.check
-    {
-        failure.code = ExitCode::Error;
-    }
+    let result = run.run_playbook(&playbook, &starts, phases).await;
     if let Some(cache) = &fact_cache {
         run.save_facts(cache);
     }
     run.lock.release(&run.context, &mut run.hosts).await;
-    let elapsed_ms = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
-    if result.is_err() {
-        run.context.sinks.lock().report.aborted();
-    }
-    let summary = run.summary(elapsed_ms);
-    let result = result.map(|()| summary);
-    run.context.write_journal_footer(&result);
-    result
+    run.finish(result, started_at)
 }
 
 impl<'a> Run<'a> {
@@ -266,15 +254,9 @@ impl<'a> Run<'a> {
         if is_user_defined && !fleet.hosts.iter().any(|host| host.name == LOCALHOST) {
             hosts.push(HostRun::implicit(fleet.distribution));
         }
-        let mut cluster = ClusterState::new(&fleet.cluster_name, &fleet.token)
+        let cluster = ClusterState::new(&fleet.cluster_name, &fleet.token)
             .map_err(|error| bad_input(format!("invalid token: {error}")))?;
         let mut masker = variables::mask::Masker::new(fleet.outside.clone());
-        masker.add_secret(cluster.secret());
-        cluster.agent_secret =
-            distribution::provisioner(fleet.distribution).default_agent_secret(cluster.secret());
-        if let Some(secret) = &cluster.agent_secret {
-            masker.add_secret(secret);
-        }
         let vars = fleet.hosts.iter().flat_map(|host| host.vars.iter().map(|(_, var)| var));
         for var in vars.chain(fleet.extra.values()) {
             if let Var::Secret(secret) = var {
@@ -283,7 +265,7 @@ impl<'a> Run<'a> {
         }
         let library = job.library;
         for host in &mut hosts {
-            host.connects_lazily = is_user_defined && host.fleet.role != Some(Role::Server);
+            host.connects_lazily = is_user_defined;
             // Built-in commands manage root's files, so `become` is the default for them.
             host.fleet.become_ = host.fleet.become_.or((!is_user_defined).then_some(true));
         }
@@ -298,7 +280,7 @@ impl<'a> Run<'a> {
         let mut run_vars = options_as_vars(&job.options);
         run_vars.insert("run".to_owned(), Var::Plain(run_info));
         let servers = hosts.iter().filter(|host| host.fleet.role == Some(Role::Server)).count();
-        Ok(Self {
+        let mut run = Self {
             start_at: job.options.plays.start_at.clone(),
             context: Rc::new(RunContext {
                 options: job.options,
@@ -325,8 +307,12 @@ impl<'a> Run<'a> {
             server_count: servers,
             remaining_plays: Vec::new(),
             changed: false,
-            installs_release: false,
-        })
+            phases: BTreeSet::from([Phase::ObserveCluster]),
+            token_policy: None,
+            bootstrap_obstacles: Vec::new(),
+        };
+        run.use_token(run.cluster.secret().clone());
+        Ok(run)
     }
 
     /// Runs the plays. Those at the indices `starts` begin a further playbook of the command line.
@@ -334,44 +320,14 @@ impl<'a> Run<'a> {
         &mut self,
         playbook: &Playbook,
         starts: &[usize],
-        token_policy: Option<&dyn TokenPolicy>,
+        phases: &[Phase],
     ) -> Result<(), Failure> {
         self.prompt_for_vars(playbook)?;
         self.load_localhost_vars()?;
         self.check_plays(playbook)?;
         self.read_ahead(playbook);
         self.record_root_usage(playbook)?;
-        self.installs_release = self
-            .provisioner()
-            .release_variable()
-            .is_some_and(|name| self.uses_variable(playbook, name));
-        self.gather(playbook).await?;
-        self.refuse_differing_settings()?;
-        if !self.context.options.past_fence {
-            hosts::initial_reads::check_fences(self)?;
-        }
-        if self.installs_release && !self.context.options.past_fence {
-            let applies_settings = self.uses_bootstrap_plan(playbook);
-            self.provisioner().check_release(self, applies_settings).await?;
-        }
-        self.plan_bootstrap(playbook)?;
-        self.choose_token(playbook, token_policy).await?;
-        if !self.context.library.is_user_playbook() {
-            self.plan_rollout();
-            // `replace` and `remove` end with `up`, which must not find bad input by then.
-            if self.uses_variable(playbook, "k3sup_files")
-                || self.fleet.extra.contains_key("k3s_install_on")
-            {
-                self.prepare_workloads()?;
-            }
-        }
-        self.check_planned_configuration(playbook)?;
-        if self.uses_bootstrap_plan(playbook) {
-            self.warn_about_snapshots();
-        }
-        if self.uses_bootstrap_plan(playbook) && !self.context.options.skip_preflight {
-            self.preflight().await?;
-        }
+        self.start(playbook, phases).await?;
         self.remaining_plays = playbook.plays.iter().map(|play| play.name.clone()).collect();
         for (index, play) in playbook.plays.iter().enumerate() {
             if starts.contains(&index) && self.hosts.iter().any(|host| host.is_out) {
@@ -405,7 +361,8 @@ impl<'a> Run<'a> {
                 // play.
                 let is_in_play = host.observe_only || names.contains(host.name());
                 host.becomes |= is_in_play && is_root(&play.inherited);
-                host.has_root |= has_root && (is_in_play || !host.connects_lazily);
+                host.has_root |=
+                    has_root && (is_in_play || host.is_server() || !host.connects_lazily);
             }
         }
         Ok(())
@@ -429,38 +386,39 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Decides whether each server bootstraps or joins. A blocking finding ends the run.
-    fn plan_bootstrap(&mut self, playbook: &Playbook) -> Result<(), Failure> {
-        let findings = match self.cluster.plan_bootstrap(&self.hosts) {
-            Ok(()) => {
-                let plan = self.cluster.plan.as_ref();
-                self.report_findings(plan.map_or(&[], |plan| &plan.warnings), false);
-                return Ok(());
-            }
-            // The decision does not matter if no task uses it.
-            Err(_) if !self.uses_bootstrap_plan(playbook) => return Ok(()),
-            Err(findings) => findings,
-        };
-        let mut failure = Failure::new(ExitCode::Refused, "it is not safe to continue");
-        // If no server is reachable at all, report that as the problem to fix.
-        let mut servers = self.hosts.iter().filter(|h| h.fleet.role == Some(Role::Server));
-        let any_failed = self.hosts.iter().any(|host| host.recap.failed > 0);
-        if servers.all(|host| host.recap.unreachable > 0 || host.recap.failed > 0)
-            && findings.iter().all(|finding| finding.rule == SafetyRule::MayHaveData)
-        {
-            failure.code = if any_failed { ExitCode::HostFailed } else { ExitCode::Unreachable };
+    fn announce(&self, name: &str, library_file: &LibraryFile) {
+        self.context.emit(&Event::Run {
+            id: self.context.id.clone(),
+            playbook: format!("{name} ({})", library_file.origin),
+            check: self.context.options.check,
+        });
+        if library_file.replaces {
+            self.context
+                .warn(format!("{name} is read from {}, not the built-in one", library_file.origin));
         }
-        self.report_findings(&findings, true);
-        for finding in findings {
-            failure.message = format!("{}\n{finding}", failure.message);
-            failure.hints.extend(finding.hint);
-        }
-        Err(failure)
     }
 
-    /// Returns whether any task depends on the bootstrap decision.
-    fn uses_bootstrap_plan(&self, playbook: &Playbook) -> bool {
-        self.uses_variable(playbook, "bootstrap")
+    /// Reports the end of the run to the sink and the journal.
+    fn finish(
+        &mut self,
+        mut result: Result<(), Failure>,
+        started_at: Instant,
+    ) -> Result<RunSummary, Failure> {
+        // `BadInput` promises that nothing was changed.
+        if let Err(failure @ Failure { code: ExitCode::BadInput, .. }) = &mut result
+            && self.changed
+            && !self.context.options.check
+        {
+            failure.code = ExitCode::Error;
+        }
+        let elapsed_ms = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        if result.is_err() {
+            self.context.sinks.lock().report.aborted();
+        }
+        let summary = self.summary(elapsed_ms);
+        let result = result.map(|()| summary);
+        self.context.write_journal_footer(&result);
+        result
     }
 
     fn summary(&mut self, elapsed_ms: u64) -> RunSummary {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use futures::executor::block_on;
 use futures::future::BoxFuture;
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_ansible::template::{Engine, Reference, Syntax, Var, Vars};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -103,7 +103,8 @@ impl Run<'_> {
             self.hosts.iter().position(|host| host.name() == request.host).ok_or_else(not_found)?;
         let is_openrc = request.template.ends_with(".openrc.j2");
         self.assume_facts(if is_openrc { "openrc" } else { "systemd" });
-        let is_user_data = template.file.text.contains(user_data::NODE_FILES);
+        let references = Reference::in_template(&template.file.text, Syntax::default());
+        let is_user_data = references.iter().any(|it| it.is_to(&[user_data::NODE_FILES]));
         if !WITHOUT_SETTINGS.contains(&request.template) {
             self.prepare_only(index)?;
         }

@@ -106,24 +106,6 @@ pub fn mentions_variable(text: &str, name: &str) -> bool {
     text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == name)
 }
 
-/// Returns whether `template` may read the variable or attribute `path`, such as `cluster.token`.
-/// Text and string literals that merely contain the name do not count.
-pub fn reads_variable(template: &str, path: &str) -> bool {
-    if !template.contains(path) {
-        return false;
-    }
-    let is_path = |name: &String| {
-        name.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-    };
-    let environment = minijinja::Environment::new();
-    let Ok(parsed) = environment.template_from_str(template) else {
-        return mentions_variable(template, path.split('.').next().unwrap_or(path));
-    };
-    let names = parsed.undeclared_variables(true);
-    let has_hostvars = names.iter().any(|name| name.starts_with("hostvars"));
-    names.iter().any(is_path) || (has_hostvars && template.contains(&format!(".{path}")))
-}
-
 /// Returns whether a template in `value` mentions the variable `name`.
 pub fn uses_variable(value: &Json, name: &str) -> bool {
     match value {

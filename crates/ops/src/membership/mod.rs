@@ -12,6 +12,7 @@ use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_runner::Phase;
 use k3sup_rs_runner::reach::InventoryConnector;
 pub use remove::{RemoveOutcome, remove};
 pub use replace::{ReplaceOutcome, ReplaceRequest, Replacement, replace};
@@ -147,6 +148,15 @@ pub(crate) fn refused(finding: &SafetyFinding) -> Failure {
     }
 }
 
+/// The workloads are read because `up` follows, which must not find bad input once the node has left.
+const LEAVE_PHASES: &[Phase] = &[
+    Phase::ObserveCluster,
+    Phase::FindToken,
+    Phase::PlanRollout,
+    Phase::ReadWorkloads,
+    Phase::CheckConfiguration,
+];
+
 impl LeavingNode {
     /// Removes the node by running `playbook`. Returns whether anything changed, or would change in
     /// check mode.
@@ -159,7 +169,8 @@ impl LeavingNode {
         inventory.set_extra("leaving_node", self.node.as_str());
         let host = if self.reachable { self.name.as_str() } else { NO_HOSTS };
         inventory.set_extra("leaving_host", host);
-        let outcome = PlaybookRun::new(playbook, Purpose::Tend).on(inventory).run(context).await?;
+        let outcome =
+            PlaybookRun::with_phases(playbook, LEAVE_PHASES).on(inventory).run(context).await?;
         ensure_success(&outcome.summary, false)?;
         Ok(outcome.summary.changed)
     }

@@ -12,7 +12,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{RunSummary, inspect};
+use k3sup_rs_runner::{Phase, RunSummary, inspect};
 
 use super::job::RestoreJob;
 use super::server::RestoreServer;
@@ -125,9 +125,16 @@ impl Execution<'_> {
     }
 
     /// Returns the request for the playbook that installs and configures a server without starting
-    /// it. It runs as a reset of the `whole` cluster, because there is no quorum to protect.
+    /// it. The servers are stopped, so there is no quorum to protect.
     pub(crate) fn install_playbook() -> PlaybookRun<'static> {
-        PlaybookRun::new("restore.yml", Purpose::Reset { whole: true })
+        let phases = &[
+            Phase::ObserveCluster,
+            Phase::ResolveRelease,
+            Phase::RequireToken,
+            Phase::ReadWorkloads,
+            Phase::CheckConfiguration,
+        ];
+        PlaybookRun::with_phases("restore.yml", phases).without_quorum_check()
     }
 
     /// Executes steps until none remain.

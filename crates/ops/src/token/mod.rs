@@ -1,5 +1,4 @@
-//! Shows and rotates the token with which nodes join a cluster. The playbook runs with
-//! `Purpose::Tend`, which marks a change to a running cluster.
+//! Shows and rotates the token with which nodes join a cluster.
 
 mod archive;
 mod policy;
@@ -17,7 +16,7 @@ pub(crate) use policy::{LocalTokens, RunToken};
 pub(crate) use store::TokenStore;
 
 use crate::observer::Discard;
-use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
+use crate::playbook_run::{PlaybookRun, ensure_success};
 use crate::preflight::read_only_job;
 use crate::{Context, cluster_state, distribution};
 
@@ -48,7 +47,7 @@ pub async fn rotate(
     let survey = refresh(context, &inventory).await?;
     let local = LocalTokens::new(&inventory, context.options.check)?;
     let next = next_token(&local, &survey, new_token.as_ref())?;
-    let playbook = |token| PlaybookRun::new(PLAYBOOK, Purpose::Tend).with_token(token);
+    let playbook = |token| PlaybookRun::maintenance(PLAYBOOK).with_token(token);
     if context.options.check {
         playbook(next.text()).run_to_success(context).await?;
         return Ok(TokenRotation::default());

@@ -40,7 +40,7 @@ impl VerifyRequest {
         if self.quorum_loss {
             PlaybookRun::new("verify-quorum.yml", Purpose::LoseQuorum)
         } else {
-            PlaybookRun::new("verify.yml", Purpose::Tend)
+            PlaybookRun::maintenance("verify.yml")
         }
     }
 }
@@ -151,7 +151,7 @@ impl Drill<'_> {
     async fn start_stopped_services(&self) {
         let context = self.context.for_internal_step(None);
         context.warning("starting the services that the drill stopped");
-        let run = PlaybookRun::new("verify-restore.yml", Purpose::Tend).on(self.inventory.clone());
+        let run = PlaybookRun::maintenance("verify-restore.yml").on(self.inventory.clone());
         if let Err(failure) = run.run_to_success(&context).await {
             let inventory = context.options.quoted_inventories();
             context.warning(&format!(

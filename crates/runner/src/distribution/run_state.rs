@@ -11,9 +11,9 @@ use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{Provisioner, RunHost, RunState};
 
-use crate::Run;
 use crate::hosts::host::HostRun;
 use crate::variables::vars::PlayVars;
+use crate::{Phase, Run};
 
 impl Run<'_> {
     /// Returns the distribution that this run provisions.
@@ -23,7 +23,7 @@ impl Run<'_> {
 
     /// Has the distribution validate the hosts' settings, and records the result.
     pub(crate) async fn prepare_distribution(&mut self) -> Result<(), Failure> {
-        let installs = self.installs_release;
+        let installs = self.has_phase(Phase::ResolveRelease);
         let preparation = self.provisioner().prepare(self, installs).await?;
         self.cluster.differences = preparation.differences;
         self.cluster.has_external_datastore = preparation.has_external_datastore;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::plan::{self, keywords};
 use k3sup_rs_ansible::playbook::Play;
 use k3sup_rs_ansible::playbook::program::PlayProgram;
-use k3sup_rs_ansible::template::{Engine, Vars, plain_text};
+use k3sup_rs_ansible::template::{Engine, Reference, Vars, plain_text};
 use k3sup_rs_core::error::Failure;
 use serde_json::{Map, Value as Json};
 
@@ -138,8 +138,7 @@ impl Run<'_> {
 /// facts is left out. So is one with secrets, because facts are displayed and cached.
 fn environment(engine: &Engine, play: &Play, vars: &Vars) -> Map<String, Json> {
     let needs_facts = |mapping: &Json| {
-        let text = mapping.to_string();
-        text.contains("ansible_env") || text.contains("ansible_facts")
+        Reference::in_value(mapping).iter().any(|it| it.is_to(&["ansible_env", "ansible_facts"]))
     };
     let mappings = play.inherited.environment.iter().cloned().filter_map(|mut mapping| {
         if let Json::Object(values) = &mut mapping {

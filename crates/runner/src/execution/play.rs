@@ -66,6 +66,7 @@ impl Run<'_> {
         let keywords = self.resolve_keywords(play, &vars)?;
         let pattern = self.host_pattern(play, &vars)?;
         let names = self.hosts_matching(play, &pattern)?;
+        self.target_servers(play, &vars, &names).await?;
         let mut hosts: Vec<usize> = self.active_hosts(&names);
         if is_user_defined {
             self.report_pattern_mismatch(play, &pattern, hosts.is_empty())?;
@@ -276,6 +277,7 @@ impl Run<'_> {
         if !is_handler && (!self.is_tagged(step) || self.is_before_start(step)) {
             return Ok(());
         }
+        self.prepare_step(step, &play_state.vars, wave).await?;
         if step.task.later.is_some() {
             self.include(play_state, program, next, step, wave, is_handler);
             return Ok(());

@@ -4,7 +4,7 @@ use k3sup_rs_ansible::plan::keywords::{self, KeywordValue};
 use k3sup_rs_ansible::playbook::{
     HostOrder, Play, Setting, SpannedText, WaveSize, is_free_strategy,
 };
-use k3sup_rs_ansible::template::{ErrorKind, OMIT, TemplateError, Vars};
+use k3sup_rs_ansible::template::{ErrorKind, OMIT, Reference, Syntax, TemplateError, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::Value as Json;
 
@@ -39,7 +39,8 @@ impl KeywordError {
 
     fn from_template(text: &SpannedText, error: &TemplateError) -> Self {
         let is_missing = matches!(error.kind, ErrorKind::Undefined | ErrorKind::NotYetKnown);
-        let uses_hosts = text.text.contains("hostvars") || text.text.contains("groups");
+        let references = Reference::in_template(&text.text, Syntax::default());
+        let uses_hosts = references.iter().any(|it| it.is_to(&["hostvars", "groups"]));
         Self { may_resolve_later: is_missing && uses_hosts, ..Self::invalid(text, error) }
     }
 }

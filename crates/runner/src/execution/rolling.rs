@@ -9,6 +9,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 
 use crate::Run;
 use crate::event::Event;
+use crate::phases::CLUSTER_STATE;
 
 impl Run<'_> {
     /// Sorts the remaining hosts of a play. Before the first wave, also checks that the whole
@@ -21,6 +22,7 @@ impl Run<'_> {
         host_indices: &mut [usize],
         is_first_wave: bool,
     ) -> Result<(), Failure> {
+        self.add_phases(CLUSTER_STATE).await?;
         if !is_first_wave && !self.context.options.check {
             self.reobserve_cluster().await;
         }

@@ -1,61 +1,11 @@
 //! Selects which tasks run, and how many hosts each wave (`serial` batch) has.
 
-use k3sup_rs_ansible::plan::keywords::reads_variable;
-use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
-use k3sup_rs_ansible::playbook::{Playbook, WaveSize};
-use serde_json::Value as Json;
+use k3sup_rs_ansible::playbook::WaveSize;
+use k3sup_rs_ansible::playbook::program::TaskStep;
 
 use crate::{Options, Run};
 
 impl Run<'_> {
-    /// Returns whether `step` or its template mentions `variable`.
-    pub(crate) fn mentions(&self, step: &TaskStep, variable: &str) -> bool {
-        self.has_template(step, &|text| text.contains(variable))
-    }
-
-    /// Returns whether `playbook` uses a variable that the run provides, with or without the prefix
-    /// `k3sup_`. In a user's playbook, the same word may be text or a variable of the user's own.
-    pub(crate) fn uses_variable(&self, playbook: &Playbook, variable: &str) -> bool {
-        let prefixed = format!("k3sup_{variable}");
-        playbook.plays.iter().any(|play| {
-            let is_users_own = || {
-                play.vars.contains_key(variable)
-                    || self.fleet.extra.contains_key(variable)
-                    || self.fleet.hosts.iter().any(|host| host.vars.get(variable).is_some())
-            };
-            let is_used_in = |text: &str| {
-                if !self.context.library.is_user_playbook() {
-                    return text.contains(variable);
-                }
-                reads_variable(text, &prefixed)
-                    || (reads_variable(text, variable) && !is_users_own())
-            };
-            play.vars.values().any(|value| has_text(value, &is_used_in))
-                || PlayProgram::ahead(play).tasks().any(|step| self.has_template(step, &is_used_in))
-        })
-    }
-
-    /// Returns whether an argument, variable, condition or template file of `step` `matches`.
-    fn has_template(&self, step: &TaskStep, matches: &dyn Fn(&str) -> bool) -> bool {
-        let task = &step.task;
-        let template = task.args.get("src").and_then(Json::as_str).is_some_and(|src| {
-            let find_template = || self.context.library.template_at(src, &task.place);
-            task.module.name == "template"
-                && find_template().is_ok_and(|template_file| matches(&template_file.file.text))
-        });
-        let expression_matches = |text: &str| matches(&format!("{{{{ {text} }}}}"));
-        let expression = task.args.get("that").or_else(|| task.args.get("var"));
-        template
-            || task
-                .args
-                .values()
-                .chain(step.inherited.vars.values())
-                .any(|it| has_text(it, matches))
-            || expression.is_some_and(|it| has_text(it, &expression_matches))
-            || step.inherited.when.iter().any(|it| expression_matches(&it.text))
-            || step.inherited.delegate_to.as_ref().is_some_and(|it| matches(&it.text))
-    }
-
     /// Returns whether `--tags` and `--skip-tags` select this task.
     pub(crate) fn is_tagged(&self, step: &TaskStep) -> bool {
         self.context.options.selects_tags(&step.inherited.tags)
@@ -66,15 +16,6 @@ impl Run<'_> {
     pub(crate) fn is_before_start(&mut self, step: &TaskStep) -> bool {
         self.start_at.take_if(|start| is_named(step, start));
         self.start_at.is_some()
-    }
-}
-
-fn has_text(value: &Json, matches: &dyn Fn(&str) -> bool) -> bool {
-    match value {
-        Json::String(text) => matches(text),
-        Json::Array(items) => items.iter().any(|item| has_text(item, matches)),
-        Json::Object(map) => map.iter().any(|(key, item)| matches(key) || has_text(item, matches)),
-        _ => false,
     }
 }
 

@@ -6,12 +6,9 @@ mod item_by_item;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
-use k3sup_rs_ansible::plan;
-use k3sup_rs_ansible::plan::{QuorumHazard, keywords};
+use k3sup_rs_ansible::plan::keywords;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Setting, VarLayer};
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_core::error::Failure;
 
@@ -48,9 +45,6 @@ impl Run<'_> {
         let name = self.display_name(step, vars, &host_indices);
         self.context.emit(&Event::Task { name: name.clone(), handler: is_handler });
         self.context.sinks.lock().report.task_tags(&step.inherited.tags);
-        if !self.cluster.has_ca() && self.mentions(step, "cluster") {
-            self.refresh_cluster().await;
-        }
         self.log_in_for_task(step, vars, &host_indices);
         self.add_delegate_hosts(step, vars, &host_indices);
         let jobs = if self.runs_item_by_item(step, vars, &host_indices) {
@@ -80,7 +74,7 @@ impl Run<'_> {
     ) -> Result<Vec<Job>, Failure> {
         let mut jobs = self.plan_jobs(step, vars, host_indices).await;
         let mut findings = self.check_safety(&jobs).await?;
-        if findings.is_some() && self.bootstrap_plan_changed(step) {
+        if findings.is_some() && self.bootstrap_plan_changed(step, vars, host_indices) {
             jobs = self.plan_jobs(step, vars, host_indices).await;
             findings = self.check_safety(&jobs).await?;
         }
@@ -248,55 +242,6 @@ impl Run<'_> {
         let mut jobs = self.prepare(step, vars, host_indices);
         self.process_jobs(&mut jobs, JobPhase::Plan, step).await;
         jobs
-    }
-
-    /// Acquires the lock and returns the safety findings for the combined plan, before anything is
-    /// sent. Returns `None` if no change can be dangerous. Otherwise the cluster has been observed
-    /// again.
-    pub(crate) async fn check_safety(
-        &mut self,
-        jobs: &[Job],
-    ) -> Result<Option<Vec<SafetyFinding>>, Failure> {
-        let changes_by_host: Vec<(usize, Vec<&Change>)> =
-            jobs.iter().map(|job| (job.target, job.changes().collect())).collect();
-        // Playbooks request a daemon reload on every run, and it cannot disturb another operator.
-        let mut changes = changes_by_host.iter().flat_map(|(_, changes)| changes);
-        if changes.all(|change| matches!(change, Change::ReloadUnits)) {
-            return Ok(None);
-        }
-        if !self.context.options.unlocked {
-            self.lock.acquire(&self.context, &mut self.hosts).await?;
-        }
-        let mut hazards: Vec<(String, QuorumHazard)> = Vec::new();
-        for (host_index, changes) in &changes_by_host {
-            let Some(host) = self.hosts.get(*host_index) else { continue };
-            let is_server = host.fleet.role == Some(Role::Server);
-            let Some(location) = self.cluster.locations.get(host.name()) else { continue };
-            let service = &location.layout.service;
-            let host_hazards =
-                changes.iter().filter_map(|change| QuorumHazard::from_change(change, service));
-            let node = self.cluster.node_name(host.name());
-            hazards
-                .extend(host_hazards.filter(|_| is_server).map(|hazard| (node.to_owned(), hazard)));
-        }
-        if hazards.is_empty() || self.context.options.ends_cluster {
-            return Ok(None);
-        }
-        self.reobserve_cluster().await;
-        let named_hazards: Vec<(&str, QuorumHazard)> =
-            hazards.iter().map(|(name, hazard)| (name.as_str(), hazard.clone())).collect();
-        Ok(Some(plan::check(&named_hazards, self.best_view())))
-    }
-
-    /// Returns whether `step` depends on the bootstrap decision and that decision has changed. A
-    /// node that an earlier run started may have joined since it was observed, in which case its
-    /// member must not be treated as one that lost its disk.
-    fn bootstrap_plan_changed(&mut self, step: &TaskStep) -> bool {
-        if !self.mentions(step, "bootstrap") {
-            return false;
-        }
-        let before = self.cluster.plan.clone();
-        self.cluster.plan_bootstrap(&self.hosts).is_ok() && self.cluster.plan != before
     }
 }
 

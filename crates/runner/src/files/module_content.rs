@@ -52,8 +52,8 @@ pub(crate) fn content(
     host.name().clone_into(&mut input.host);
     input.ones_own = context.library.is_user_playbook();
     input.is_here = is_local_host(&host.fleet.connection_vars());
-    input.is_registered = input.ones_own && step.task.register.is_some();
-    if input.ones_own && input.is_here {
+    input.is_registered = context.library.is_user_playbook() && step.task.register.is_some();
+    if context.library.is_user_playbook() && input.is_here {
         input.working_directory = playbook_directory(&step.task.place);
     }
     let spec = step.task.module;
@@ -128,10 +128,10 @@ fn supply_template(
         template_file.file.text = String::from_utf8(plain)
             .map_err(|_| failed_outcome(format!("the template {src} is not UTF-8")))?;
     }
-    let syntax = syntax(input)
+    let syntax = syntax(&input.args)
         .map_err(|error| Box::new(ItemOutcome::from_template_error(&error, &step.task.mark)))?;
     // Built-in templates are written for their exact output and need no Ansible-specific handling.
-    let rendered = if input.ones_own {
+    let rendered = if context.library.is_user_playbook() {
         let path = std::path::absolute(&template_file.file.name).unwrap_or_default();
         let file = TemplateFile {
             name: src,
@@ -193,10 +193,10 @@ fn supply_sha1(input: &mut ModuleInput) -> ContentResult {
 }
 
 /// Returns the template syntax that the task specifies.
-fn syntax(input: &ModuleInput) -> Result<Syntax, TemplateError> {
+pub(crate) fn syntax(args: &serde_json::Map<String, Json>) -> Result<Syntax, TemplateError> {
     let mut syntax = Syntax::default();
     for name in SYNTAX_ARGUMENTS {
-        match input.args.get(name) {
+        match args.get(name) {
             Some(Json::String(text)) => syntax.set(name, text)?,
             None | Some(Json::Null) => {}
             Some(other) => syntax.set(name, &other.to_string())?,

@@ -8,7 +8,7 @@ use k3sup_rs_ansible::plan::{affects, is_cheap, is_volatile, reads_files};
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::playbook::program::HostFlow;
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, Facts, HostError, Read, ReadResult};
 use k3sup_rs_ssh::{RemoteError, Session};
 use serde_json::{Map, Value as Json};
@@ -56,15 +56,16 @@ pub(crate) struct HostRun {
     pub(crate) stopped: bool,
     /// Whether `meta: end_host` or `end_play` ended this play for the host.
     pub(crate) ended_play: bool,
-    /// Whether the host is only observed, because it is a server outside `--limit`.
+    /// Whether the host is only observed, because it is a server outside `--limit` or that no play
+    /// has targeted.
     pub(crate) observe_only: bool,
     /// Whether one of the host's plays has `become: true`, in which case it is also observed as
     /// root.
     pub(crate) becomes: bool,
     /// Whether any task becomes root on this host.
     pub(crate) has_root: bool,
-    /// Whether the playbook is user-defined and the host is not a server. A server's state must be
-    /// fully known in advance.
+    /// Whether the host is contacted, and may fail, only once a user's playbook needs it. For a
+    /// server, this ends when it is observed.
     pub(crate) connects_lazily: bool,
     /// The error from trying to reach the host at the start of the run. It is reported once a task
     /// needs the host.
@@ -175,6 +176,10 @@ impl HostRun {
 
     pub(crate) fn name(&self) -> &str {
         &self.fleet.name
+    }
+
+    pub(crate) fn is_server(&self) -> bool {
+        self.fleet.role == Some(Role::Server)
     }
 
     /// Shows `warning`, unless it has been shown for this host.

@@ -1,37 +1,38 @@
 //! The initial observation of hosts: every read that can be determined in advance, in one request
 //! per host.
 
-use std::collections::BTreeSet;
-
 use k3sup_rs_ansible::plan;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Playbook, VarLayer};
-use k3sup_rs_cluster::fence::{FENCE_PATH, Fence};
+use k3sup_rs_cluster::fence::FENCE_PATH;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_ssh::RemoteError;
 
-use super::host::HostRun;
-use crate::Run;
 use crate::event::{Event, Status, TaskResult};
 use crate::execution::items::loop_iterations;
 use crate::execution::job;
 use crate::variables::vars::{PlayVars, VarScope};
+use crate::{Phase, Run};
 
 /// The maximum size of a fence file to read.
 const FENCE_BYTES_MAX: u64 = 64 * 1024;
 
 impl Run<'_> {
-    /// Connects to all hosts and observes them: first their facts, then everything that the
-    /// playbook's tasks need to read.
+    /// Connects to the hosts that take part and observes them: first their facts, then everything
+    /// that the playbook's tasks need to read.
     pub(crate) async fn gather(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         self.set_initial_logins(playbook);
-        let participates = self.participating_hosts(playbook);
+        let participates = self.select_participants(playbook);
         let facts =
             |participates: &bool| if *participates { vec![Read::Facts] } else { Vec::new() };
         self.read_all(participates.iter().map(facts).collect()).await;
-        self.hosts.iter_mut().for_each(HostRun::locate_run_files);
+        // A host that was observed before may have this run's own lock and markers by now.
+        let is_new: Vec<bool> = self.hosts.iter().map(|host| !host.run_files.has_paths()).collect();
+        for (host, _) in self.hosts.iter_mut().zip(&is_new).filter(|(_, is_new)| **is_new) {
+            host.locate_run_files();
+        }
         self.cluster.locate_nodes(&self.context.engine, &self.fleet, &self.hosts);
         self.complete_cluster_variables()?;
         self.prepare_distribution().await?;
@@ -66,9 +67,11 @@ impl Run<'_> {
             .filter(|(_, participates)| **participates)
         {
             if let Some(location) = self.cluster.locations.get(host.name()) {
-                planned_reads.extend(location.state_reads());
+                if self.has_phase(Phase::ObserveCluster) {
+                    planned_reads.extend(location.state_reads());
+                }
                 planned_reads.extend(crate::token::reads(&location.layout));
-                if self.installs_release {
+                if self.has_phase(Phase::ResolveRelease) {
                     planned_reads
                         .extend(crate::distribution::node_reads(location).installed_release());
                 }
@@ -81,22 +84,10 @@ impl Run<'_> {
             }
         }
         self.read_all(planned_reads).await;
-        let tasks = self.hosts.iter_mut().map(|host| host.read_run_files(&self.context));
+        let new_hosts = self.hosts.iter_mut().zip(is_new).filter(|(_, is_new)| *is_new);
+        let tasks = new_hosts.map(|(host, _)| host.read_run_files(&self.context));
         self.context.for_all_hosts(tasks).await;
         Ok(())
-    }
-
-    /// Returns whether each host takes part in the run. For a user-defined playbook, these are the
-    /// hosts of its plays, plus all servers so that the cluster can be protected.
-    fn participating_hosts(&self, playbook: &Playbook) -> Vec<bool> {
-        if !self.context.library.is_user_playbook() {
-            return vec![true; self.hosts.len()];
-        }
-        let names: BTreeSet<String> =
-            playbook.plays.iter().filter_map(|play| self.hosts_of(play).ok()).flatten().collect();
-        let takes_part =
-            |host: &HostRun| names.contains(host.name()) || host.fleet.role == Some(Role::Server);
-        self.hosts.iter().map(takes_part).collect()
     }
 
     /// Returns the reads for `step`, as far as its arguments are known. Arguments that cannot be
@@ -172,36 +163,8 @@ impl Run<'_> {
 }
 
 /// Returns the read that detects whether a server is fenced.
-fn fence_read(data_dir: &str) -> Read {
+pub(crate) fn fence_read(data_dir: &str) -> Read {
     Read::File { path: format!("{data_dir}/{FENCE_PATH}"), bytes_max: FENCE_BYTES_MAX }
-}
-
-/// Refuses to run while a server is fenced. A fence is a file on the server that marks an
-/// unfinished restore or recovery, and only the command that set it knows what remains to be done.
-pub(crate) fn check_fences(run: &Run<'_>) -> Result<(), Failure> {
-    let fence = |host: &HostRun| {
-        let location = run.cluster.locations.get(host.name())?;
-        match host.host_state.peek(&fence_read(&location.layout.data_dir)) {
-            Some(ReadResult::File(Some(text))) => {
-                // An unparsable fence file still counts as a fence.
-                let fence: Fence = serde_json::from_slice(text).unwrap_or_default();
-                Some((host.name().to_owned(), fence))
-            }
-            _ => None,
-        }
-    };
-    let fences: Vec<(String, Fence)> = run.hosts.iter().filter_map(fence).collect();
-    let Some((_, fence)) = fences.first() else { return Ok(()) };
-    let names: Vec<&str> = fences.iter().map(|(name, _)| name.as_str()).collect();
-    let since = std::time::UNIX_EPOCH + std::time::Duration::from_secs(fence.since_unix_s);
-    let message = format!(
-        "{} is fenced since {} by {}: {}",
-        names.join(", "),
-        humantime::format_rfc3339_seconds(since),
-        fence.by,
-        fence.reason
-    );
-    Err(Failure::new(ExitCode::Refused, message).hint(fence.advice()))
 }
 
 /// Removes a host from the run because it is unreachable or denies access.

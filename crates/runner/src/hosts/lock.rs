@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{Change, HostErrorKind, LockHolder, Read};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use sha2::{Digest, Sha256};
@@ -66,9 +65,15 @@ pub(crate) struct RunLock {
 }
 
 impl RunLock {
-    /// Acquires the lock, unless it is already held, on all servers, or on all hosts if there are
-    /// no servers. The first host in inventory order is locked first, so that exactly one of two
-    /// competing operators wins. The others are then locked concurrently.
+    /// Makes the next [`Self::acquire`] lock the hosts that have been observed since the last one.
+    pub(crate) fn include_new_hosts(&mut self) {
+        self.is_acquired = false;
+    }
+
+    /// Acquires the lock, unless it is already held. An operation locks the servers, and the hosts
+    /// on which it has seen a lock. A user's playbook, which may not involve any server, locks the
+    /// hosts that it has observed. The first server, or else the first host, is locked first, so that
+    /// exactly one of two competing operators wins. The others are then locked concurrently.
     pub(crate) async fn acquire(
         &mut self,
         context: &RunContext<'_>,
@@ -77,11 +82,19 @@ impl RunLock {
         if self.is_acquired {
             return Ok(());
         }
-        let is_server = |host: &HostRun| host.fleet.role == Some(Role::Server);
         let usable = |host: &HostRun| host.run_files.has_paths() && !host.is_out;
-        let has_servers = hosts.iter().any(|host| is_server(host) && usable(host));
-        let to_lock = |host: &HostRun| usable(host) && (!has_servers || is_server(host));
-        let mut to_lock = hosts.iter_mut().enumerate().filter(|(_, host)| to_lock(host));
+        let is_cluster = hosts.iter().any(HostRun::is_server);
+        let locks_all = context.library.is_user_playbook()
+            || !hosts.iter().any(|host| host.is_server() && usable(host));
+        let mut to_lock: Vec<_> = hosts.iter_mut().enumerate().collect();
+        to_lock.retain(|(host_index, host)| {
+            (locks_all || host.is_server() || host.run_files.holder.is_some())
+                && usable(host)
+                && !(is_cluster && host.implicit)
+                && !self.locked_hosts.contains(host_index)
+        });
+        to_lock.sort_by_key(|(_, host)| !host.is_server());
+        let mut to_lock = to_lock.into_iter();
         let mut failure = None;
         if let Some((host_index, first)) = to_lock.next() {
             match lock(context, first).await {

@@ -15,12 +15,9 @@ use crate::hosts::host::HostRun;
 pub(super) type HostFiles = BTreeMap<String, String>;
 
 impl Run<'_> {
-    /// Refuses a built-in playbook that would write a value that its file cannot hold, or a
+    /// Refuses a playbook that would write a value that its file cannot hold, or a
     /// configuration that the node cannot read.
     pub(crate) fn check_planned_configuration(&self, playbook: &Playbook) -> Result<(), Failure> {
-        if self.context.library.is_user_playbook() {
-            return Ok(());
-        }
         let mut files: BTreeMap<String, HostFiles> = BTreeMap::new();
         let is_changed = |host: &HostRun| !host.observe_only && host.connect_error.is_none();
         self.visit_planned_files(playbook, &is_changed, &VarLayer::new(), &mut |file| {

@@ -3,6 +3,7 @@
 mod balancers;
 mod bootstrap;
 mod node_files;
+mod phases;
 mod rolling;
 mod syntax;
 mod task_errors;
@@ -12,8 +13,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use futures::future::BoxFuture;
 use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_ssh::{RemoteError, Session};
 use parking_lot::Mutex;
 
 use super::event::{Event, Status, TaskResult};
@@ -32,6 +35,21 @@ struct TestCluster {
     runs: u32,
     /// Whether the playbooks are user-defined.
     is_user_defined: bool,
+    /// The hosts that the last run tried to connect to.
+    contacted: BTreeSet<String>,
+}
+
+struct RecordingConnector(FakeConnector, Mutex<BTreeSet<String>>);
+
+impl Connector for RecordingConnector {
+    fn connect<'a>(
+        &'a self,
+        host: &'a FleetHost,
+        user: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Box<dyn Session>, RemoteError>> {
+        self.1.lock().insert(host.name.clone());
+        self.0.connect(host, user)
+    }
 }
 
 impl TestCluster {
@@ -70,6 +88,7 @@ impl TestCluster {
             events: Vec::new(),
             runs: 0,
             is_user_defined: false,
+            contacted: BTreeSet::new(),
         }
     }
 
@@ -111,7 +130,8 @@ impl TestCluster {
         let library =
             directory.map_or_else(Library::built_in, |path| Library::new(Some(path), path));
         let library = if self.is_user_defined { library.user_defined() } else { library };
-        let connector = FakeConnector(Arc::clone(&self.world));
+        let connector =
+            RecordingConnector(FakeConnector(Arc::clone(&self.world)), Mutex::default());
         let job = Job {
             playbook,
             library,
@@ -125,6 +145,7 @@ impl TestCluster {
         };
         self.events.clear();
         let summary = execute(job, &mut self.events).await;
+        self.contacted = connector.1.into_inner();
         let shown = format!("{:?}", self.events);
         assert!(!shown.contains(SECRET), "the secret appears in an event");
         summary

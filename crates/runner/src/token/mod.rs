@@ -26,7 +26,7 @@ pub use survey::{TokenState, TokenSurvey};
 use crate::distribution::node_reads;
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
-use crate::{Job, Run};
+use crate::{Job, Phase, Run};
 
 /// The longest token file, in bytes.
 const FILE_BYTES_MAX: u64 = 4096;
@@ -34,15 +34,12 @@ const FILE_BYTES_MAX: u64 = 4096;
 /// The maximum number of tokens to try, because a server delays each rejection twice as long.
 const ATTEMPTS_MAX: usize = 6;
 
-/// The ways in which a playbook refers to the token.
-const VARIABLES: [&str; 3] = ["cluster.token", "cluster.agent_token", "cluster_token"];
-
 /// Chooses the token of a run, after the servers were observed and before anything is changed.
 pub trait TokenPolicy {
     /// Returns the passwords that the caller knows, the most likely first.
     fn known(&self) -> Result<Vec<Secret>, Failure>;
 
-    /// Returns the password for the run. `is_used` says whether a task mentions the token.
+    /// Returns the password for the run. `is_used` says whether the run requires one.
     fn choose(
         &self,
         survey: &TokenSurvey,
@@ -59,7 +56,7 @@ pub fn survey<'a>(
 ) -> LocalBoxFuture<'a, Result<TokenSurvey, Failure>> {
     Box::pin(async move {
         let mut run = Run::new(job, sink)?;
-        run.hosts.retain(is_server);
+        run.hosts.retain(HostRun::is_server);
         run.gather(&Playbook { file: String::new(), plays: Vec::new() }).await?;
         Ok(run.survey_tokens(known).await)
     })
@@ -85,37 +82,51 @@ fn token_in(host: &HostRun, path: &str) -> Option<Token> {
     Token::parse(std::str::from_utf8(content).ok()?).ok()
 }
 
-fn is_server(host: &HostRun) -> bool {
-    host.fleet.role == Some(Role::Server)
-}
-
 impl Run<'_> {
-    /// Lets `policy` choose the run's token. Without one, the job's token stays.
-    pub(crate) async fn choose_token(
-        &mut self,
-        playbook: &Playbook,
-        policy: Option<&dyn TokenPolicy>,
-    ) -> Result<(), Failure> {
+    /// Makes `password` the run's token, and derives the agents' default from it.
+    pub(crate) fn use_token(&mut self, password: Secret) {
+        let agent_secret = self.provisioner().default_agent_secret(&password);
+        for secret in agent_secret.iter().chain([&password]) {
+            self.context.masker.add_token(secret);
+        }
+        self.cluster.agent_secret = agent_secret;
+        self.cluster.set_secret(password);
+    }
+
+    /// Masks the tokens that a task could print although the run does not use the cluster's state.
+    pub(crate) fn mask_tokens(&self) -> Result<(), Failure> {
+        if self.server_count == 0 || self.has_phase(Phase::ObserveCluster) {
+            return Ok(());
+        }
+        let mut passwords = self.token_policy.map_or(Ok(Vec::new()), TokenPolicy::known)?;
+        for host in &self.hosts {
+            let Some(location) = self.cluster.locations.get(host.name()) else { continue };
+            for path in [&stored_path(&location.layout), &location.layout.token_file] {
+                passwords.extend(token_in(host, path).map(|token| token.password));
+            }
+        }
+        for password in &passwords {
+            self.context.masker.add_token(password);
+        }
+        Ok(())
+    }
+
+    /// Lets the run's policy choose the token. Without one, the job's token stays.
+    pub(crate) async fn choose_token(&mut self, is_used: bool) -> Result<(), Failure> {
         if self.server_count == 0 {
             return Ok(());
         }
-        let is_confirmed = if let Some(policy) = policy {
+        let is_confirmed = if let Some(policy) = self.token_policy {
             let survey = self.survey_tokens(&policy.known()?).await;
             if survey.state == TokenState::NoCluster
                 && !survey.has_external_datastore
-                && self.uses_bootstrap_plan(playbook)
+                && self.has_phase(Phase::CheckBootstrap)
             {
                 self.refuse_to_replace_a_lost_cluster()?;
             }
-            let is_used = VARIABLES.iter().any(|name| self.uses_variable(playbook, name));
             let password = policy.choose(&survey, is_used, &|text| self.context.warn(text))?;
-            let agent_secret = self.provisioner().default_agent_secret(&password);
-            self.context
-                .masker
-                .set_tokens(agent_secret.iter().chain([&password]).cloned().collect());
-            self.cluster.agent_secret = agent_secret;
             let is_confirmed = survey.token().is_some_and(|token| token.password == password);
-            self.cluster.set_secret(password);
+            self.use_token(password);
             is_confirmed
         } else {
             // A restore knows the token of the data that it has put in place.
@@ -214,7 +225,7 @@ impl Run<'_> {
     /// Returns the running member that is most likely to have the cluster's current state.
     fn best_informed_server(&self) -> Option<&HostRun> {
         let has_data = |host: &&HostRun| self.disk_of(host).is_some_and(|disk| !disk.removed);
-        let members = self.hosts.iter().filter(|host| is_server(host)).filter(has_data);
+        let members = self.hosts.iter().filter(|host| host.is_server()).filter(has_data);
         let views = members.filter_map(|host| Some((host, self.cluster.view(host)?)));
         let best = views.rev().max_by_key(|(_, it)| (it.members.len() > 1, it.leader_id.is_some()));
         best.map(|(host, _)| host)
@@ -244,7 +255,7 @@ impl Run<'_> {
             let configured = self.configured_token(host);
             ServerTokens { name, is_inspected, is_member, is_running, stored, configured }
         };
-        self.hosts.iter().filter(|host| is_server(host)).map(observe).collect()
+        self.hosts.iter().filter(|host| host.is_server()).map(observe).collect()
     }
 
     /// Returns the token in the node's token file, unless it is adopted and does not use that file.

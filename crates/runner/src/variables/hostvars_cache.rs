@@ -204,6 +204,8 @@ impl SharedHostInputs {
                     cluster_vars.entry(name).or_insert(var);
                 }
             }
+            // What a user's playbook has not observed is undefined, like facts in Ansible.
+            cluster_vars.retain(|_, var| !(self.is_user_defined && matches!(var, Var::Unknown)));
             vars.push(cluster_vars);
         }
         vars = vars.with(fact_vars.cloned().unwrap_or_default());

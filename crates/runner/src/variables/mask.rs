@@ -1,10 +1,11 @@
 //! Removes secrets from text that is displayed or written to a file, and control characters from
 //! host output. This is the second line of defense. The first is that secrets have their own type.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use k3sup_rs_ansible::template::LookupContext;
 use k3sup_rs_core::secret::{MASK, Secret};
+use parking_lot::Mutex;
 
 /// The minimum length of a secret to mask. Shorter ones would match too much ordinary text.
 const LENGTH_MIN: usize = 6;
@@ -17,7 +18,7 @@ const TEXT_CHARS_MAX: usize = 64 * 1024;
 pub(crate) struct Masker {
     secrets: Vec<Secret>,
     /// The cluster's tokens, which are known only once the servers have been observed.
-    tokens: OnceLock<Vec<Secret>>,
+    tokens: Arc<Mutex<Vec<Secret>>>,
     control_node: Option<Arc<dyn LookupContext>>,
 }
 
@@ -34,9 +35,12 @@ impl Masker {
         }
     }
 
-    /// Registers the cluster's tokens.
-    pub(crate) fn set_tokens(&self, secrets: Vec<Secret>) {
-        self.tokens.get_or_init(|| secrets);
+    /// Registers one of the cluster's tokens.
+    pub(crate) fn add_token(&self, token: &Secret) {
+        let mut tokens = self.tokens.lock();
+        if !tokens.contains(token) {
+            tokens.push(token.clone());
+        }
     }
 
     /// Returns `text` with secrets masked and control characters removed.
@@ -44,7 +48,7 @@ impl Masker {
         let mut text = strip_control_chars(text);
         let mut found: Vec<Secret> =
             self.control_node.iter().flat_map(|node| node.vault_values_in(&text)).collect();
-        found.extend(self.tokens.get().into_iter().flatten().cloned());
+        found.extend(self.tokens.lock().iter().cloned());
         found.retain(|secret| secret.expose().len() >= LENGTH_MIN);
         found.extend(self.secrets.iter().filter(|secret| text.contains(secret.expose())).cloned());
         // One secret may contain another.

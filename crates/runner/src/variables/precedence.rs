@@ -8,6 +8,7 @@ use k3sup_rs_ansible::template::Vars;
 
 use super::vars::VarScope;
 use crate::hosts::host::HostRun;
+use crate::phases::state_variables;
 
 /// A source of variables.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +72,13 @@ impl VarScope<'_> {
                     push(&play.defaults);
                     push(&task.defaults);
                 }
-                Level::InventoryAndFacts => host_vars.into_iter().for_each(|it| vars.push_all(it)),
+                Level::InventoryAndFacts => {
+                    if let Some((host, host_vars)) = host.zip(host_vars) {
+                        let defaults = defaults_named_like_cluster_state(&vars, host);
+                        vars.push_all(host_vars);
+                        vars.push(defaults);
+                    }
+                }
                 Level::PlayVars => push(std::slice::from_ref(&play.vars)),
                 Level::VarsPrompt => push(play.answers.as_slice()),
                 Level::VarsFiles => {
@@ -93,4 +100,13 @@ impl VarScope<'_> {
             .with_hosts(Arc::clone(&self.hosts))
             .with_others(Some(Arc::clone(&self.others)))
     }
+}
+
+/// Returns those of the roles' `defaults` that only a variable of the run would hide on `host`.
+fn defaults_named_like_cluster_state(defaults: &Vars, host: &HostRun) -> VarLayer {
+    state_variables()
+        .filter_map(|name| Some((name, defaults.get(name)?)))
+        .filter(|(name, _)| host.fleet.vars.get(name).or(host.module_facts.get(*name)).is_none())
+        .map(|(name, var)| (name.to_owned(), var.clone()))
+        .collect()
 }

@@ -1,8 +1,7 @@
 //! The client bundle of the built-in node, and its CA rotation in three stages: trust the new CAs,
 //! sign with them, and drop the old ones.
 //!
-//! `Purpose::Tend` marks a playbook run that changes a running cluster, and `outcome.reach` is the
-//! connector to the hosts of that run.
+//! `outcome.reach` is the connector to the hosts of a playbook run.
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
@@ -13,7 +12,7 @@ use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 use super::{Builtin, key_rotation};
 use crate::certificate::{CaRotation, RotateCaRequest, RotationScope};
 use crate::distribution::credentials::Credentials;
-use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose};
+use crate::playbook_run::{PlaybookOutcome, PlaybookRun};
 use crate::up::ClientCredentials;
 use crate::{Context, bundle, cluster_state, kubeconfig, kubernetes};
 
@@ -60,10 +59,10 @@ impl Credentials for Builtin {
         }
         key_rotation::check_servers(context).await?;
         if context.options.check {
-            PlaybookRun::new(TRUST, Purpose::Tend).run_to_success(context).await?;
+            PlaybookRun::maintenance(TRUST).run_to_success(context).await?;
             return Ok(CaRotation::Checked);
         }
-        let check = PlaybookRun::new(CHECK, Purpose::Tend).validation_only();
+        let check = PlaybookRun::maintenance(CHECK).validation_only();
         check.run_to_success(context).await.map_err(|failure| {
             failure
                 .hint("no key was changed; all nodes must take part, so remove those that are gone")
@@ -120,7 +119,7 @@ impl Credentials for Builtin {
 
 /// Runs one stage on all nodes, and fetches the resulting client bundle.
 async fn run_stage(context: &Context, playbook: &str) -> Result<(), Failure> {
-    let outcome = PlaybookRun::new(playbook, Purpose::Tend).run_to_success(context).await?;
+    let outcome = PlaybookRun::maintenance(playbook).run_to_success(context).await?;
     refresh(&outcome).await
 }
 

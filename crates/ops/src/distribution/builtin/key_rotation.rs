@@ -10,7 +10,7 @@ use k3sup_rs_kube::{Client, credentials, escape};
 use k3sup_rs_node::node::supervisor::kubernetes_keys::KubernetesKeysStatus;
 use serde_json::{Value as Json, json};
 
-use crate::playbook_run::{PlaybookRun, Purpose};
+use crate::playbook_run::PlaybookRun;
 use crate::{Context, kubernetes};
 
 /// The time for kubelets to write new tokens, and for client libraries, which read theirs every
@@ -88,7 +88,7 @@ pub(super) async fn renew_tokens(context: &Context) -> Result<(), Failure> {
     // A kubelet caches tokens until it restarts, and its last ones may be from a server that still
     // signed with the old key.
     if context.inventory()?.servers().count() > 1 {
-        PlaybookRun::new("certificate-rotate.yml", Purpose::Tend).run_to_success(context).await?;
+        PlaybookRun::maintenance("certificate-rotate.yml").run_to_success(context).await?;
     }
     context.observer().notice(&format!(
         "Waiting {} s for pods to read their new tokens. Restart any program that reads its token only once.",

@@ -1,7 +1,6 @@
 //! The kubeconfig of K3s, and its rotation of CAs and tokens, which restarts all nodes.
 //!
-//! `Purpose::Tend` marks a playbook run that changes a running cluster, and `outcome.reach` is the
-//! connector to the hosts of that run.
+//! `outcome.reach` is the connector to the hosts of a playbook run.
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
@@ -15,7 +14,7 @@ use serde_json::json;
 use super::K3s;
 use crate::certificate::{CaRotation, RotateCaRequest, RotationScope};
 use crate::distribution::credentials::Credentials;
-use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
+use crate::playbook_run::{PlaybookOutcome, PlaybookRun, ensure_success};
 use crate::up::ClientCredentials;
 use crate::{Context, cluster_state, kubeconfig, token};
 
@@ -86,7 +85,7 @@ impl Credentials for K3s {
                 Token::parse(text.expose()).map_err(|error| invalid_token(&error.to_string()))?;
             check_new(&token).map_err(invalid_token)?;
         }
-        let run = PlaybookRun::new(token::PLAYBOOK, Purpose::Tend).with_token(Secret::default());
+        let run = PlaybookRun::maintenance(token::PLAYBOOK).with_token(Secret::default());
         let summary = run.run(&preconditions_only(context)).await?.summary;
         let unreachable_servers: Vec<&str> = inventory
             .servers()
@@ -107,7 +106,7 @@ impl Credentials for K3s {
 }
 
 async fn run(context: &Context, playbook: &str) -> Result<PlaybookOutcome, Failure> {
-    PlaybookRun::new(playbook, Purpose::Tend).run_to_success(context).await
+    PlaybookRun::maintenance(playbook).run_to_success(context).await
 }
 
 /// Returns a context in which a playbook runs only the tasks that check its preconditions, which

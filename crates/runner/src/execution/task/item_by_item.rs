@@ -4,7 +4,7 @@
 use k3sup_rs_ansible::plan::keywords::{mentions_variable, uses_variable};
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::{Var, Vars};
+use k3sup_rs_ansible::template::{Reference, Var, Vars};
 use k3sup_rs_core::error::Failure;
 
 use super::JobPhase;
@@ -12,6 +12,7 @@ use crate::Run;
 use crate::execution::items::LoopCursor;
 use crate::execution::job::Job;
 use crate::execution::wait::pause;
+use crate::files::module_content::syntax;
 use crate::variables::vars::PlayVars;
 
 impl Run<'_> {
@@ -31,13 +32,23 @@ impl Run<'_> {
             let host = host_indices.first().and_then(|index| self.hosts.get(*index));
             let layer = VarLayer::new;
             let vars = host.map(|host| self.scope(vars).step(host, step, &layer(), layer()));
-            (name == "template" && self.mentions(step, register))
+            (name == "template" && self.template_file_reads(step, register))
                 || vars.is_some_and(|vars| uses(step, &vars, register))
         };
         control.pause.is_some()
             || !control.break_when.is_empty()
             || may_return_facts
             || task.register.as_ref().is_some_and(uses_earlier_result)
+    }
+
+    fn template_file_reads(&self, step: &TaskStep, name: &str) -> bool {
+        let task = &step.task;
+        let src = task.args.get("src").and_then(serde_json::Value::as_str);
+        let found = src.and_then(|src| self.context.library.template_at(src, &task.place).ok());
+        found.is_some_and(|found| {
+            let syntax = syntax(&task.args).unwrap_or_default();
+            Reference::in_template(&found.file.text, syntax).iter().any(|it| it.is_to(&[name]))
+        })
     }
 
     /// Runs the loop of `step` on the hosts at `host_indices`, and returns the finished jobs.
