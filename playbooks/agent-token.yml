@@ -15,7 +15,7 @@
     nodes_to_admit: ["{{ inventory_hostname }}"]
   when:
     - k3sup_bootstrap.via is not none
-    - not k3sup_node.registered or k3sup_token_before.stat.checksum | default('') != (k3sup_cluster.agent_token ~ '\n') | hash('sha256')
+    - not k3sup_node.registered or not k3sup_token_before.stat | k3sup.holds_token(k3sup_cluster.agent_token)
 # After a restore onto new servers, the token names a new CA, which an agent accepts only at startup.
 - name: Stop an agent that is not ready and has another token
   service:
@@ -23,11 +23,11 @@
     state: stopped
   when:
     - not k3sup_node.ready and k3sup_token_before.stat.exists
-    - k3sup_token_before.stat.checksum != (k3sup_cluster.agent_token ~ '\n') | hash('sha256')
+    - not k3sup_token_before.stat | k3sup.holds_token(k3sup_cluster.agent_token)
 # `replace`, `remove` and `--limit` leave the servers at their release, which may not know the derived agent token.
 - name: Write the token file
   copy:
-    content: "{{ k3sup_cluster.token if agent_token is not defined and k3sup_removed_nodes.status | default(0) == 404
+    content: "{{ k3sup_cluster.token if k3sup_removed_nodes | default({}) | k3sup.needs_server_token(agent_token is defined)
       else k3sup_cluster.agent_token }}\n"
     dest: "{{ layout.token_file }}"
     mode: "0600"
@@ -36,7 +36,7 @@
   debug:
     msg: "warning: this agent has held the servers' token, which a copy of its disk may still have; revoke it with `k3sup-rs token rotate`"
   when:
-    - k3sup_token_before.stat.checksum | default('') == (k3sup_cluster.token ~ '\n') | hash('sha256')
+    - k3sup_token_before.stat | k3sup.holds_token(k3sup_cluster.token)
     - k3sup_token_file.changed
 # An agent that was reinstalled after the snapshot has another node password than the restored record.
 - name: Register the agent with the restored cluster

@@ -7,4 +7,4 @@
   tasks:
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"

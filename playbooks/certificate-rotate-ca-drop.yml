@@ -22,7 +22,7 @@
           ["{{ layout.binary }}", certificate, rotate-ca, --stage, drop, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
 
 - name: Stop trusting the old CAs on agents
   hosts: agents
@@ -33,4 +33,4 @@
         argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"

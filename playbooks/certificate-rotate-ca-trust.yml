@@ -8,7 +8,7 @@
   tasks:
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
 
 - name: Trust the new CAs on servers
   hosts: servers
@@ -21,7 +21,7 @@
           ["{{ layout.binary }}", certificate, rotate-ca, --stage, trust, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
 
 - name: Trust the new CAs on agents
   hosts: agents
@@ -32,4 +32,4 @@
         argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"

@@ -12,6 +12,6 @@
     grace_period: "{{ hostvars[leaving_host].drain_grace_period | default(omit) }}"
     ready_timeout: "{{ hostvars[leaving_host].drain_ready_timeout | default(omit) }}"
   when:
-    - inventory_hostname == k3sup_api_servers | default([]) | difference([leaving_host]) | first | default('')
+    - inventory_hostname == k3sup_api_servers | default([]) | k3sup.remaining_server([leaving_host])
     - leaving_host in groups.all and hostvars[leaving_host].k3sup_node.ready and hostvars[leaving_host].k3sup_node.has_kubelet
-    - hostvars[leaving_host].drain | default(true) | bool
+    - k3sup_setting('drain', hostvars[leaving_host]) | bool

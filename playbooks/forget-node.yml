@@ -4,9 +4,9 @@
   member:
     state: forgotten
     node: "{{ leaving_node }}"
-  when: inventory_hostname == (doors | difference([leaving_host]) | first)
+  when: inventory_hostname == doors | k3sup.remaining_server([leaving_host])
 - name: Delete the Kubernetes Node
   kube_object:
     path: "/api/v1/nodes/{{ leaving_node | urlencode }}"
     state: absent
-  when: inventory_hostname == k3sup_api_servers | default([]) | difference([leaving_host]) | first | default('')
+  when: inventory_hostname == k3sup_api_servers | default([]) | k3sup.remaining_server([leaving_host])

@@ -3,17 +3,17 @@
 - name: "Run the {{ hook_name }} hook"
   shell:
     cmd: "{{ hook_command }}"
-    timeout: "{{ hooks.timeout | default(600) }}"
+    timeout: "{{ k3sup_setting('hooks.timeout') }}"
   environment: &hook_environment
     K3SUP_HOST: "{{ inventory_hostname }}"
     K3SUP_NODE: "{{ node_name }}"
     K3SUP_ROLE: "{{ role }}"
-  when: hooks.run_on | default('node') == 'node'
+  when: k3sup_setting('hooks.run_on') == 'node'
 - name: "Run the {{ hook_name }} hook on the control node"
   shell:
     cmd: "{{ hook_command }}"
-    timeout: "{{ hooks.timeout | default(600) }}"
+    timeout: "{{ k3sup_setting('hooks.timeout') }}"
   environment: *hook_environment
   connection: local
   become: false
-  when: hooks.run_on | default('node') == 'control'
+  when: k3sup_setting('hooks.run_on') == 'control'

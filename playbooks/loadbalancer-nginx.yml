@@ -49,7 +49,7 @@
   vars:
     program: nginx
     switches: [httpd_can_network_connect]
-    ports: "{{ loadbalancer_ports | default([6443] if distribution == 'k3s' else [6443, 2379]) }}"
+    ports: "{{ k3sup_setting('loadbalancer_ports') }}"
   when: ansible_selinux.status == 'enabled'
 - name: Take over from HAProxy
   import_tasks: loadbalancer-switch.yml

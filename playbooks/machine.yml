@@ -129,7 +129,7 @@
       when: failed_step is defined
 - name: Reboot the host
   reboot:
-    reboot_timeout: "{{ reboot_timeout | default(900) }}"
+    reboot_timeout: "{{ k3sup_setting('reboot_timeout') }}"
   when: reboots and not ansible_facts.lab_root
 - name: Restart the lab node instead of rebooting
   service:

@@ -25,7 +25,7 @@
     grace_period: "{{ drain_grace_period | default(omit) }}"
     ready_timeout: "{{ drain_ready_timeout | default(omit) }}"
   delegate_to: "{{ k3sup_api_host }}"
-  when: k3sup_node.has_kubelet and maintenance_drains | default(false) and drain | default(true) | bool
+  when: k3sup_node.has_kubelet and maintenance_drains | default(false) and k3sup_setting('drain') | bool
 - name: Record the node's workloads
   kube_maintenance:
     node: "{{ node_name }}"
@@ -34,4 +34,4 @@
   delegate_to: "{{ k3sup_api_host }}"
   when: >-
     k3sup_node.has_kubelet and k3sup_api_servers | length > 0
-    and not (maintenance_drains | default(false) and drain | default(true) | bool)
+    and not (maintenance_drains | default(false) and k3sup_setting('drain') | bool)

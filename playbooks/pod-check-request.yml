@@ -2,7 +2,7 @@
 # after a failed or a killed one checks again.
 
 - name: Request a pod check
-  when: not k3sup_node.ready and pod_check | default(true) | bool and not run.past_fence
+  when: not k3sup_node.ready and k3sup_setting('pod_check') | bool and not run.past_fence
   block:
     - name: Create the data directory
       file:

@@ -14,7 +14,7 @@
   pod_probe:
     nodes: "{{ ansible_play_hosts | map('extract', hostvars, 'pod_check_due') | flatten }}"
     if_stuck: "{{ ansible_play_hosts | map('extract', hostvars, 'pod_check_nodes') | flatten }}"
-    timeout: "{{ pod_check_timeout | default(180) }}"
+    timeout: "{{ k3sup_setting('pod_check_timeout') }}"
   run_once: true
   delegate_to: "{{ workload_servers | first }}"
   register: pod_probes

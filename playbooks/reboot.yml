@@ -35,5 +35,5 @@
         host: "{{ node_ip | first_address }}"
         port: "{{ item }}"
         timeout: 120
-      loop: "{{ loadbalancer_ports | default([6443] if distribution == 'k3s' else [6443, 2379]) }}"
+      loop: "{{ k3sup_setting('loadbalancer_ports') }}"
       when: loadbalancer_bind is not defined and due

@@ -19,7 +19,7 @@
       vars:
         list_server: "{{ inventory_hostname }}"
         nodes_to_refuse: ["{{ leaving_node }}"]
-      when: inventory_hostname == doors | difference([leaving_host]) | first | default('')
+      when: inventory_hostname == doors | k3sup.remaining_server([leaving_host])
     - name: Remove the member
       import_tasks: take-out.yml
 

@@ -23,7 +23,7 @@
         state: restarted
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Wait until the member has caught up
       member:
         state: caught_up
@@ -34,7 +34,7 @@
 
 - name: Restart agents in batches
   hosts: agents
-  serial: "{{ k3sup_rollout.batch | default('25%') }}"
+  serial: "{{ k3sup_agent_batch() }}"
   any_errors_fatal: true
   tasks:
     - name: Prepare the node for the restart
@@ -45,6 +45,6 @@
         state: restarted
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Return the node to service
       import_tasks: maintenance-finish.yml

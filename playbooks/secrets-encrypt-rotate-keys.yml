@@ -8,7 +8,7 @@
   tasks:
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
 
 - name: Add the new key, one server at a time
   hosts: servers
@@ -21,7 +21,7 @@
           ["{{ layout.binary }}", secrets-encrypt, rotate-keys, --stage, add, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
 
 - name: Switch to the new key, one server at a time
   hosts: servers
@@ -34,7 +34,7 @@
           ["{{ layout.binary }}", secrets-encrypt, rotate-keys, --stage, switch, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
 
 - name: Encrypt all Secrets with the current key
   hosts: servers
@@ -57,4 +57,4 @@
           ["{{ layout.binary }}", secrets-encrypt, rotate-keys, --stage, drop, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"

@@ -221,7 +221,7 @@
         enabled: true
     - name: Wait until the server is a ready voter
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
     # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
     # a second cluster.
     - name: Write the rejoin configuration
@@ -238,7 +238,7 @@
         content: ""
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
-      when: k3sup_node.has_kubelet and pod_check | default(true) | bool and not run.past_fence
+      when: k3sup_node.has_kubelet and k3sup_setting('pod_check') | bool and not run.past_fence
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
@@ -252,7 +252,7 @@
     - name: Wait until the node is ready again
       listen: restart the node
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
       when: not started.changed
     - name: Return the node to service
       listen: restart the node
@@ -275,10 +275,10 @@
         mode: "0755"
     - name: Set up HAProxy
       import_tasks: loadbalancer-haproxy.yml
-      when: loadbalancer | default('haproxy') == 'haproxy'
+      when: k3sup_setting('loadbalancer') == 'haproxy'
     - name: Set up nginx
       import_tasks: loadbalancer-nginx.yml
-      when: loadbalancer | default('haproxy') == 'nginx'
+      when: k3sup_setting('loadbalancer') == 'nginx'
     - name: Set up keepalived
       import_tasks: loadbalancer-keepalived.yml
       when: loadbalancer_vip is defined
@@ -289,7 +289,7 @@
         host: "{{ node_ip | first_address }}"
         port: "{{ item }}"
         timeout: 30
-      loop: "{{ loadbalancer_ports | default([6443, 2379]) }}"
+      loop: "{{ k3sup_setting('loadbalancer_ports') }}"
       when: loadbalancer_bind is not defined
   handlers:
     # A failed switch may leave a reload pending for the program that is not in use.
@@ -298,13 +298,13 @@
       service:
         name: haproxy
         state: reloaded
-      when: loadbalancer | default('haproxy') == 'haproxy'
+      when: k3sup_setting('loadbalancer') == 'haproxy'
     - name: Reload nginx
       listen: reload nginx
       service:
         name: nginx
         state: reloaded
-      when: loadbalancer | default('haproxy') == 'nginx'
+      when: k3sup_setting('loadbalancer') == 'nginx'
     - name: Reload keepalived
       listen: reload keepalived
       service:
@@ -383,7 +383,7 @@
         enabled: true
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
   handlers:
     - name: Schedule a pod check after the restart
       listen: restart the node
@@ -391,7 +391,7 @@
         content: ""
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
-      when: k3sup_node.has_kubelet and pod_check | default(true) | bool and not run.past_fence
+      when: k3sup_node.has_kubelet and k3sup_setting('pod_check') | bool and not run.past_fence
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
@@ -405,7 +405,7 @@
     - name: Wait until the node is ready again
       listen: restart the node
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
       when: not started.changed
     - name: Return the node to service
       listen: restart the node
@@ -423,7 +423,7 @@
     - name: Check the nodes
       when:
         - kubernetes_node is defined and not run.past_fence and not ansible_check_mode and workload_servers | length > 0
-        - cni | default('bridge') != 'none' or hostvars[groups.servers | first].manifests is defined
+        - k3sup_setting('cni') != 'none' or hostvars[groups.servers | first].manifests is defined
       block:
         - name: Wait until the nodes are Ready
           kube_nodes:
@@ -433,4 +433,4 @@
           delegate_to: "{{ workload_servers | first }}"
         - name: Check that pods can start
           import_tasks: pod-check.yml
-          when: pod_check | default(true) | bool
+          when: k3sup_setting('pod_check') | bool

@@ -110,10 +110,10 @@
       service:
         name: "{{ layout.service }}"
         state: restarted
-        timeout: "{{ upgrade_timeout | default(kubernetes_node.start_timeout) | default(120) }}"
+        timeout: "{{ k3sup_timeout('upgrade') }}"
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ upgrade_timeout | default(kubernetes_node.start_timeout) | default(120) }}"
+        timeout: "{{ k3sup_timeout('upgrade') }}"
     - name: Wait until the member has caught up
       member:
         state: caught_up
@@ -144,10 +144,10 @@
           service:
             name: "{{ layout.service }}"
             state: restarted
-            timeout: "{{ [upgrade_timeout | default(kubernetes_node.start_timeout) | default(120) | int, 120] | max }}"
+            timeout: "{{ k3sup_timeout('rollback') }}"
         - name: Wait until the rolled-back node is ready
           ready:
-            timeout: "{{ [upgrade_timeout | default(kubernetes_node.start_timeout) | default(120) | int, 120] | max }}"
+            timeout: "{{ k3sup_timeout('rollback') }}"
         - name: Remove the upgrade marker
           file:
             path: "{{ layout.binary }}.upgrading"

@@ -37,7 +37,7 @@
 
 - name: Upgrade agents in batches
   hosts: agents
-  serial: "{{ k3sup_rollout.batch | default('25%') }}"
+  serial: "{{ k3sup_agent_batch() }}"
   any_errors_fatal: true
   tasks:
     - name: Upgrade the node

@@ -11,7 +11,7 @@
         state: started
     - name: Ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Votes, and has caught up
       member:
         state: caught_up
@@ -38,7 +38,7 @@
         state: started
     - name: Ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Back
       tags: [verify_recovered]
       member:

@@ -9,12 +9,12 @@
         state: started
     - name: Ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
 
 - name: All load balancers run
   hosts: loadbalancers
   tasks:
     - name: Start
       service:
-        name: "{{ loadbalancer | default('haproxy') }}"
+        name: "{{ k3sup_setting('loadbalancer') }}"
         state: started

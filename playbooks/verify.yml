@@ -12,7 +12,7 @@
         state: started
     - name: Ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Votes, and has caught up
       member:
         state: caught_up
@@ -25,7 +25,7 @@
   tasks:
     - name: Service runs
       service:
-        name: "{{ loadbalancer | default('haproxy') }}"
+        name: "{{ k3sup_setting('loadbalancer') }}"
         state: started
 
 - name: Each server is stopped
@@ -54,7 +54,7 @@
         state: started
     - name: Ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Back
       tags: [verify_recovered]
       member:
@@ -89,7 +89,7 @@
         state: started
     - name: Ready
       ready:
-        timeout: "{{ kubernetes_node.start_timeout | default(120) }}"
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Back
       tags: [verify_recovered]
       member:
@@ -106,7 +106,7 @@
     - name: Stop the load balancer
       tags: [verify_stop_loadbalancer]
       service:
-        name: "{{ loadbalancer | default('haproxy') }}"
+        name: "{{ k3sup_setting('loadbalancer') }}"
         state: stopped
       when: groups.loadbalancers | length > 1
     - name: Clients go on without it
@@ -116,11 +116,11 @@
     - name: Start
       tags: [verify_start]
       service:
-        name: "{{ loadbalancer | default('haproxy') }}"
+        name: "{{ k3sup_setting('loadbalancer') }}"
         state: started
     - name: Back
       tags: [verify_recovered]
       wait_for:
-        host: "{{ [loadbalancer_bind | default('*')] | reject('in', ['*', '0.0.0.0', '::', '[::]']) | first | default(node_ip) | first_address | trim('[]') }}"
-        port: "{{ (loadbalancer_ports | default([6443, 2379])) | first }}"
+        host: "{{ [k3sup_setting('loadbalancer_bind')] | reject('in', ['*', '0.0.0.0', '::', '[::]']) | first | default(node_ip) | first_address | trim('[]') }}"
+        port: "{{ k3sup_setting('loadbalancer_ports') | first }}"
         timeout: 60

@@ -8,12 +8,10 @@
 - name: Update the bootstrap data in the datastore
   vars:
     passwd_now: "{{ passwd_files.results[0].stat }}"
-    saves_restored_keys: "{{ k3s_after_restore is defined and keys.stat.exists and encrypts_secrets }}"
+    saves_restored_keys: "{{ k3s_after_restore is defined and keys.stat.exists and k3s_config | k3sup.encrypts_secrets(k3s_settings | default({})) }}"
   when:
     - not ansible_check_mode and k3sup_bootstrap.action in ['none', 'start']
-    - >-
-      saves_restored_keys or (not run.past_fence and passwd_before.exists | default(false) and passwd_now.exists
-      and (passwd_now.checksum != passwd_before.checksum or passwd_now.mtime > passwd_before.mtime))
+    - saves_restored_keys or (not run.past_fence and passwd_before is defined and passwd_now | k3sup.is_rewritten_since(passwd_before))
   block:
     # The encryption keys are saved too, so this server must run with the same ones as all others.
     - name: Compare the encryption keys of the servers
@@ -30,7 +28,7 @@
       no_log: true
     - name: Save the bootstrap data
       vars:
-        server_password: "{{ server_token_file.content | b64decode | trim | regex_replace('^K10[0-9a-f]*::server:', '') }}"
+        server_password: "{{ server_token_file.content | b64decode | trim | k3sup.token_secret }}"
       uri:
         url: "https://{{ k3sup_node.supervisor }}/v1-k3s/token"
         method: PUT
@@ -46,7 +44,7 @@
       changed_when: bootstrap_saved.status | default(0) == 200
       failed_when: false
       no_log: true
-      when: "key_comparison is skipped or key_comparison.stdout is search('\"hashmatch\": *true')"
+      when: key_comparison is skipped or key_comparison.stdout | k3sup.encryption_state in ['prepared', 'encrypted']
     - name: Warn that the encryption keys were not saved
       debug:
         msg: >-

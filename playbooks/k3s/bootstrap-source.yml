@@ -19,4 +19,4 @@
       from starting. Nothing was changed. Upgrade to 1.29.15, 1.30.11, 1.31.7, 1.32.3 or later first: k3sup-rs upgrade
   when:
     - groups.servers | length > 1 and not k3s_external
-    - not k3s_version_output.stdout | k3s_since(['1.29.15', '1.30.11', '1.31.7', '1.32.3'])
+    - not k3s_version_output.stdout | k3sup.k3s_supports('keys_from_datastore')

@@ -25,14 +25,12 @@
       when: "'--path' not in k3s_help.stdout | default('')"
     - name: Check the K3s version
       import_tasks: k3s/bootstrap-source.yml
-    # The releases of September 2024 drop the cluster's passwords from the datastore (k3s pkg/server/cert.go,
-    # `defaultBootstrap`).
     - name: Refuse a K3s whose rotation is broken
       fail:
         msg: >-
           {{ inventory_hostname }} has {{ k3s_version_output.stdout.splitlines()[0] }}, whose `certificate rotate-ca`
           keeps servers from starting. Nothing was changed. Upgrade to a later patch release first: k3sup-rs upgrade
-      when: k3s_version_output.stdout is search('version v1[.](28[.]14|29[.]9|30[.]5|31[.][01])[+-]')
+      when: not k3s_version_output.stdout | k3sup.k3s_supports('ca_rotation')
     - name: Wait for a running re-encryption
       import_tasks: k3s/reencryption-wait.yml
 
@@ -55,7 +53,7 @@
     - name: Write the token without a CA hash
       import_tasks: k3s/token-file.yml
       vars:
-        node_token: "{{ (k3sup_cluster.token if role == 'server' else k3sup_cluster.agent_token) | regex_replace('^K10[0-9a-f]{64}::[^:]*:', '') }}"
+        node_token: "{{ (k3sup_cluster.token if role == 'server' else k3sup_cluster.agent_token) | k3sup.token_secret }}"
 
 - name: Update the CAs in the datastore
   hosts: servers

@@ -14,7 +14,7 @@
       service:
         name: "{{ layout.service }}"
         state: started
-        timeout: "{{ k3s_start_timeout | default(300) }}"
+        timeout: "{{ k3sup_timeout('start') }}"
     - name: Wait until the node is ready
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"

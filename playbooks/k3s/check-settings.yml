@@ -4,7 +4,7 @@
 # pkg/configfilearg/defaultparser.go), which would hide a typo.
 
 - name: Check the new settings against K3s
-  when: k3s_new_settings | length > 0 and k3s_check_settings | default(true) | bool
+  when: k3s_new_settings | length > 0 and k3sup_setting('k3s_check_settings') | bool
   block:
     # `--help` omits hidden flags, so a name that it does not list is tried. With `--help` first, K3s never starts.
     - name: Ask K3s which settings it has
@@ -35,7 +35,7 @@
         k3s_lacks: "{{ settings_probe.stdout_lines[1:] }}"
         # With --check, the binary on the host is not the one that would run if the run replaces it.
         k3s_is_replaced: "{{ ansible_check_mode and k3s_source is defined and k3s_source.version | default('', true) not in k3s_probed }}"
-        k3s_skips_them: "{{ role == 'server' and k3s_probed | k3s_since(['1.22.4']) and k3s_lacks | intersect(k3s_unknown_settings) | length == 0 }}"
+        k3s_skips_them: "{{ role == 'server' and k3s_probed | k3sup.k3s_supports('unknown_settings') and k3s_lacks | intersect(k3s_unknown_settings) | length == 0 }}"
       when: settings_probe.stdout_lines | length > 1 and not k3s_is_replaced
       block:
         - name: Warn of settings that K3s ignores

@@ -14,11 +14,8 @@
   when:
     - k3s_config['secrets-encryption'] | default(false) | bool
     - k3sup_bootstrap.action in ['none', 'start'] and not keys.stat.exists
-- name: Decide whether the server encrypts Secrets
-  set_fact:
-    encrypts_secrets: "{{ k3s_config['secrets-encryption'] | default((k3s_settings | default({}))['secrets-encryption'] | default([false]) | last) | bool }}"
 - name: Keep the setting while Secrets are encrypted
-  when: keys.stat.exists and not encrypts_secrets and not run.past_fence
+  when: keys.stat.exists and not k3s_config | k3sup.encrypts_secrets(k3s_settings | default({})) and not run.past_fence
   block:
     # The first provider is the one that encrypts. `k3s secrets-encrypt disable` puts `identity` there.
     - name: Check whether this run would turn the encryption off

@@ -20,7 +20,7 @@
 
 - name: Set up SELinux
   import_tasks: k3s/selinux.yml
-  when: ansible_selinux.status == 'enabled' and ansible_os_family == 'RedHat' and k3s_selinux | default(true) | bool
+  when: ansible_selinux.status == 'enabled' and ansible_os_family == 'RedHat' and k3sup_setting('k3s_selinux') | bool
 - name: Install the binary
   copy:
     src: "{{ k3s_source.binary }}"

@@ -8,7 +8,6 @@
 #
 # `passwd_will_change` says that the caller is about to change a token.
 
-# K3s creates ipsec.psk right after passwd and never changes it, and both keep their times when they reach other servers.
 - name: Look at the password file
   stat:
     path: "{{ item }}"
@@ -26,7 +25,7 @@
     or agent_token is defined
     or k3s_env | default({}) | list | select('match', 'K3S_AGENT_TOKEN') | list | length > 0
     or (passwd_stats[2].exists and not k3s_has_agent_token | default(false))
-    or (passwd_stats[0].exists and passwd_stats[1].exists and passwd_stats[0].mtime > passwd_stats[1].mtime + 2)
+    or passwd_stats[0] | k3sup.is_passwd_modified(ipsec_psk=passwd_stats[1])
   block:
     - name: Extend the systemd service
       when: ansible_facts.service_mgr != 'openrc'

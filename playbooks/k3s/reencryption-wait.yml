@@ -19,13 +19,13 @@
       check_mode: false
       register: reencryption
       until: reencryption.stdout is not search('reencrypt_(active|request)')
-      retries: "{{ (reencrypt_timeout | default(3600) | int) // 2 }}"
+      retries: "{{ (k3sup_setting('reencrypt_timeout') | int) // 2 }}"
       delay: 2
   rescue:
     - name: Report the unfinished re-encryption
       fail:
         msg: >-
-          K3s on {{ inventory_hostname }} is still re-encrypting Secrets after {{ reencrypt_timeout | default(3600) }}
+          K3s on {{ inventory_hostname }} is still re-encrypting Secrets after {{ k3sup_setting('reencrypt_timeout') }}
           s, so no server was restarted. Its log shows the progress or the error. Do not restart it, and keep
           server/cred/encryption-config.json. Run this command again to keep waiting; docs/operations/secrets.md says
           what to do if K3s has given up.

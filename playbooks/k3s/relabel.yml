@@ -9,11 +9,10 @@
   register: k3s_config_file
 - name: Compare the configuration without labels and taints
   vars:
-    registration: '(?m)^node-(label|taint):.*\n([ -].*\n)*'
     now: "{{ k3s_config_file.content | default('') | b64decode }}"
     wanted: "{% include k3s_template %}"
   set_fact:
-    k3s_relabels: "{{ now | regex_replace(registration, '') | trim == (wanted ~ '\n') | regex_replace(registration, '') | trim }}"
+    k3s_relabels: "{{ now | k3sup.differs_only_in_labels(wanted) }}"
 - name: Write the configuration without a restart
   template:
     src: "{{ k3s_template }}"

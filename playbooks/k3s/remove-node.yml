@@ -6,17 +6,17 @@
     - name: Require a remaining server
       fail:
         msg: no server would be left; to delete the cluster, reset all its servers and agents in one run
-      when: groups.servers | difference(ansible_play_hosts_all) | length == 0
+      when: groups.servers | k3sup.remaining_server(ansible_play_hosts_all) is none
     - name: Stop the server before its removal
       import_tasks: k3s/step-back.yml
     - name: Remove the etcd member
       member:
         state: absent
         node: "{{ inventory_hostname }}"
-      delegate_to: "{{ (doors + groups.servers) | reject('in', ansible_play_hosts) | first }}"
+      delegate_to: "{{ (doors + groups.servers) | k3sup.remaining_server(ansible_play_hosts) }}"
       when: role == 'server'
       # A server of a cluster that is down can be reset too.
-      ignore_errors: "{{ doors | difference(ansible_play_hosts) | length == 0 }}"
+      ignore_errors: "{{ doors | k3sup.remaining_server(ansible_play_hosts) is none }}"
     - name: Delete the node
       kube_object:
         path: "/api/v1/nodes/{{ node_name | urlencode }}"
@@ -29,9 +29,9 @@
 - name: Delete the server's node
   vars:
     leaving_node: "{{ node_name }}"
-    remaining_api_servers: "{{ k3sup_api_servers | difference(ansible_play_hosts_all) }}"
-  delegate_to: "{{ remaining_api_servers | first | default(inventory_hostname) }}"
-  when: role == 'server' and not run.ends_cluster and remaining_api_servers | length > 0
+    remaining_api_server: "{{ k3sup_api_servers | k3sup.remaining_server(ansible_play_hosts_all) }}"
+  delegate_to: "{{ remaining_api_server or inventory_hostname }}"
+  when: role == 'server' and not run.ends_cluster and remaining_api_server is truthy
   block:
     - name: Delete the node and its password
       import_tasks: k3s/forget-node.yml

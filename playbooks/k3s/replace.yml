@@ -56,7 +56,7 @@
   hosts: servers
   tasks:
     - name: Delete the node through a remaining server
-      when: inventory_hostname == (doors | difference([leaving_host]) | first)
+      when: inventory_hostname == doors | k3sup.remaining_server([leaving_host])
       block:
         - name: Delete the node and its password
           import_tasks: k3s/forget-node.yml

@@ -14,7 +14,7 @@
 
 - name: Restart agents in batches
   hosts: agents
-  serial: "{{ k3sup_rollout.batch | default('25%') }}"
+  serial: "{{ k3sup_agent_batch() }}"
   any_errors_fatal: true
   tasks:
     - name: Prepare the node for the restart
@@ -23,9 +23,9 @@
       service:
         name: "{{ layout.service }}"
         state: restarted
-        timeout: "{{ k3s_start_timeout | default(300) }}"
+        timeout: "{{ k3sup_timeout('start') }}"
     - name: Wait until the node is ready
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Return the node to service
       import_tasks: maintenance-finish.yml

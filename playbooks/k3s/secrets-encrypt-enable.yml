@@ -30,10 +30,7 @@
   any_errors_fatal: true
   tasks:
     - name: Prepare the datastore
-      # Once a server runs with the setting, the datastore has the configuration.
-      when:
-        - inventory_hostname == encryption_server
-        - encryption_nodes | selectattr('status.enable', 'defined') | list | length == 0
+      when: inventory_hostname == encryption_server and encryption_nodes | k3sup.encryption_setup != 'keep'
       block:
         - name: Refuse to replace existing keys
           fail:
@@ -41,7 +38,7 @@
               {{ encryption_nodes | selectattr('has_keys') | map(attribute='name') | join(', ') }} has encryption keys,
               but no API server runs with `secrets-encryption`. Enabling it again would replace keys that Secrets may be
               encrypted with. Nothing was changed. To use these keys again: k3sup-rs up
-          when: encryption_nodes | selectattr('has_keys') | list | length > 0
+          when: encryption_nodes | k3sup.encryption_setup == 'refuse'
         # K3s saves the configuration to the datastore only when it creates this file, and an interrupted run may not
         # have got that far.
         - name: Remove the keyless configuration of an interrupted run
@@ -98,18 +95,16 @@
   tasks:
     - name: Read the encryption status after the restarts
       import_tasks: k3s/secrets-encrypt-status.yml
-    # `encryption` is K3s's own status, and its `hashmatch` says that all servers report the same configuration.
-    # `encryption_in_sync` is our additional check, from k3s/secrets-encrypt-status.yml.
     - name: Require the same configuration everywhere
       fail:
         msg: >-
           the servers have different encryption configurations, so no key was generated and no Secret was encrypted.
           Compare server/cred/encryption-config.json on the servers, and check that each runs with `secrets-encryption`.
       run_once: true
-      when: not ansible_check_mode and not encryption.enable | default(false) and not (encryption_in_sync and encryption.hashmatch | default(false))
+      when: not ansible_check_mode and encryption | k3sup.encryption_state(encryption_in_sync) == 'diverged'
     - name: Schedule the restarts
       set_fact:
-        encryption_restarts: "{{ not (encryption.enable | default(false) and encryption.hashmatch | default(false) and encryption_in_sync) }}"
+        encryption_restarts: "{{ encryption | k3sup.encryption_state(encryption_in_sync) != 'encrypted' }}"
     - name: Generate the first key
       import_tasks: k3s/secrets-encrypt-rotate.yml
       when: not encryption.enable | default(false)

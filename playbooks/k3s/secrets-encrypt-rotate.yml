@@ -4,7 +4,7 @@
 
 - name: Decide whether a new key is needed
   set_fact:
-    encryption_rotates: "{{ encryption_in_sync and encryption.hashmatch | default(false) }}"
+    encryption_rotates: "{{ encryption | k3sup.encryption_state(encryption_in_sync) in ['prepared', 'encrypted'] }}"
     encryption_previous_key: "{{ encryption.activekey | default('') }}"
 - name: Resume the earlier rotation
   debug:

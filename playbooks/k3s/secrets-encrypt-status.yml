@@ -61,7 +61,6 @@
           modified: "{{ key_file.stat.mtime | default(0) }}"
           has_keys: "{{ key_search.rc == 0 }}"
 
-# K3s records the key file's hash when a stage is complete (pkg/secretsencrypt/config.go).
 - name: Check that the last key rotation was completed
   command:
     argv: [grep, -qs, "{{ encryption_node.checksum }}", "{{ layout.data_dir }}/server/cred/encryption-state.json"]
@@ -77,9 +76,7 @@
       so some Secrets may need the old key and some the new one. Another rotation could discard a key that is in use, so
       none was started and no further server was restarted. Keep server/cred/encryption-config.json, and complete the
       rotation as docs/operations/secrets.md describes.
-  when:
-    - encryption_node.status.enable | default(false)
-    - recorded_hash.rc != 0 or encryption_node.status.stage not in ['start', 'reencrypt_finished']
+  when: encryption_node.status | k3sup.is_rotation_abandoned(recorded_hash.rc | default(1) == 0)
 
 - name: Collect the encryption of all servers
   set_fact:
@@ -90,14 +87,12 @@
       K3s manages encryption keys only on a server that runs both the API server and a kubelet, and the cluster has
       none.
   run_once: true
-  when: encryption_nodes | selectattr('answers') | list | length == 0
+  when: encryption_nodes | k3sup.key_server is none
 - name: Choose the server that manages encryption
-  vars:
-    candidates: "{{ encryption_nodes | selectattr('answers') | list }}"
   set_fact:
-    encryption_server: "{{ (candidates | selectattr('modified', 'equalto', candidates | map(attribute='modified') | max) | first).name }}"
+    encryption_server: "{{ encryption_nodes | k3sup.key_server }}"
   when: encryption_server is not defined
 - name: Record the cluster's encryption
   set_fact:
     encryption: "{{ (encryption_nodes | selectattr('name', 'equalto', encryption_server) | first).status }}"
-    encryption_in_sync: "{{ encryption_nodes | map(attribute='checksum') | unique | list | length == 1 }}"
+    encryption_in_sync: "{{ encryption_nodes | k3sup.keys_in_sync }}"

@@ -19,18 +19,15 @@
         content: |
           [rancher-k3s-common-stable]
           name=Rancher K3s Common (stable)
-          baseurl={{ k3s_selinux_url | default('https://rpm.rancher.io/k3s/stable/common/centos/' ~ release ~ '/noarch') | single_line('k3s_selinux_url') }}
+          baseurl={{ k3s_selinux_url | default('https://rpm.rancher.io/k3s/stable/common/centos/' ~ el_release ~ '/noarch') | single_line('k3s_selinux_url') }}
           enabled=1
           gpgcheck=1
           repo_gpgcheck=0
-          gpgkey={{ k3s_selinux_key | default('https://rpm.rancher.io/public.key') | single_line('k3s_selinux_key') }}
+          gpgkey={{ k3sup_setting('k3s_selinux_key') | single_line('k3s_selinux_key') }}
         dest: /etc/yum.repos.d/rancher-k3s-common.repo
         mode: "0644"
       vars:
-        # Fedora and Amazon Linux have higher version numbers and use the EL 8 package. Other versions than 7 and 8 use
-        # the newest package.
-        major: "{{ ansible_distribution_major_version | int }}"
-        release: "{{ 7 if major | int == 7 else 8 if major | int == 8 or major | int > 36 else 9 }}"
+        el_release: "{{ ansible_distribution_major_version | int | k3sup.selinux_release }}"
     - name: Install the SELinux policy
       package:
         name: [container-selinux, k3s-selinux]

@@ -31,7 +31,7 @@
   tasks:
     - name: Replace the wrong token
       copy:
-        content: "{{ (k3sup_cluster.token if role == 'server' else k3sup_cluster.agent_token) | regex_replace('^K10[0-9a-f]{64}::[^:]*:', '') }}\n"
+        content: "{{ (k3sup_cluster.token if role == 'server' else k3sup_cluster.agent_token) | k3sup.token_secret }}\n"
         dest: "{{ layout.token_file }}"
         mode: "0600"
       when: layout.token_file in (k3sup_stale_token_files | default({})).get(inventory_hostname, []) and not run.past_fence
@@ -75,7 +75,7 @@
       service:
         name: "{{ layout.service }}"
         state: started
-        timeout: "{{ k3s_start_timeout | default(900) }}"
+        timeout: "{{ k3sup_timeout('start_cluster') }}"
       when: k3sup_bootstrap.action == 'start'
   handlers:
     - name: Skip the redundant restart
@@ -101,7 +101,7 @@
             msg: >-
               {{ k3s_said.stdout.splitlines()[0] }} cannot copy SQLite to etcd: with `cluster-init` it creates an empty
               cluster instead. Nothing was changed. Upgrade this server to K3s 1.22 or later first.
-          when: k3s_said.stdout is search('version v1[.](1?[0-9]|2[01])[.]')
+          when: not k3s_said.stdout | k3sup.k3s_supports('sqlite_migration')
         - name: Stop the service
           service:
             name: "{{ layout.service }}"
@@ -137,7 +137,7 @@
               service:
                 name: "{{ layout.service }}"
                 state: started
-                timeout: "{{ k3s_start_timeout | default(900) }}"
+                timeout: "{{ k3sup_timeout('start_cluster') }}"
             - name: Report the failed migration
               fail:
                 msg: >-
@@ -147,10 +147,10 @@
           service:
             name: "{{ layout.service }}"
             state: started
-            timeout: "{{ k3s_start_timeout | default(900) }}"
+            timeout: "{{ k3sup_timeout('start_cluster') }}"
         - name: Wait until the server is a ready voter
           ready:
-            timeout: 300
+            timeout: "{{ k3sup_timeout('ready') }}"
 
 - name: Set up the servers, one at a time
   hosts: servers
@@ -232,7 +232,7 @@
         name: "{{ layout.service }}"
         state: started
         enabled: true
-        timeout: "{{ k3s_start_timeout | default(300) }}"
+        timeout: "{{ k3sup_timeout('start') }}"
     # The manifests may hold the CNI plugin, without which no node becomes Ready.
     - name: Start the manifests
       kube_manifests:
@@ -240,7 +240,7 @@
       when: k3sup_node.has_api and not k3sup_node.ready and not run.past_fence and not ansible_check_mode
     - name: Wait until the server is a ready voter
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"
     # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
     # a second cluster.
     - name: Write the rejoin configuration
@@ -271,7 +271,7 @@
       failed_when: false
       register: reencryption
       until: reencryption.stdout | default('') is not search('reencrypt_(active|request)')
-      retries: "{{ (reencrypt_timeout | default(3600) | int) // 2 }}"
+      retries: "{{ (k3sup_setting('reencrypt_timeout') | int) // 2 }}"
       delay: 2
       when: k3sup_bootstrap.action == 'none' and not ansible_check_mode
     - name: Schedule a pod check after the restart
@@ -280,7 +280,7 @@
         content: ""
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
-      when: k3sup_node.ready and pod_check | default(true) | bool and not run.past_fence
+      when: k3sup_node.ready and k3sup_setting('pod_check') | bool and not run.past_fence
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
@@ -290,11 +290,11 @@
       service:
         name: "{{ layout.service }}"
         state: restarted
-        timeout: "{{ k3s_start_timeout | default(300) }}"
+        timeout: "{{ k3sup_timeout('start') }}"
     - name: Wait until the node is ready again
       listen: restart the node
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"
       when: k3sup_node.ready
     - name: Return the node to service
       listen: restart the node
@@ -326,10 +326,10 @@
         mode: "0755"
     - name: Set up HAProxy
       import_tasks: loadbalancer-haproxy.yml
-      when: loadbalancer | default('haproxy') == 'haproxy'
+      when: k3sup_setting('loadbalancer') == 'haproxy'
     - name: Set up nginx
       import_tasks: loadbalancer-nginx.yml
-      when: loadbalancer | default('haproxy') == 'nginx'
+      when: k3sup_setting('loadbalancer') == 'nginx'
     - name: Set up keepalived
       import_tasks: loadbalancer-keepalived.yml
       when: loadbalancer_vip is defined
@@ -340,7 +340,7 @@
         host: "{{ node_ip | first_address }}"
         port: "{{ item }}"
         timeout: 30
-      loop: "{{ loadbalancer_ports | default([6443]) }}"
+      loop: "{{ k3sup_setting('loadbalancer_ports') }}"
       when: loadbalancer_bind is not defined
   handlers:
     # A failed switch may leave a reload pending for the program that is not in use.
@@ -349,13 +349,13 @@
       service:
         name: haproxy
         state: reloaded
-      when: loadbalancer | default('haproxy') == 'haproxy'
+      when: k3sup_setting('loadbalancer') == 'haproxy'
     - name: Reload nginx
       listen: reload nginx
       service:
         name: nginx
         state: reloaded
-      when: loadbalancer | default('haproxy') == 'nginx'
+      when: k3sup_setting('loadbalancer') == 'nginx'
     - name: Reload keepalived
       listen: reload keepalived
       service:
@@ -387,8 +387,7 @@
           vars:
             node_token: "{{ k3sup_cluster.agent_token }}"
             have_agent_token: "{{ groups.servers | map('extract', hostvars) | selectattr('k3s_kept', 'defined') | map(attribute='k3s_has_agent_token', default=false) | list }}"
-            servers_share_token: "{{ have_agent_token | length > 0 and true not in have_agent_token }}"
-          when: agent_token is defined or (token_setting.stat.exists and servers_share_token)
+          when: agent_token is defined or (token_setting.stat.exists and have_agent_token | k3sup.agents_share_token)
         - name: Apply the settings that differ
           import_tasks: k3s/kept.yml
     - name: Configure the agent
@@ -423,7 +422,7 @@
             src: k3s/register.yaml.j2
             dest: "{{ layout.config_file }}.d/bootstrap.yaml"
             mode: "0600"
-          when: not k3sup_node.ready or api_endpoint is defined or join_through_loadbalancer | default(false) | bool
+          when: not k3sup_node.ready or api_endpoint is defined or k3sup_setting('join_through_loadbalancer') | bool
           notify: restart the node
     - name: Update the agent after a restore
       import_tasks: k3s/restore-agent.yml
@@ -440,10 +439,10 @@
         name: "{{ layout.service }}"
         state: started
         enabled: true
-        timeout: "{{ k3s_start_timeout | default(180) }}"
+        timeout: "{{ k3sup_timeout('join_agent') }}"
     - name: Wait until the node is ready
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"
   handlers:
     - name: Schedule a pod check after the restart
       listen: restart the node
@@ -451,7 +450,7 @@
         content: ""
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
-      when: k3sup_node.ready and pod_check | default(true) | bool and not run.past_fence
+      when: k3sup_node.ready and k3sup_setting('pod_check') | bool and not run.past_fence
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
@@ -461,11 +460,11 @@
       service:
         name: "{{ layout.service }}"
         state: restarted
-        timeout: "{{ k3s_start_timeout | default(180) }}"
+        timeout: "{{ k3sup_timeout('join_agent') }}"
     - name: Wait until the node is ready again
       listen: restart the node
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"
       when: k3sup_node.ready
     - name: Return the node to service
       listen: restart the node
@@ -482,4 +481,4 @@
     # A restore runs this playbook on a few hosts at a time, and must finish even if pods cannot start.
     - name: Check that pods can start
       import_tasks: pod-check.yml
-      when: pod_check | default(true) | bool and not run.past_fence and not ansible_check_mode and workload_servers | length > 0
+      when: k3sup_setting('pod_check') | bool and not run.past_fence and not ansible_check_mode and workload_servers | length > 0

@@ -7,15 +7,15 @@
     path: "{{ layout.data_dir }}/server/manifests"
     state: directory
     mode: "0700"
-  when: ((snapshot | default({})).monitor | default(false)) is truthy
+  when: k3sup_setting('snapshot.monitor') is truthy
 - name: Write the snapshot monitor manifest
   template:
     src: k3s/snapshot-monitor.yaml.j2
     dest: "{{ layout.data_dir }}/server/manifests/k3sup-snapshot-monitor.yaml"
     mode: "0600"
-  when: ((snapshot | default({})).monitor | default(false)) is truthy
+  when: k3sup_setting('snapshot.monitor') is truthy
 - name: Remove the snapshot monitor
-  when: ((snapshot | default({})).monitor | default(false)) is falsy
+  when: k3sup_setting('snapshot.monitor') is falsy
   block:
     - name: Look for the monitor manifest
       stat:

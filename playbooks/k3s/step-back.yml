@@ -4,8 +4,8 @@
 
 - name: Stop the server before its removal
   vars:
-    stores: "{{ servers | selectattr('store') | map(attribute='name') | list }}"
-  when: inventory_hostname in stores | intersect(doors)
+    voters: "{{ servers | selectattr('store') | map(attribute='name') | list }}"
+  when: inventory_hostname in voters | intersect(doors)
   block:
     - name: Transfer leadership
       member:
@@ -16,4 +16,4 @@
         name: "{{ layout.service }}"
         state: stopped
         enabled: false
-      when: stores | intersect(doors) | difference(ansible_play_hosts) | length * 2 > stores | length
+      when: voters | k3sup.has_quorum_without(ansible_play_hosts, ready=doors)

@@ -78,7 +78,7 @@
           service:
             name: "{{ layout.service }}"
             state: restarted
-            timeout: "{{ k3s_start_timeout | default(300) }}"
+            timeout: "{{ k3sup_timeout('start') }}"
         - name: Wait until the node is ready
           ready:
-            timeout: 300
+            timeout: "{{ k3sup_timeout('ready') }}"

@@ -104,10 +104,10 @@
       service:
         name: "{{ layout.service }}"
         state: restarted
-        timeout: "{{ k3s_start_timeout | default(300) }}"
+        timeout: "{{ k3sup_timeout('upgrade') }}"
     - name: Wait until the node is ready
       ready:
-        timeout: "{{ k3s_start_timeout | default(300) }}"
+        timeout: "{{ k3sup_timeout('upgrade') }}"
     - name: Wait until the member has caught up
       member:
         state: caught_up
@@ -153,10 +153,10 @@
           service:
             name: "{{ layout.service }}"
             state: restarted
-            timeout: "{{ [k3s_start_timeout | default(300) | int, 300] | max }}"
+            timeout: "{{ k3sup_timeout('rollback') }}"
         - name: Wait until the rolled-back node is ready
           ready:
-            timeout: "{{ [k3s_start_timeout | default(300) | int, 300] | max }}"
+            timeout: "{{ k3sup_timeout('rollback') }}"
         - name: Remove the upgrade marker
           file:
             path: "{{ layout.binary }}.upgrading"

@@ -10,10 +10,10 @@
       service:
         name: "{{ layout.service }}"
         state: started
-        timeout: "{{ k3s_start_timeout | default(900) }}"
+        timeout: "{{ k3sup_timeout('start_cluster') }}"
     - name: Ready
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Votes, and has caught up
       member:
         state: caught_up
@@ -39,10 +39,10 @@
       service:
         name: "{{ layout.service }}"
         state: started
-        timeout: "{{ k3s_start_timeout | default(900) }}"
+        timeout: "{{ k3sup_timeout('start_cluster') }}"
     - name: Ready
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Back
       tags: [verify_recovered]
       member:

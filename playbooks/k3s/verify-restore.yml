@@ -8,15 +8,15 @@
       service:
         name: "{{ layout.service }}"
         state: started
-        timeout: "{{ k3s_start_timeout | default(900) }}"
+        timeout: "{{ k3sup_timeout('start_cluster') }}"
     - name: Ready
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"
 
 - name: All load balancers run
   hosts: loadbalancers
   tasks:
     - name: Start
       service:
-        name: "{{ loadbalancer | default('haproxy') }}"
+        name: "{{ k3sup_setting('loadbalancer') }}"
         state: started

@@ -10,10 +10,10 @@
       service:
         name: "{{ layout.service }}"
         state: started
-        timeout: "{{ k3s_start_timeout | default(900) }}"
+        timeout: "{{ k3sup_timeout('start_cluster') }}"
     - name: Ready
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Votes, and has caught up
       member:
         state: caught_up
@@ -26,7 +26,7 @@
   tasks:
     - name: Service runs
       service:
-        name: "{{ loadbalancer | default('haproxy') }}"
+        name: "{{ k3sup_setting('loadbalancer') }}"
         state: started
 
 - name: Each server is stopped
@@ -53,10 +53,10 @@
       service:
         name: "{{ layout.service }}"
         state: started
-        timeout: "{{ k3s_start_timeout | default(300) }}"
+        timeout: "{{ k3sup_timeout('start') }}"
     - name: Ready
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Back
       tags: [verify_recovered]
       member:
@@ -89,10 +89,10 @@
       service:
         name: "{{ layout.service }}"
         state: started
-        timeout: "{{ k3s_start_timeout | default(300) }}"
+        timeout: "{{ k3sup_timeout('start') }}"
     - name: Ready
       ready:
-        timeout: 300
+        timeout: "{{ k3sup_timeout('ready') }}"
     - name: Back
       tags: [verify_recovered]
       member:
@@ -109,7 +109,7 @@
     - name: Stop the load balancer
       tags: [verify_stop_loadbalancer]
       service:
-        name: "{{ loadbalancer | default('haproxy') }}"
+        name: "{{ k3sup_setting('loadbalancer') }}"
         state: stopped
       when: groups.loadbalancers | length > 1
     - name: Clients go on without it
@@ -119,11 +119,11 @@
     - name: Start
       tags: [verify_start]
       service:
-        name: "{{ loadbalancer | default('haproxy') }}"
+        name: "{{ k3sup_setting('loadbalancer') }}"
         state: started
     - name: Back
       tags: [verify_recovered]
       wait_for:
-        host: "{{ [loadbalancer_bind | default('*')] | reject('in', ['*', '0.0.0.0', '::', '[::]']) | first | default(node_ip) | first_address | trim('[]') }}"
-        port: "{{ (loadbalancer_ports | default([6443, 2379])) | first }}"
+        host: "{{ [k3sup_setting('loadbalancer_bind')] | reject('in', ['*', '0.0.0.0', '::', '[::]']) | first | default(node_ip) | first_address | trim('[]') }}"
+        port: "{{ k3sup_setting('loadbalancer_ports') | first }}"
         timeout: 60

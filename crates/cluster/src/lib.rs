@@ -6,6 +6,8 @@
 pub mod bootstrap;
 pub mod checks;
 mod compat;
+#[doc(hidden)]
+pub mod decisions;
 pub mod drill;
 pub mod fence;
 pub mod k3s;

@@ -3,15 +3,18 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::yaml;
+use regex::Regex;
 use serde_json::Value as Json;
 
 use super::catalog;
 use super::references::{direct_references, is_known_later};
+use crate::template::{Engine, Var, Vars};
 
-/// The variables that the program itself sets for its playbooks and templates.
+/// The variables and functions that the program provides to its playbooks and templates.
 const INTERNAL: &str = "k3sup_api_host k3sup_api_servers k3sup_files kubernetes_node kubernetes_source \
-    k3sup_rollout k3sup_stale_token_files k3s_install_on \
+    k3sup_agent_batch k3sup_setting k3sup_timeout k3sup_rollout k3sup_stale_token_files k3s_install_on \
     doors first groups inventory_hostname item k3s_after_restore \
     k3s_ca_path k3s_command k3s_config k3s_datastore k3s_environment k3s_external \
     k3s_has_agent_token k3s_kept k3s_new_settings k3s_server_url k3s_settings \
@@ -62,14 +65,49 @@ fn files(path: &Path) -> Vec<PathBuf> {
     }
 }
 
+fn texts(folder: &str, extension: &str) -> Vec<String> {
+    let paths = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(folder));
+    let paths = paths.iter().filter(|path| path.extension().is_some_and(|it| it == extension));
+    paths.map(|path| std::fs::read_to_string(path).unwrap()).collect()
+}
+
+/// Returns the first group of each match of `pattern` in the playbooks and templates.
+fn matches(pattern: &str) -> Vec<String> {
+    let text = [texts("playbooks", "yml"), texts("templates", "j2")].concat().concat();
+    let pattern = Regex::new(pattern).unwrap();
+    let found: Vec<_> = pattern.captures_iter(&text).map(|it| it[1].to_owned()).collect();
+    assert!(!found.is_empty(), "{pattern}");
+    found
+}
+
+#[test]
+fn no_default_of_a_cluster_variable_is_written_twice() {
+    let mut seen = BTreeSet::new();
+    // An empty value, `omit` or another variable is not a default of its own.
+    for path in matches(r"([a-z][\w.]*) *\| *d(?:efault)?\((?:\d|true|false|'[^']|\[[^\]])") {
+        assert!(!path.ends_with("_timeout"), "use k3sup_timeout or k3sup_setting for {path}");
+        let default = catalog::default_value(&path, Distribution::K3s);
+        assert!(default.is_none(), "use k3sup_setting('{path}')");
+        if catalog::find(path.split('.').next().unwrap()).is_some() {
+            assert!(seen.insert(path.clone()), "move the default of {path} to the catalog");
+        }
+    }
+}
+
+#[test]
+fn every_setting_and_timeout_that_built_in_files_read_has_a_default() {
+    let calls = BTreeSet::from_iter(matches(r"(k3sup_(?:setting|timeout)\('[^']*')"));
+    for distribution in ["builtin", "k3s"] {
+        let mut vars = Vars::new();
+        vars.set("distribution", Var::Plain(distribution.into()));
+        for call in &calls {
+            assert_eq!(Engine::new().condition(&format!("{call}) is not none"), &vars), Ok(true));
+        }
+    }
+}
+
 #[test]
 fn every_variable_that_built_in_files_read_is_described_or_internal() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let texts = |folder: &str, extension: &'static str| {
-        let paths = files(&root.join(folder)).into_iter();
-        let paths = paths.filter(move |path| path.extension().is_some_and(|it| it == extension));
-        paths.map(|path| std::fs::read_to_string(path).unwrap())
-    };
     let mut names = Names::default();
     for text in texts("templates", "j2") {
         names.add_template(&text);
@@ -77,7 +115,7 @@ fn every_variable_that_built_in_files_read_is_described_or_internal() {
     for text in texts("playbooks", "yml") {
         names.add_playbook("", &yaml::parse("playbook", &text).unwrap().root().to_json());
     }
-    assert!(names.read.contains("api_endpoint") && names.read.contains("pod_check"));
+    assert!(names.read.contains("api_endpoint") && names.read.contains("drain_timeout"));
     let is_known = |name: &str| {
         catalog::find(name).is_some()
             || is_known_later(name)

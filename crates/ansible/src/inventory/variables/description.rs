@@ -1,5 +1,7 @@
 //! The types that describe a cluster variable.
 
+use std::fmt;
+
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use serde_json::Value as Json;
 
@@ -58,6 +60,40 @@ pub(super) enum Strictness {
     Identity,
 }
 
+/// The behaviour if a variable is not set. A value is plain text, or JSON for the other forms.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum VariableDefault {
+    /// A description in Markdown.
+    Behaviour(&'static str),
+    Value(&'static str),
+    PerDistribution {
+        built_in: &'static str,
+        k3s: &'static str,
+    },
+}
+
+impl VariableDefault {
+    pub(super) fn value(self, distribution: Distribution) -> Option<&'static str> {
+        match (self, distribution) {
+            (Self::Behaviour(_), _) => None,
+            (Self::Value(value), _)
+            | (Self::PerDistribution { built_in: value, .. }, Distribution::Embedded)
+            | (Self::PerDistribution { k3s: value, .. }, Distribution::K3s) => Some(value),
+        }
+    }
+}
+
+impl fmt::Display for VariableDefault {
+    /// Formats the default as Markdown.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Behaviour(text) => f.write_str(text),
+            Self::Value(value) => write!(f, "`{value}`"),
+            Self::PerDistribution { built_in, k3s } => write!(f, "`{built_in}`; K3s: `{k3s}`"),
+        }
+    }
+}
+
 /// A cluster variable, or a key in one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Variable {
@@ -65,8 +101,7 @@ pub(super) struct Variable {
     pub(super) form: Form,
     /// One line of Markdown, without a final period.
     pub(super) help: &'static str,
-    /// The behaviour if the variable is not set, as Markdown.
-    pub(super) default: Option<&'static str>,
+    pub(super) default: Option<VariableDefault>,
     /// A value in YAML. `init` writes the variables that have one as comments.
     pub(super) example: Option<&'static str>,
     /// The only distribution on which the variable has an effect.
@@ -104,7 +139,16 @@ pub(super) const fn variable(name: &'static str, form: Form, help: &'static str)
 
 impl Variable {
     pub(super) const fn default(self, default: &'static str) -> Self {
-        Self { default: Some(default), ..self }
+        Self { default: Some(VariableDefault::Behaviour(default)), ..self }
+    }
+
+    /// Sets the value that playbooks get from `k3sup_setting` if the variable is not set.
+    pub(super) const fn default_value(self, value: &'static str) -> Self {
+        Self { default: Some(VariableDefault::Value(value)), ..self }
+    }
+
+    pub(super) const fn default_values(self, built_in: &'static str, k3s: &'static str) -> Self {
+        Self { default: Some(VariableDefault::PerDistribution { built_in, k3s }), ..self }
     }
 
     pub(super) const fn example(self, example: &'static str) -> Self {

@@ -26,6 +26,7 @@ mod stages;
 mod syntax;
 mod usage;
 
+pub(crate) use catalog::default_value;
 pub(super) use definitions::Definitions;
 pub use host::validation_problem;
 pub(crate) use labels::is_reserved_label;

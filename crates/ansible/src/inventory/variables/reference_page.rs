@@ -58,7 +58,7 @@ fn add_rows(lines: &mut Vec<String>, prefix: &str, variable: &Variable) {
         if variable.strictness == Strictness::Warning { " †" } else { "" },
         variable.help,
         describe(variable.form),
-        variable.default.unwrap_or("None"),
+        variable.default.map_or_else(|| "None".to_owned(), |default| default.to_string()),
         scope(variable),
     ));
     let form = if let Form::List(item) = variable.form { *item } else { variable.form };

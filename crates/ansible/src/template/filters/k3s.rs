@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_cluster::decisions::versions::has_change;
 use k3sup_rs_cluster::k3s::installed;
 use k3sup_rs_cluster::rolling::skew::{Version, store_refusal};
 use k3sup_rs_core::version::k3s_binary_version;
@@ -116,16 +117,8 @@ fn has_change_from(output: &str, releases: &[String]) -> Result<bool, Error> {
     let first_versions = first_versions.ok_or_else(|| {
         invalid("a release passed to `k3s_since` is not a version such as 1.30.11")
     })?;
-    let Some(text) = k3s_binary_version(output.as_bytes()) else { return Ok(true) };
-    let Some(version) = Version::parse(&text) else { return Ok(true) };
-    let is_same_minor = |release: &str| {
-        let minor = |text: &str| text.split('.').nth(1).map(str::to_owned);
-        minor(release) == minor(&text)
-    };
-    Ok(match releases.iter().zip(&first_versions).find(|(release, _)| is_same_minor(release)) {
-        Some((_, first)) => version >= *first,
-        None => first_versions.iter().all(|first| version > *first),
-    })
+    let version = k3s_binary_version(output.as_bytes()).and_then(|text| Version::parse(&text));
+    Ok(version.is_none_or(|version| has_change(version, &first_versions)))
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@ mod addresses;
 mod args;
 mod cron;
 mod cycler;
+mod decisions;
+mod defaults;
 mod encode;
 mod hashes;
 mod jinja_tests;
@@ -56,6 +58,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
     addresses::register(env);
     random::register(env);
     cron::register(env);
+    decisions::register(env);
+    defaults::register(env);
     encode::register(env);
     hashes::register(env);
     k3s::register(env);
