@@ -2,13 +2,7 @@
 # server generates them, and the others fetch them from a server that has them. A server refuses a stage until all other
 # servers have completed the previous one.
 
-- name: Check the servers
-  hosts: servers
-  any_errors_fatal: true
-  tasks:
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+- import_playbook: plays/check-servers.yml
 
 - name: Trust the new CAs on servers
   hosts: servers

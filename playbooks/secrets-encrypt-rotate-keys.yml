@@ -2,13 +2,7 @@
 # server restarts its Kubernetes programs. A server refuses a stage until all have completed the previous one, and keeps the
 # old key while any stored object needs it.
 
-- name: Check the servers
-  hosts: servers
-  any_errors_fatal: true
-  tasks:
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+- import_playbook: plays/check-servers.yml
 
 - name: Add the new key, one server at a time
   hosts: servers

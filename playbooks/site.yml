@@ -231,7 +231,7 @@
         mode: "0600"
       vars:
         enter: false
-  handlers:
+  handlers: &restart_handlers
     - name: Schedule a pod check after the restart
       listen: restart the node
       copy:
@@ -259,57 +259,7 @@
       include_tasks: maintenance-finish.yml
       when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
 
-# docs/guide/loadbalancers.md lists the variables.
-- name: Set up the load balancers, one at a time
-  hosts: loadbalancers
-  serial: 1
-  vars:
-    # This is the root directory of a lab host, and empty on other hosts.
-    root: "{{ ansible_facts.lab_root | default('', true) }}"
-    marks: "{{ root }}/var/lib/k3sup-rs"
-  tasks:
-    - name: Create the marker directory
-      file:
-        path: "{{ marks }}"
-        state: directory
-        mode: "0755"
-    - name: Set up HAProxy
-      import_tasks: loadbalancer-haproxy.yml
-      when: k3sup_setting('loadbalancer') == 'haproxy'
-    - name: Set up nginx
-      import_tasks: loadbalancer-nginx.yml
-      when: k3sup_setting('loadbalancer') == 'nginx'
-    - name: Set up keepalived
-      import_tasks: loadbalancer-keepalived.yml
-      when: loadbalancer_vip is defined
-    - name: Reload the changed services
-      meta: flush_handlers
-    - name: Wait for the load balancer ports
-      wait_for:
-        host: "{{ node_ip | first_address }}"
-        port: "{{ item }}"
-        timeout: 30
-      loop: "{{ k3sup_setting('loadbalancer_ports') }}"
-      when: loadbalancer_bind is not defined
-  handlers:
-    # A failed switch may leave a reload pending for the program that is not in use.
-    - name: Reload HAProxy
-      listen: reload HAProxy
-      service:
-        name: haproxy
-        state: reloaded
-      when: k3sup_setting('loadbalancer') == 'haproxy'
-    - name: Reload nginx
-      listen: reload nginx
-      service:
-        name: nginx
-        state: reloaded
-      when: k3sup_setting('loadbalancer') == 'nginx'
-    - name: Reload keepalived
-      listen: reload keepalived
-      service:
-        name: keepalived
-        state: reloaded
+- import_playbook: plays/loadbalancers.yml
 
 - name: Set up the agents
   hosts: agents
@@ -384,33 +334,7 @@
     - name: Wait until the node is ready
       ready:
         timeout: "{{ k3sup_timeout('ready') }}"
-  handlers:
-    - name: Schedule a pod check after the restart
-      listen: restart the node
-      copy:
-        content: ""
-        dest: "{{ layout.data_dir }}/k3sup-pod-check"
-        mode: "0600"
-      when: k3sup_node.has_kubelet and k3sup_setting('pod_check') | bool and not run.past_fence
-    - name: Prepare the node for the restart
-      listen: restart the node
-      include_tasks: maintenance-start.yml
-      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
-    - name: Restart
-      listen: restart the node
-      service:
-        name: "{{ layout.service }}"
-        state: restarted
-      when: not started.changed
-    - name: Wait until the node is ready again
-      listen: restart the node
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
-      when: not started.changed
-    - name: Return the node to service
-      listen: restart the node
-      include_tasks: maintenance-finish.yml
-      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+  handlers: *restart_handlers
 
 - name: Apply the labels, taints and manifests
   hosts: servers:agents

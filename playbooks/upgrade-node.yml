@@ -103,70 +103,8 @@
         path: "{{ layout.binary }}.upgrading"
         state: absent
       when: not under_way.stat.exists
-- name: Start the new binary
-  when: binary_installed is defined
-  block:
-    - name: Restart the service
-      service:
-        name: "{{ layout.service }}"
-        state: restarted
-        timeout: "{{ k3sup_timeout('upgrade') }}"
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('upgrade') }}"
-    - name: Wait until the member has caught up
-      member:
-        state: caught_up
-        node: "{{ inventory_hostname }}"
-        timeout: 300
-      when: role == 'server'
-  rescue:
-    - name: Record the failed step
-      set_fact:
-        upgrade_failure: >-
-          {{ inventory_hostname }} did not start with the new binary (the step "{{ ansible_failed_task.name }}"
-          failed)
-        upgrade_left_node_down: true
-    - name: Roll back
-      block:
-        - name: Restore the previous binary
-          copy:
-            remote_src: true
-            src: "{{ layout.binary }}.previous"
-            dest: "{{ layout.binary }}"
-            mode: "0755"
-        - name: Select the previous Kubernetes release
-          command:
-            argv: [/bin/sh, -c, 'ln -sfn "$(readlink previous)" current']
-            chdir: "{{ kubernetes_node.releases_dir }}"
-          when: kubernetes_source is defined
-        - name: Restart with the previous binary
-          service:
-            name: "{{ layout.service }}"
-            state: restarted
-            timeout: "{{ k3sup_timeout('rollback') }}"
-        - name: Wait until the rolled-back node is ready
-          ready:
-            timeout: "{{ k3sup_timeout('rollback') }}"
-        - name: Remove the upgrade marker
-          file:
-            path: "{{ layout.binary }}.upgrading"
-            state: absent
-        - name: Record the rollback
-          set_fact:
-            upgrade_failure: "{{ upgrade_failure }}; it runs the previous one again"
-            upgrade_left_node_down: false
-      rescue:
-        - name: Record the failed rollback
-          set_fact:
-            upgrade_failure: >-
-              {{ upgrade_failure }}, and the rollback failed at the step "{{ ansible_failed_task.name }}". Fix the cause
-              and run the same command again
-- name: Mark the upgrade as finished
-  file:
-    path: "{{ layout.binary }}.upgrading"
-    state: absent
-  when: binary_installed is defined and upgrade_failure is not defined
+- name: Restart the node, and roll back if it does not start
+  import_tasks: upgrade-restart.yml
 - name: Remove the previous Kubernetes release
   file:
     path: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.current }}"

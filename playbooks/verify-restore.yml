@@ -1,20 +1,3 @@
-# How `k3sup-rs verify` puts back what it stopped, when it was interrupted or something failed. `up` does the same, and more.
+# Cleans up after `k3sup-rs verify` for the built-in node.
 
-- name: All servers run
-  hosts: servers
-  tasks:
-    - name: Start
-      service:
-        name: "{{ layout.service }}"
-        state: started
-    - name: Ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
-
-- name: All load balancers run
-  hosts: loadbalancers
-  tasks:
-    - name: Start
-      service:
-        name: "{{ k3sup_setting('loadbalancer') }}"
-        state: started
+- import_playbook: plays/verify-restore.yml

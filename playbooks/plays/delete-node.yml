@@ -1,0 +1,11 @@
+# Deletes the cluster's records of `leaving_node`, once it has stopped. The variables are those of remove.yml.
+
+- name: Delete the node from the cluster
+  hosts: servers
+  tasks:
+    - name: Delete the node
+      import_tasks: forget-node.yml
+      when: distribution != 'k3s'
+    - name: Delete the node and its password
+      import_tasks: k3s/forget-node.yml
+      when: distribution == 'k3s' and inventory_hostname == doors | k3sup.remaining_server([leaving_host])

@@ -1,0 +1,42 @@
+# Removes the old node from the cluster and moves its data to a backup directory. site.yml then joins the new node.
+# The variables are those of remove.yml.
+
+- import_playbook: plays/leave-cluster.yml
+
+- name: Clean up the host
+  hosts: "{{ leaving_host }}"
+  tasks:
+    - name: Look for the service unit
+      stat:
+        path: "{{ layout.unit_file }}"
+        get_checksum: false
+      register: unit
+    - name: Stop the service
+      service:
+        name: "{{ layout.service }}"
+        state: stopped
+        enabled: false
+      when: unit.stat.exists
+    - name: Stop the pods
+      import_tasks: stop-pods.yml
+      when: distribution != 'k3s'
+    # The installed script may delete the content of mounted volumes (see k3s/uninstall.yml).
+    - name: Stop the containers
+      shell:
+        cmd: eval "$(cat)"
+        stdin: "{% include 'k3s/killall.sh.j2' %}"
+        removes: "{{ layout.bin_dir }}/k3s-killall.sh"
+      when: distribution == 'k3s'
+    - name: Move the data to a backup directory
+      command:
+        argv: [mv, "{{ item }}", "{{ item }}-removed-{{ run.stamp }}"]
+        removes: "{{ item }}"
+      loop: ["{{ layout.data_dir }}/server/db", "{{ layout.data_dir }}/agent"]
+    # The node generates a new password when it rejoins.
+    - name: Remove the node password
+      file:
+        path: "{{ ansible_facts.lab_root or '' }}/etc/rancher/node/password"
+        state: absent
+      when: distribution == 'k3s'
+
+- import_playbook: plays/delete-node.yml
