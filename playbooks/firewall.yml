@@ -1,30 +1,30 @@
-# Opens the ports listed in `openings` in the active firewall (ufw or firewalld). Does nothing if neither is active.
+# Opens the ports listed in `k3sup_firewall_rules` in the active firewall (ufw or firewalld). Does nothing if neither is active.
 #
 # The first task prints the commands that add the missing rules, so `--check` shows exactly what a real run executes.
 - name: Find the missing firewall rules
   command:
-    argv: "{{ ['sh', '-c', script, 'sh'] + openings }}"
+    argv: "{{ ['sh', '-c', script, 'sh'] + k3sup_firewall_rules }}"
   vars:
     script: |
       if command -v ufw >/dev/null && ufw status | grep -q '^Status: active'; then
-          there=$(ufw show added)
-          for opening; do
-              set -- $opening
+          added=$(ufw show added)
+          for entry; do
+              set -- $entry
               ports=$(echo "$2" | tr - :)
               case "$1 $2" in
               "any "*) rule="$ports/$3" ;;
               *" any") rule="from $1" ;;
               *) rule="from $1 to any port $ports proto $3" ;;
               esac
-              echo "$there" | grep -Fxq "ufw allow $rule" || echo "ufw allow $rule"
+              echo "$added" | grep -Fxq "ufw allow $rule" || echo "ufw allow $rule"
           done
       elif command -v firewall-cmd >/dev/null && firewall-cmd --state >/dev/null 2>&1; then
           rules=$(firewall-cmd --permanent --list-rich-rules)
           open=$(firewall-cmd --permanent --list-ports | tr ' ' '\n')
           trusted=$(firewall-cmd --permanent --zone=trusted --list-sources | tr ' ' '\n')
           ports= rich= trust=
-          for opening; do
-              set -- $opening
+          for entry; do
+              set -- $entry
               case "$1 $2" in
               "any "*) echo "$open" | grep -Fxq "$2/$3" || ports="$ports --add-port=$2/$3" ;;
               *" any") echo "$trusted" | grep -Fxq "$1" || trust="$trust --add-source=$1" ;;
@@ -36,7 +36,7 @@
                   done ;;
               esac
           done
-          # Once for now and once for after a boot: a reload would cut connections.
+          # Both the runtime and the permanent rules are changed, because a reload would cut connections.
           for when in '' ' --permanent'; do
               [ -z "$ports" ] || echo "firewall-cmd$when$ports"
               [ -z "$rich" ] || echo "firewall-cmd$when$rich"
@@ -45,12 +45,12 @@
       fi
   changed_when: false
   check_mode: false
-  register: closed
+  register: missing_rules
 # Each line is a single command that needs no shell.
 - name: Add the missing firewall rules
   command:
     cmd: "{{ item }}"
-  loop: "{{ closed.stdout_lines | default([]) }}"
+  loop: "{{ missing_rules.stdout_lines | default([]) }}"
 - name: Record the added rules for reset
   command:
     argv:
@@ -59,5 +59,5 @@
       - mkdir -p "$1" && printf '%s\n' "$2" >>"$1/firewall"
       - sh
       - "{{ ansible_facts.lab_root | default('', true) }}/var/lib/k3sup-rs"
-      - "{{ closed.stdout }}"
-  when: closed.stdout | default('') | length > 0
+      - "{{ missing_rules.stdout }}"
+  when: missing_rules.stdout | default('') | length > 0

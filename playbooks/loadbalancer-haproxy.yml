@@ -1,6 +1,6 @@
 # Sets up HAProxy in front of the servers. The previous state is recorded for `reset` and for a switch to nginx.
 - name: Record the previous HAProxy state
-  import_tasks: loadbalancer-remember.yml
+  import_tasks: loadbalancer-record-state.yml
   vars: {program: haproxy}
 - name: Install HAProxy
   package:

@@ -11,7 +11,7 @@
       loadbalancer_vip needs load balancers that are not lab hosts and whose addresses (node_ip) are of the same IP
       family. An IPv4 address also needs loadbalancer_vip_password (at most 8 characters, the limit of VRRP)
 - name: Record the previous keepalived state
-  import_tasks: loadbalancer-remember.yml
+  import_tasks: loadbalancer-record-state.yml
   vars: {program: keepalived}
 - name: Look for curl
   stat:

@@ -1,7 +1,7 @@
 # Sets up nginx with its stream module in front of the servers. The previous state is recorded for `reset` and for a
 # switch to HAProxy.
 - name: Record the previous nginx state
-  import_tasks: loadbalancer-remember.yml
+  import_tasks: loadbalancer-record-state.yml
   vars: {program: nginx}
 - name: Install nginx
   package:

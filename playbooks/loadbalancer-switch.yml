@@ -3,9 +3,9 @@
 - name: Look for the previous load balancer
   stat:
     path: "{{ marks }}/loadbalancer-{{ other }}"
-  register: other_mark
+  register: other_marker
 - name: Switch the load balancer
-  when: other_mark.stat.exists
+  when: other_marker.stat.exists
   block:
     - name: Stop the previous load balancer
       service:

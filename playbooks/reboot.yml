@@ -13,7 +13,7 @@
   any_errors_fatal: true
   tasks:
     - name: Maintain the host
-      import_tasks: machine.yml
+      import_tasks: maintain-host.yml
 
 - name: Maintain agents one at a time
   hosts: agents
@@ -21,7 +21,7 @@
   any_errors_fatal: true
   tasks:
     - name: Maintain the host
-      import_tasks: machine.yml
+      import_tasks: maintain-host.yml
 
 - name: Maintain load balancers one at a time
   hosts: loadbalancers
@@ -29,7 +29,7 @@
   any_errors_fatal: true
   tasks:
     - name: Maintain the host
-      import_tasks: machine.yml
+      import_tasks: maintain-host.yml
     - name: Wait for the load balancer ports
       wait_for:
         host: "{{ node_ip | first_address }}"

@@ -3,7 +3,7 @@
 - name: Check whether the service is managed
   stat:
     path: "{{ marks }}/loadbalancer-{{ program }}"
-  register: mark
+  register: marker
 - name: Check who installed the package
   stat:
     path: "{{ marks }}/installed-{{ program }}"
@@ -21,28 +21,28 @@
     name: "{{ program }}"
     state: stopped
     enabled: false
-  when: mark.stat.exists
+  when: marker.stat.exists
 - name: Remove the configuration
   file:
     path: "{{ config }}"
     state: absent
-  when: mark.stat.exists
+  when: marker.stat.exists
 # The backup outlives the markers, because a repeated run removes the configuration again.
 - name: Restore the previous configuration
   command:
     argv: [cp, -p, "{{ config }}.before-k3sup", "{{ config }}"]
     removes: "{{ config }}.before-k3sup"
-  when: mark.stat.exists
+  when: marker.stat.exists
 - name: Start the service if it ran before
   service:
     name: "{{ program }}"
     state: started
-  when: mark.stat.exists and ran.stat.exists and not installed.stat.exists
+  when: marker.stat.exists and ran.stat.exists and not installed.stat.exists
 - name: Enable the service if it was enabled before
   service:
     name: "{{ program }}"
     enabled: true
-  when: mark.stat.exists and enabled.stat.exists and not installed.stat.exists
+  when: marker.stat.exists and enabled.stat.exists and not installed.stat.exists
 - name: Revert the SELinux changes
   command:
     argv:
@@ -60,7 +60,7 @@
         done
       - sh
       - "{{ marks }}/selinux-{{ program }}"
-  when: mark.stat.exists and ansible_selinux.status == 'enabled'
+  when: marker.stat.exists and ansible_selinux.status == 'enabled'
 - name: Remove the package that k3sup-rs installed
   package:
     name: "{{ program }}"
@@ -79,4 +79,4 @@
   file:
     path: "{{ config }}.before-k3sup"
     state: absent
-  when: mark.stat.exists
+  when: marker.stat.exists

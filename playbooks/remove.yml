@@ -4,7 +4,6 @@
 # Variables, in addition to those of site.yml:
 #   leaving_node   the node's name in the cluster
 #   leaving_host   its inventory host, or a pattern that matches nothing if it has none
-#   doors          the servers that were ready when the run started
 
 - import_playbook: plays/leave-cluster.yml
 

@@ -2,7 +2,7 @@
 #
 #   list_server      the server through which to reach the list
 #   nodes_to_refuse  the names to add
-#   nodes_to_admit   the names to take out
+#   nodes_to_admit   the names to remove
 #
 # `k3sup_removed_nodes.status` is 404 if the server runs a release that has no such list.
 

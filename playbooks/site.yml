@@ -20,6 +20,8 @@
 #   run             stamp (the start time of the run, used in the names of backups)
 #   k3sup_files     the variable `files`, rendered
 #   k3sup_rollout   the number of agents to restart at once (batch), and the batches of `up` (batches_of_up)
+#   k3sup_ready_servers   the servers that were ready when the run started
+#   k3sup_joining_hosts   in `replace` and `remove`, the only hosts that get a new release
 #
 # With Kubernetes, it also gets these:
 #   k3sup_api_servers   the servers whose API worked when the run started
@@ -43,7 +45,7 @@
   tasks:
     - name: Open the firewall ports
       import_tasks: firewall.yml
-      when: openings is defined
+      when: k3sup_firewall_rules is defined
 
 - name: Install Kubernetes
   hosts: servers:agents
@@ -101,7 +103,7 @@
         path: "{{ layout.binary }}"
       notify: restart the node
       # `replace` and `remove` change the version of no node that stays.
-      when: inventory_hostname in k3s_install_on | default([inventory_hostname]) or not k3sup_node.ready
+      when: inventory_hostname in k3sup_joining_hosts | default([inventory_hostname]) or not k3sup_node.ready
     - name: Write the inventory's files
       import_tasks: host-files.yml
     - name: Configure Kubernetes
@@ -279,7 +281,7 @@
         path: "{{ layout.binary }}"
       notify: restart the node
       # `replace` and `remove` change the version of no node that stays.
-      when: inventory_hostname in k3s_install_on | default([inventory_hostname]) or not k3sup_node.ready
+      when: inventory_hostname in k3sup_joining_hosts | default([inventory_hostname]) or not k3sup_node.ready
     - name: Write the inventory's files
       import_tasks: host-files.yml
     - name: Configure Kubernetes
@@ -339,7 +341,7 @@
 - name: Apply the labels, taints and manifests
   hosts: servers:agents
   vars:
-    workload_servers: "{{ servers | selectattr('api') | map(attribute='name') | select('in', ansible_play_hosts + doors) | list }}"
+    workload_servers: "{{ servers | selectattr('api') | map(attribute='name') | select('in', ansible_play_hosts + k3sup_ready_servers) | list }}"
   tasks:
     - name: Apply the inventory's objects
       import_tasks: workloads.yml

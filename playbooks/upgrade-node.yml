@@ -6,12 +6,12 @@
   stat:
     path: "{{ layout.binary }}.upgrading"
     get_checksum: false
-  register: under_way
+  register: upgrade_marker
 - name: Compare the installed binary with this one
   binary:
     path: "{{ layout.binary }}"
   check_mode: true
-  register: own
+  register: program_comparison
   when: upgrade_to is not defined
 - name: Compare the installed and the given binary
   copy:
@@ -19,27 +19,27 @@
     dest: "{{ layout.binary }}"
     mode: "0755"
   check_mode: true
-  register: given
+  register: file_comparison
   when: upgrade_to is defined
 - name: Compare the versions of Kubernetes
   set_fact:
     new_kubernetes: "{{ kubernetes_source is defined and kubernetes_source.version != kubernetes_source.current }}"
 - name: Decide whether to upgrade
   set_fact:
-    differs: "{{ own.changed or given.changed or new_kubernetes }}"
+    differs: "{{ program_comparison.changed or file_comparison.changed or new_kubernetes }}"
 - name: Check quorum without this server
   member:
     state: spare
     node: "{{ inventory_hostname }}"
     timeout: 120
-  when: role == 'server' and (differs or under_way.stat.exists)
+  when: role == 'server' and (differs or upgrade_marker.stat.exists)
 - name: Transfer leadership
   member:
     state: follower
     node: "{{ inventory_hostname }}"
-  when: role == 'server' and (differs or under_way.stat.exists)
+  when: role == 'server' and (differs or upgrade_marker.stat.exists)
 - name: Install the new binary
-  when: differs or under_way.stat.exists
+  when: differs or upgrade_marker.stat.exists
   block:
     # A new build of the node alone leaves the pods running.
     - name: Take the node out of service
@@ -53,7 +53,7 @@
         src: "{{ layout.binary }}"
         dest: "{{ layout.binary }}.previous"
         mode: "0755"
-      when: &keeps_previous not under_way.stat.exists or (k3sup_node.ready and differs)
+      when: &keeps_previous not upgrade_marker.stat.exists or (k3sup_node.ready and differs)
     - name: Keep the previous Kubernetes release
       file:
         src: "{{ kubernetes_source.current }}"
@@ -102,7 +102,7 @@
       file:
         path: "{{ layout.binary }}.upgrading"
         state: absent
-      when: not under_way.stat.exists
+      when: not upgrade_marker.stat.exists
 - name: Restart the node, and roll back if it does not start
   import_tasks: upgrade-restart.yml
 - name: Remove the previous Kubernetes release

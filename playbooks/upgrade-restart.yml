@@ -28,14 +28,14 @@
       command:
         argv: ["{{ item }}", --version]
       loop: ["{{ layout.binary }}", "{{ layout.binary }}.previous"]
-      register: said
+      register: version_outputs
       changed_when: false
       failed_when: false
       when: distribution == 'k3s' and role == 'server' and datastore_endpoint is not defined
     - name: Check that etcd can be downgraded
       set_fact:
         rollback_refusal: >-
-          {{ '' if said is skipped else said.results[0].stdout | default('') | k3s_data_refusal(said.results[1].stdout | default('')) }}
+          {{ '' if version_outputs is skipped else version_outputs.results[0].stdout | default('') | k3s_data_refusal(version_outputs.results[1].stdout | default('')) }}
     # etcd cannot start on data written by a newer minor version. The marker stays, so that the next run tries again.
     - name: Record that there is no rollback
       set_fact:

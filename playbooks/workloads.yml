@@ -18,7 +18,7 @@
     - name: Apply the manifests
       kube_manifests:
         # `replace` and `remove` prune nothing.
-        state: "{{ 'started' if k3s_install_on is defined else 'applied' }}"
+        state: "{{ 'started' if k3sup_joining_hosts is defined else 'applied' }}"
         timeout: "{{ manifests_timeout | default(omit) }}"
       run_once: true
       delegate_to: "{{ workload_servers | first }}"

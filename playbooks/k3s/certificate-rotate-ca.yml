@@ -10,7 +10,7 @@
   tags: [ask]
   tasks:
     - name: Check the agent token
-      import_tasks: k3s/token-of-agents.yml
+      import_tasks: k3s/check-agent-token.yml
     - name: Check that K3s has the command
       command:
         argv: ["{{ layout.binary }}", certificate, rotate-ca, --help]
@@ -24,7 +24,7 @@
           K3s on this server has no `k3s certificate rotate-ca`. Nothing was changed. Upgrade first: k3sup-rs upgrade
       when: "'--path' not in k3s_help.stdout | default('')"
     - name: Check the K3s version
-      import_tasks: k3s/bootstrap-source.yml
+      import_tasks: k3s/check-rotation-version.yml
     - name: Refuse a K3s whose rotation is broken
       fail:
         msg: >-

@@ -22,7 +22,7 @@
       shell:
         cmd: |
           {% if k3s_config['secrets-encryption'] is undefined %}
-          grep -qs '^secrets-encryption:' {{ (layout.config_file ~ ('.d/zz-k3sup-rs.yaml' if k3s_kept else '')) | quote }} &&
+          grep -qs '^secrets-encryption:' {{ (layout.config_file ~ ('.d/zz-k3sup-rs.yaml' if k3s_adopted else '')) | quote }} &&
           {% endif %}
           ! grep -q '"providers": *.."identity"' {{ keys.stat.path | quote }}
       changed_when: false

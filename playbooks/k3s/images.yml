@@ -1,6 +1,4 @@
 # Image archives for hosts without a registry. K3s imports them when it starts.
-#
-# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 - name: Create the image directory
   file:
@@ -12,5 +10,5 @@
   copy:
     src: "{{ item }}"
     dest: "{{ layout.data_dir }}/agent/images/{{ item | basename }}"
-    mode: "{{ omit if k3s_kept else '0644' }}"
+    mode: "{{ omit if k3s_adopted else '0644' }}"
   loop: "{{ k3s_source.images }}"

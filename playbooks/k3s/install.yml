@@ -1,7 +1,5 @@
 # Installs the files that a node needs before it starts, in the same layout as the K3s installer. On a host that the K3s
 # installer has set up, only the changes that the inventory asks for are made.
-#
-# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 - name: Create the directories
   file:
@@ -12,7 +10,7 @@
     - "{{ layout.config_dir }}"
     - "{{ layout.config_dir }}/config.yaml.d"
     - "{{ layout.data_dir }}"
-  when: not k3s_kept
+  when: not k3s_adopted
 - name: Create the binary directory
   file:
     path: "{{ layout.bin_dir }}"
@@ -54,7 +52,7 @@
   copy:
     content: "{{ k3s_registries if k3s_registries is string else k3s_registries | to_config_yaml }}"
     dest: "{{ layout.config_dir }}/registries.yaml"
-    mode: "{{ omit if k3s_kept else '0600' }}"
+    mode: "{{ omit if k3s_adopted else '0600' }}"
   when: k3s_registries is defined
   notify: restart the node
 - name: Write the inventory's files
@@ -76,7 +74,7 @@
   when: role == 'server'
 
 - name: Install the links and helper scripts
-  when: not k3s_kept
+  when: not k3s_adopted
   block:
     - name: Look for kubectl, crictl and ctr
       stat:
@@ -93,9 +91,9 @@
         force: true
       loop: [kubectl, crictl, ctr]
       loop_control:
-        index_var: at
+        index_var: index
       # A command that is installed separately is not replaced.
-      when: not commands.results[at].stat.exists or commands.results[at].stat.islnk
+      when: not commands.results[index].stat.exists or commands.results[index].stat.islnk
     - name: Install the killall script
       template:
         src: k3s/killall.sh.j2
@@ -108,7 +106,7 @@
         mode: "0755"
 
 - name: Install the systemd service
-  when: not k3s_kept and ansible_facts.service_mgr != 'openrc'
+  when: not k3s_adopted and ansible_facts.service_mgr != 'openrc'
   block:
     - name: Write the service environment
       template:
@@ -123,7 +121,7 @@
         mode: "0644"
       notify: restart the node
 - name: Install the OpenRC service
-  when: not k3s_kept and ansible_facts.service_mgr == 'openrc'
+  when: not k3s_adopted and ansible_facts.service_mgr == 'openrc'
   block:
     - name: Write the OpenRC environment
       template:

@@ -8,15 +8,15 @@
         msg: no server would be left; to delete the cluster, reset all its servers and agents in one run
       when: groups.servers | k3sup.remaining_server(ansible_play_hosts_all) is none
     - name: Stop the server before its removal
-      import_tasks: k3s/step-back.yml
+      import_tasks: k3s/stop-leaving-server.yml
     - name: Remove the etcd member
       member:
         state: absent
         node: "{{ inventory_hostname }}"
-      delegate_to: "{{ (doors + groups.servers) | k3sup.remaining_server(ansible_play_hosts) }}"
+      delegate_to: "{{ (k3sup_ready_servers + groups.servers) | k3sup.remaining_server(ansible_play_hosts) }}"
       when: role == 'server'
       # A server of a cluster that is down can be reset too.
-      ignore_errors: "{{ doors | k3sup.remaining_server(ansible_play_hosts) is none }}"
+      ignore_errors: "{{ k3sup_ready_servers | k3sup.remaining_server(ansible_play_hosts) is none }}"
     - name: Delete the node
       kube_object:
         path: "/api/v1/nodes/{{ node_name | urlencode }}"
@@ -34,4 +34,4 @@
   when: role == 'server' and not run.ends_cluster and remaining_api_server is truthy
   block:
     - name: Delete the node and its password
-      import_tasks: k3s/forget-node.yml
+      import_tasks: k3s/delete-node-records.yml

@@ -1,12 +1,10 @@
 # Restarts an agent after a restore, a recovery or a rollback: its kubelet and kube-proxy have cached objects that the
 # cluster no longer has, and its certificates may be from another CA. Its pods keep running. `k3s_after_restore` is
 # `new-token` if the token or the CA has changed.
-#
-# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 # An agent that k3sup-rs installed already has the current token and server URL.
 - name: Update an adopted agent
-  when: k3s_kept
+  when: k3s_adopted
   vars:
     writes_token: "{{ k3s_after_restore == 'new-token' or token_setting.stat.exists }}"
     writes_server: "{{ server_probe is skipped or server_probe.msg is defined }}"

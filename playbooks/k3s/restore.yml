@@ -1,8 +1,6 @@
 # The part of `k3sup-rs restore` for `distribution: k3s` that prepares the server to be reset while it is fenced and
 # stopped. It installs what K3s's cluster-reset needs, even if the host has never been a server. The command performs
 # the other steps itself (docs/operations/restore.md), and `site.yml` brings up the remaining nodes.
-#
-# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 - name: Prepare the first server for the restore
   hosts: servers
@@ -14,7 +12,7 @@
         src: k3s/server.yaml.j2
         dest: "{{ layout.config_file }}"
         mode: "0600"
-      when: not k3s_kept
+      when: not k3s_adopted
       notify: restart the node
     - name: Write the agent token
       copy:

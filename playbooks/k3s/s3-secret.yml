@@ -7,7 +7,7 @@
     settings: "{% set snapshot = snapshot | combine({'s3': given}) %}{% include 'snapshot-s3.yaml.j2' %}"
     wanted: >-
       {% set all = namespace(data={}) %}{% for name, value in settings | from_yaml | dictsort if name != 'etcd-s3' %}{%
-      set data = value | string | b64encode if name != 'etcd-s3-endpoint-ca' else authority.content | default(value) %}{%
+      set data = value | string | b64encode if name != 'etcd-s3-endpoint-ca' else ca_file.content | default(value) %}{%
       set all.data = all.data | combine({name: data}) %}{% endfor %}{{ all.data | to_json }}
     secret:
       apiVersion: v1
@@ -19,7 +19,7 @@
     - name: Read the S3 CA certificate
       slurp:
         src: "{{ snapshot.s3.endpoint_ca }}"
-      register: authority
+      register: ca_file
       when: (snapshot.s3.endpoint_ca | default('')) is match('/')
     - name: Apply the S3 Secret
       kube_object:

@@ -1,8 +1,6 @@
 # `k3sup-rs secrets-encrypt enable` on a running cluster: one server stores an encryption configuration without a key,
 # all servers are restarted with the setting, and a key rotation then encrypts every Secret. If it is interrupted, run
 # it again.
-#
-# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 # `order: rolling` also checks, before anything changes, that the servers can be restarted one at a time.
 - name: Check the cluster
@@ -22,8 +20,8 @@
         encryption_may_be_pending: true
     # The configuration is rewritten below, which would drop a separate agent token that the inventory lacks.
     - name: Check the agents' token
-      import_tasks: k3s/token-of-agents.yml
-      when: not k3s_kept and not encryption.enable | default(false)
+      import_tasks: k3s/check-agent-token.yml
+      when: not k3s_adopted and not encryption.enable | default(false)
 
 - name: Store the encryption configuration
   hosts: servers

@@ -55,4 +55,4 @@
       import_tasks: k3s/restart-server.yml
       when: encryption_restarts and inventory_hostname == encryption_server
     - name: Verify the result
-      import_tasks: k3s/secrets-encrypt-agree.yml
+      import_tasks: k3s/secrets-encrypt-verify.yml

@@ -9,7 +9,7 @@
   any_errors_fatal: true
   tasks:
     - name: Check the K3s version
-      import_tasks: k3s/bootstrap-source.yml
+      import_tasks: k3s/check-rotation-version.yml
     - name: Inspect the encryption
       import_tasks: k3s/secrets-encrypt-status.yml
       vars:

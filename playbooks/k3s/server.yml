@@ -1,6 +1,4 @@
 # Writes all of a server's configuration except the join configuration.
-#
-# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 - name: Write the configuration
   import_tasks: k3s/server-config.yml
@@ -9,7 +7,7 @@
     path: "{{ layout.config_file }}.d"
     state: directory
     mode: "0755"
-  when: k3s_kept and (snapshot is defined or k3sup_bootstrap.action != 'none')
+  when: k3s_adopted and (snapshot is defined or k3sup_bootstrap.action != 'none')
 - name: Write the S3 snapshot configuration
   template:
     src: snapshot-s3.yaml.j2
@@ -32,7 +30,7 @@
   when: agent_token is not defined and not k3s_has_agent_token | default(false)
   notify: restart the node
 - name: Configure the external datastore
-  when: datastore_endpoint is defined and not k3s_kept
+  when: datastore_endpoint is defined and not k3s_adopted
   block:
     - name: Copy the datastore CA certificate
       copy:

@@ -4,7 +4,7 @@
 # Each host gets the variables listed in the top-level site.yml, and these:
 #   k3s_config      the inventory's `config`, without the settings that do not apply to the host's role
 #   k3sup_network   defaults for `k3s_config` on a host with several networks, such as flannel-iface
-#   k3s_kept        whether K3s is adopted (not installed by k3sup-rs), so its files are preserved (k3s/kept.yml)
+#   k3s_adopted     whether another tool installed K3s, so its files are preserved (k3s/configure-adopted.yml)
 #   k3s_external    whether the servers use an external datastore
 #   k3s_datastore   the TLS files of the external datastore (paths on the control node; empty if unset)
 #   k3s_source      the source of K3s: binary and images (files on the control node), or url, sums_url, file and
@@ -22,7 +22,7 @@
   tasks:
     - name: Open the firewall ports
       import_tasks: firewall.yml
-      when: openings is defined
+      when: k3sup_firewall_rules is defined
 
 # `k3sup_stale_token_files` lists, by host, the files that have another token than the cluster. K3s cannot start with such a
 # token. The CA hash is left out, because a rotation of the CAs may be unfinished.
@@ -50,9 +50,9 @@
         path: "{{ item }}"
         get_checksum: false
       loop: ["{{ layout.binary }}", "{{ layout.unit_file }}"]
-      register: k3s_there
+      register: installed_files
     - name: Reinstall K3s around the existing data
-      when: k3sup_bootstrap.action == 'start' and not (k3s_there.results[0].stat.exists and k3s_there.results[1].stat.exists)
+      when: k3sup_bootstrap.action == 'start' and not (installed_files.results[0].stat.exists and installed_files.results[1].stat.exists)
       block:
         - name: Reinstall K3s
           import_tasks: k3s/install.yml
@@ -95,13 +95,13 @@
             argv: ["{{ layout.binary }}", --version]
           changed_when: false
           check_mode: false
-          register: k3s_said
+          register: k3s_version_output
         - name: Refuse a K3s that cannot migrate SQLite
           fail:
             msg: >-
-              {{ k3s_said.stdout.splitlines()[0] }} cannot copy SQLite to etcd: with `cluster-init` it creates an empty
+              {{ k3s_version_output.stdout.splitlines()[0] }} cannot copy SQLite to etcd: with `cluster-init` it creates an empty
               cluster instead. Nothing was changed. Upgrade this server to K3s 1.22 or later first.
-          when: not k3s_said.stdout | k3sup.k3s_supports('sqlite_migration')
+          when: not k3s_version_output.stdout | k3sup.k3s_supports('sqlite_migration')
         - name: Stop the service
           service:
             name: "{{ layout.service }}"
@@ -191,7 +191,7 @@
             content: "{{ k3s_command.text | without_flags(['cluster-init', 'server', 'token', 'token-file']) }}"
             dest: "{{ k3s_command.file }}"
           no_log: true
-          when: k3s_kept and not k3s_external
+          when: k3s_adopted and not k3s_external
         - name: Prepare etcd for the join
           delegate_to: "{{ k3sup_bootstrap.via | default(inventory_hostname, true) }}"
           vars:
@@ -212,7 +212,7 @@
                 node: "{{ inventory_hostname }}"
               when: k3sup_bootstrap.remove | length > 0 or via_was_unavailable
         - name: Remove a stale node password
-          import_tasks: k3s/forget-password.yml
+          import_tasks: k3s/delete-node-password.yml
         - name: Back up the removed member's data
           command:
             argv:
@@ -250,7 +250,7 @@
         mode: "0600"
       vars:
         enter: false
-      when: not k3s_external and (not k3s_kept or k3sup_bootstrap.action in ['init', 'join', 'rejoin', 'migrate'])
+      when: not k3s_external and (not k3s_adopted or k3sup_bootstrap.action in ['init', 'join', 'rejoin', 'migrate'])
     # The start may have changed the file, also for a setting that is not in the inventory.
     - name: Check the password file
       import_tasks: k3s/passwd-file.yml
@@ -321,7 +321,7 @@
     - name: Check the new settings
       import_tasks: k3s/check-settings.yml
     - name: Configure an adopted K3s
-      when: k3s_kept
+      when: k3s_adopted
       vars:
         k3s_wanted: "{% include 'k3s/agent.yaml.j2' %}"
         k3s_changes: "{{ k3s_wanted | from_yaml | k3s_changes(k3s_settings) }}"
@@ -336,12 +336,12 @@
           import_tasks: k3s/token-file.yml
           vars:
             node_token: "{{ k3sup_cluster.agent_token }}"
-            have_agent_token: "{{ groups.servers | map('extract', hostvars) | selectattr('k3s_kept', 'defined') | map(attribute='k3s_has_agent_token', default=false) | list }}"
+            have_agent_token: "{{ groups.servers | map('extract', hostvars) | selectattr('k3s_adopted', 'defined') | map(attribute='k3s_has_agent_token', default=false) | list }}"
           when: agent_token is defined or (token_setting.stat.exists and have_agent_token | k3sup.agents_share_token)
         - name: Apply the settings that differ
-          import_tasks: k3s/kept.yml
+          import_tasks: k3s/configure-adopted.yml
     - name: Configure the agent
-      when: not k3s_kept
+      when: not k3s_adopted
       vars:
         k3s_template: k3s/agent.yaml.j2
       block:
@@ -378,7 +378,7 @@
       import_tasks: k3s/restore-agent.yml
       when: k3s_after_restore is defined
     - name: Remove a stale node password
-      import_tasks: k3s/forget-password.yml
+      import_tasks: k3s/delete-node-password.yml
       when: not k3sup_node.ready
     - name: Request a pod check
       import_tasks: pod-check-request.yml
@@ -424,7 +424,7 @@
 - name: Apply the labels, taints and manifests
   hosts: servers:agents
   vars:
-    workload_servers: "{{ servers | selectattr('api') | map(attribute='name') | select('in', ansible_play_hosts + doors) | list }}"
+    workload_servers: "{{ servers | selectattr('api') | map(attribute='name') | select('in', ansible_play_hosts + k3sup_ready_servers) | list }}"
   tasks:
     - name: Apply the inventory's objects
       import_tasks: workloads.yml

@@ -10,7 +10,7 @@
   any_errors_fatal: true
   tasks:
     - name: Check the agent token
-      import_tasks: k3s/token-of-agents.yml
+      import_tasks: k3s/check-agent-token.yml
       tags: [ask]
     - name: Check that K3s has the command
       command:

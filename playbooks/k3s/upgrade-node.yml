@@ -4,7 +4,7 @@
   stat:
     path: "{{ layout.binary }}.upgrading"
     get_checksum: false
-  register: under_way
+  register: upgrade_marker
 - name: Download a release
   import_tasks: k3s/download.yml
   when: k3s_source.url | length > 0
@@ -14,7 +14,7 @@
     dest: "{{ layout.binary }}"
     mode: "0755"
   check_mode: true
-  register: own
+  register: file_comparison
   when: k3s_source.binary | length > 0
 - name: Compare the installed and the downloaded K3s
   copy:
@@ -23,11 +23,11 @@
     dest: "{{ layout.binary }}"
     mode: "0755"
   check_mode: true
-  register: given
+  register: download_comparison
   when: k3s_source.url | length > 0 and (release.stat.exists or not ansible_check_mode)
 - name: Decide whether to upgrade
   set_fact:
-    k3s_upgrades: "{{ own.changed or given.changed or under_way.stat.exists or (k3s_source.url | length > 0 and given is skipped) }}"
+    k3s_upgrades: "{{ file_comparison.changed or download_comparison.changed or upgrade_marker.stat.exists or (k3s_source.url | length > 0 and download_comparison is skipped) }}"
 - name: Wait for a running re-encryption
   import_tasks: k3s/reencryption-wait.yml
   when: role == 'server' and k3s_upgrades
@@ -59,7 +59,7 @@
         src: "{{ layout.binary }}"
         dest: "{{ layout.binary }}.previous"
         mode: "0755"
-      when: not under_way.stat.exists or (k3sup_node.ready and (own.changed or given.changed))
+      when: not upgrade_marker.stat.exists or (k3sup_node.ready and (file_comparison.changed or download_comparison.changed))
     - name: Mark the upgrade as in progress
       file:
         path: "{{ layout.binary }}.upgrading"
@@ -81,7 +81,7 @@
         dest: "{{ layout.binary }}"
         mode: "0755"
         validate: "%s --version"
-      when: given is not skipped
+      when: download_comparison is not skipped
     - name: Record that the binary is installed
       set_fact:
         binary_installed: true
@@ -96,7 +96,7 @@
       file:
         path: "{{ layout.binary }}.upgrading"
         state: absent
-      when: not under_way.stat.exists
+      when: not upgrade_marker.stat.exists
 - name: Restart the node, and roll back if it does not start
   import_tasks: upgrade-restart.yml
 - name: Return the node to service, and report a failure

@@ -4,8 +4,8 @@
   hosts: servers
   tasks:
     - name: Delete the node
-      import_tasks: forget-node.yml
+      import_tasks: delete-node-records.yml
       when: distribution != 'k3s'
     - name: Delete the node and its password
-      import_tasks: k3s/forget-node.yml
-      when: distribution == 'k3s' and inventory_hostname == doors | k3sup.remaining_server([leaving_host])
+      import_tasks: k3s/delete-node-records.yml
+      when: distribution == 'k3s' and inventory_hostname == k3sup_ready_servers | k3sup.remaining_server([leaving_host])

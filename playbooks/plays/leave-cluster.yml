@@ -12,7 +12,7 @@
   any_errors_fatal: true
   tasks:
     - name: Stop the server before its removal
-      import_tasks: k3s/step-back.yml
+      import_tasks: k3s/stop-leaving-server.yml
       when: distribution == 'k3s'
 
 - name: Remove the member from the cluster
@@ -24,6 +24,6 @@
       vars:
         list_server: "{{ inventory_hostname }}"
         nodes_to_refuse: ["{{ leaving_node }}"]
-      when: distribution != 'k3s' and inventory_hostname == doors | k3sup.remaining_server([leaving_host])
+      when: distribution != 'k3s' and inventory_hostname == k3sup_ready_servers | k3sup.remaining_server([leaving_host])
     - name: Remove the member
-      import_tasks: take-out.yml
+      import_tasks: remove-etcd-member.yml

@@ -28,7 +28,7 @@ use crate::workloads::Workloads;
 
 /// The variables that are unknown until the hosts have been observed.
 pub(super) const VARS_AFTER_OBSERVATION: &[&str] =
-    &["bootstrap", "cluster", "cluster_token", "doors", "node", "peers"];
+    &["bootstrap", "cluster", "cluster_token", "doors", "k3sup_ready_servers", "node", "peers"];
 
 /// The variables whose names an inventory may use for its own purposes. The built-in playbooks read
 /// them with the prefix `k3sup_`.
@@ -335,7 +335,7 @@ impl ClusterState {
             }
             set("node", node);
             set("bootstrap", self.bootstrap_var(host));
-            set("doors", self.ready_servers(servers).into());
+            set("k3sup_ready_servers", self.ready_servers(servers).into());
             vars.insert("cluster_token".to_owned(), Var::Secret(self.token()));
             vars.insert(
                 "k3sup_default_agent_token".to_owned(),
@@ -358,7 +358,7 @@ impl ClusterState {
         vars
     }
 
-    /// Returns the servers that were ready at the start of the run, which playbooks see as `doors`.
+    /// Returns the servers that were ready at the start of the run.
     /// Those that run an API server come first.
     fn ready_servers(&self, servers: &[String]) -> Vec<String> {
         let ready = servers.iter().filter(|name| self.is_ready(name));

@@ -1,5 +1,5 @@
 //! Computes the firewall rules for servers and agents that have `firewall` set, as the variable
-//! `openings`: a list of `SOURCE PORTS PROTOCOL`. `playbooks/firewall.yml` applies them to the
+//! `k3sup_firewall_rules`: a list of `SOURCE PORTS PROTOCOL`. `playbooks/firewall.yml` applies them to the
 //! firewall.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +44,7 @@ struct FirewallHost<'a> {
 }
 
 impl Run<'_> {
-    /// Sets the variable `openings` on each host whose firewall is managed.
+    /// Sets the variable `k3sup_firewall_rules` on each host whose firewall is managed.
     ///
     /// # Errors
     /// Returns an error if `firewall_open` is not a list of ports.
@@ -73,7 +73,7 @@ impl Run<'_> {
         };
         let no_play = PlayVars::default();
         let scope = self.scope(&no_play);
-        let mut openings_by_host = BTreeMap::new();
+        let mut rules_by_host = BTreeMap::new();
         for host in &self.hosts {
             let (Some(role @ (Role::Server | Role::Agent)), Some(location)) =
                 (host.fleet.role, locations.get(host.name()))
@@ -95,12 +95,12 @@ impl Run<'_> {
             .map_err(|reason| {
                 Failure::new(ExitCode::BadInput, format!("{}: {reason}", host.name()))
             })?;
-            openings_by_host
-                .insert(host.name().to_owned(), firewall_host.openings(topology, &neighbours));
+            rules_by_host
+                .insert(host.name().to_owned(), firewall_host.rules(topology, &neighbours));
         }
-        for (name, openings) in openings_by_host {
+        for (name, rules) in rules_by_host {
             let vars = self.cluster.extra_host_vars.entry(name).or_default();
-            vars.insert("openings".to_owned(), Var::Plain(openings.into()));
+            vars.insert("k3sup_firewall_rules".to_owned(), Var::Plain(rules.into()));
         }
         Ok(())
     }
@@ -135,14 +135,14 @@ impl<'a> FirewallHost<'a> {
         Ok(Self { name, role, port, extra_ports, open_ports, networks })
     }
 
-    fn openings(&self, topology: NetworkTopology, neighbours: &[Neighbour]) -> Vec<String> {
-        let mut openings: Vec<String> = Vec::new();
+    fn rules(&self, topology: NetworkTopology, neighbours: &[Neighbour]) -> Vec<String> {
+        let mut rules: Vec<String> = Vec::new();
         for port in &self.open_ports {
-            openings.extend(
+            rules.extend(
                 port.split_once('/').map(|(port, protocol)| format!("any {port} {protocol}")),
             );
         }
-        openings.extend(self.networks.iter().map(|network| format!("{network} any any")));
+        rules.extend(self.networks.iter().map(|network| format!("{network} any any")));
         for other in neighbours.iter().filter(|other| other.name != self.name) {
             let mut required_ports = topology.required_ports(other.role, self.role, self.port);
             if other.role != Role::LoadBalancer {
@@ -156,11 +156,11 @@ impl<'a> FirewallHost<'a> {
                     .collect();
                 if !ports.is_empty() {
                     let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
-                    openings.push(format!("{} {} {protocol}", other.address, ports.join(",")));
+                    rules.push(format!("{} {} {protocol}", other.address, ports.join(",")));
                 }
             }
         }
-        openings
+        rules
     }
 }
 
@@ -197,7 +197,7 @@ mod tests {
         ]
     }
 
-    fn openings(vars: &[(&str, Json)], name: &str, role: Role) -> Result<Vec<String>, String> {
+    fn rules(vars: &[(&str, Json)], name: &str, role: Role) -> Result<Vec<String>, String> {
         let mut host_vars = Vars::default();
         for (key, value) in vars {
             host_vars.set(*key, Var::Plain(value.clone()));
@@ -211,13 +211,13 @@ mod tests {
             (6443, true),
             Distribution::K3s,
         )?;
-        Ok(firewall_host.openings(topology, &neighbours()))
+        Ok(firewall_host.rules(topology, &neighbours()))
     }
 
     #[test]
     fn server_opens_required_ports_per_host_and_the_api_to_all() {
         assert_eq!(
-            openings(&[], "s1", Role::Server).unwrap(),
+            rules(&[], "s1", Role::Server).unwrap(),
             [
                 "any 6443 tcp",
                 "10.42.0.0/16 any any",
@@ -237,7 +237,7 @@ mod tests {
             "cluster-cidr": "10.1.0.0/16,fd00::/56", "service-cidr": ["10.2.0.0/16"] });
         let vars = [("config", config), ("firewall_open", json!(["80/tcp", "443/tcp"]))];
         assert_eq!(
-            openings(&vars, "a1", Role::Agent).unwrap(),
+            rules(&vars, "a1", Role::Agent).unwrap(),
             [
                 "any 80 tcp",
                 "any 443 tcp",
@@ -256,7 +256,7 @@ mod tests {
     fn invalid_ports_are_rejected() {
         for invalid in ["443", "443/sctp", "0/tcp", "9-3/tcp", "70000/tcp", "x; reboot/tcp"] {
             let vars = [("firewall_open", json!([invalid]))];
-            let error = openings(&vars, "s1", Role::Server).unwrap_err();
+            let error = rules(&vars, "s1", Role::Server).unwrap_err();
             assert!(error.contains("30000-32767/tcp"), "{invalid}: {error}");
         }
     }

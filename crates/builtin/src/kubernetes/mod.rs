@@ -136,7 +136,8 @@ pub(crate) async fn prepare(
     let mut preparation =
         Preparation { differences: network::differences(&nodes), ..Preparation::default() };
     // `replace` must know that the new node can join before the old one leaves.
-    let installs = (installs || run.extra_var("k3s_install_on").is_some()) && !nodes.is_empty();
+    let installs =
+        (installs || run.extra_var("k3sup_joining_hosts").is_some()) && !nodes.is_empty();
     let versions = if installs { versions::choose(run, &nodes).await? } else { BTreeMap::new() };
     let mut releases = ReleaseResolver::new(run.is_check_mode());
     let network = nodes.iter().find_map(|node| node.network.as_ref());

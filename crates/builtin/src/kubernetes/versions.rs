@@ -33,7 +33,7 @@ fn installed_version(run: &dyn RunState, host: &RunHost<'_>) -> Option<String> {
 
 /// Returns whether `name` is among the hosts that join, if the run is part of `replace` or `remove`.
 fn joins(run: &dyn RunState, name: &str) -> Option<bool> {
-    match run.extra_var("k3s_install_on")? {
+    match run.extra_var("k3sup_joining_hosts")? {
         Var::Plain(hosts) => Some(hosts.as_array()?.iter().any(|host| host == name)),
         _ => None,
     }

@@ -28,13 +28,13 @@ pub(super) fn endpoint(installed: &K3sInstallation) -> Option<&str> {
     (!endpoint.starts_with("sqlite")).then_some(endpoint)
 }
 
-/// Returns a host's `k3s_kept`, `k3s_settings`, `k3s_server_url`, `k3s_has_agent_token`,
-/// `k3s_command` and `k3s_environment` variables. `k3s_kept` says whether the host has a K3s that
+/// Returns a host's `k3s_adopted`, `k3s_settings`, `k3s_server_url`, `k3s_has_agent_token`,
+/// `k3s_command` and `k3s_environment` variables. `k3s_adopted` says whether the host has a K3s that
 /// another tool installed (`adopted`); if not, it is the only variable. The last argument of
 /// `Var::data` marks the value as secret.
 pub(super) fn vars(adopted: Option<&K3sInstallation>) -> BTreeMap<String, Var> {
     let Some(adopted) = adopted else {
-        return BTreeMap::from([("k3s_kept".to_owned(), Var::Plain(false.into()))]);
+        return BTreeMap::from([("k3s_adopted".to_owned(), Var::Plain(false.into()))]);
     };
     let is_secret = |name: &String| is_secret_name(name) || name == "vpn-auth";
     let settings: Settings = adopted
@@ -55,7 +55,7 @@ pub(super) fn vars(adopted: Option<&K3sInstallation>) -> BTreeMap<String, Var> {
         adopted.setting("agent-token").or(adopted.setting("agent-token-file")).is_some();
     BTreeMap::from([
         ("k3s_has_agent_token".to_owned(), Var::Plain(has_agent_token.into())),
-        ("k3s_kept".to_owned(), Var::Plain(true.into())),
+        ("k3s_adopted".to_owned(), Var::Plain(true.into())),
         ("k3s_server_url".to_owned(), Var::data(json!(adopted.setting("server")), false)),
         ("k3s_settings".to_owned(), Var::data(json!(settings), has_secret)),
         ("k3s_command".to_owned(), Var::data(command, has_secret_flag)),

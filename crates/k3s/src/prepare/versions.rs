@@ -141,9 +141,9 @@ impl ReleasePlanner<'_> {
     }
 
     /// Returns whether the host `name` keeps its K3s whatever the inventory names. `replace` and
-    /// `remove` set `k3s_install_on` to the hosts that join, which are the only ones to get a K3s.
+    /// `remove` set `k3sup_joining_hosts` to the hosts that join, which are the only ones to get a K3s.
     fn keeps_k3s(&self, name: &str) -> bool {
-        match self.run.extra_var("k3s_install_on") {
+        match self.run.extra_var("k3sup_joining_hosts") {
             Some(Var::Plain(Json::Array(joining))) => !joining.iter().any(|host| host == name),
             _ => false,
         }

@@ -96,7 +96,7 @@ fn would_rejoin(inventory: &Inventory, name: &str, impact: &RemovalImpact) -> Fa
 /// Lets runs on `inventory` change the K3s of the hosts that are `joining` and of no other member:
 /// an upgrade needs a drain and a rollback, which only `upgrade` has.
 fn install_only_on(inventory: &mut Inventory, joining: &[&str]) {
-    inventory.set_extra("k3s_install_on", joining);
+    inventory.set_extra("k3sup_joining_hosts", joining);
 }
 
 /// Returns the cluster's name for the host `name`, matching by name and then by address.

@@ -1,7 +1,9 @@
 //! Selects the distribution. No other module of the runner refers to K3s or the built-in node.
 
+mod former_names;
 mod run_state;
 
+pub(crate) use former_names::{add_variable_aliases, renamed_playbook};
 use k3sup_rs_ansible::playbook::Playbook;
 pub(crate) use k3sup_rs_builtin::server_keys;
 use k3sup_rs_builtin::{BuiltInProvisioner, BuiltInReads};
@@ -60,8 +62,11 @@ pub(crate) fn playbook(
     let folder =
         provisioner(distribution).playbook_folder().filter(|_| !library.is_user_playbook());
     let Some(folder) = folder else { return library.playbook(name).map_err(bad_input) };
-    if let Ok(playbook) = library.playbook(&format!("{folder}/{name}")) {
-        return Ok(playbook);
+    let own_name = format!("{folder}/{name}");
+    let own = library.playbook(&own_name);
+    // An unreadable override is an error, not a reason to use another distribution's playbook.
+    if own.is_ok() || Library::built_in().playbook(&own_name).is_ok() {
+        return own.map_err(bad_input);
     }
     let playbook = library.playbook(name).map_err(bad_input)?;
     if playbook.origin == LibraryFile::BUILT_IN {

@@ -12,7 +12,7 @@ use k3sup_rs_core::fs::expand_home;
 use super::local_files::{LocalContent, LocalFiles};
 use super::python::Python;
 use super::source_files::{display_path, read, source_file};
-use crate::distribution::{embedded_files, playbook_names};
+use crate::distribution::{embedded_files, playbook_names, renamed_playbook};
 use crate::hosts::fleet::Fleet;
 use crate::inspect::is_local_host;
 
@@ -189,12 +189,25 @@ impl Library {
             let file = SourceFile { name: name.to_owned(), text: text.clone(), directory };
             return Ok(LibraryFile { file, origin: "typed".to_owned(), replaces: false });
         }
-        self.find("playbooks", name)
+        let Some([current, former]) = renamed_playbook(name) else {
+            return self.find("playbooks", name, name);
+        };
+        let is_on_disk = |found: &LibraryFile| found.origin != LibraryFile::BUILT_IN;
+        let requested = self.find("playbooks", name, current)?;
+        let other =
+            self.find("playbooks", if name == current { former } else { current }, current)?;
+        if requested.replaces && other.replaces && requested.file.text != other.file.text {
+            return Err(format!(
+                "both {} and {} override {current}, formerly {former}; keep one of them",
+                requested.origin, other.origin
+            ));
+        }
+        Ok(if is_on_disk(&requested) { requested } else { other })
     }
 
     /// Returns the template `name`, for example `server.yaml.j2`.
     pub fn template(&self, name: &str) -> Result<LibraryFile, String> {
-        self.find("templates", name)
+        self.find("templates", name, name)
     }
 
     /// Returns the template `name` for a task defined at `location`.
@@ -287,7 +300,8 @@ impl Library {
         });
     }
 
-    fn find(&self, kind: &str, name: &str) -> Result<LibraryFile, String> {
+    /// Returns the file `name` from the disk, or else the embedded file `built_in_name`.
+    fn find(&self, kind: &str, name: &str, built_in_name: &str) -> Result<LibraryFile, String> {
         if !is_safe_name(name) {
             let reason = if self.is_user_defined {
                 "there is no such file"
@@ -296,7 +310,7 @@ impl Library {
             };
             return Err(reason.to_owned());
         }
-        let path = format!("{kind}/{name}");
+        let path = format!("{kind}/{built_in_name}");
         let built_in =
             embedded_files().find(|(embedded_path, _)| *embedded_path == path).map(|(_, text)| {
                 LibraryFile {

@@ -12,7 +12,7 @@ use k3sup_rs_cluster::layout::Role;
 use serde_json::{Value as Json, json};
 
 use crate::cluster::{ClusterState, VARS_AFTER_FACTS};
-use crate::distribution::server_keys;
+use crate::distribution::{add_variable_aliases, server_keys};
 use crate::hosts::fleet::{Fleet, FleetHost};
 use crate::hosts::host::HostRun;
 
@@ -206,6 +206,7 @@ impl SharedHostInputs {
             }
             // What a user's playbook has not observed is undefined, like facts in Ansible.
             cluster_vars.retain(|_, var| !(self.is_user_defined && matches!(var, Var::Unknown)));
+            add_variable_aliases(&mut cluster_vars, &host.vars, &self.fleet.extra);
             vars.push(cluster_vars);
         }
         vars = vars.with(fact_vars.cloned().unwrap_or_default());

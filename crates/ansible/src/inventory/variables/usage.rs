@@ -19,11 +19,12 @@ use super::references::{direct_references, template_of};
 use super::{catalog, foreign};
 
 /// The variables that a run computes for the built-in playbooks, and that an inventory overrides.
-const RESERVED: [&str; 15] = [
+const RESERVED: [&str; 16] = [
     "doors",
     "entry_address",
     "entry_names",
     "entry_url",
+    "k3s_adopted",
     "k3s_config",
     "k3s_datastore",
     "k3s_external",

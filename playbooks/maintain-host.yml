@@ -16,7 +16,7 @@
           [ "$0" = check ] || apk update --quiet || exit 1
           apk upgrade --simulate | awk '/ (Upgrading|Installing) / { print "package", $3 }'
         else
-          echo 'no apt, dnf or apk is there' >&2
+          echo 'cannot upgrade packages: the host has none of apt, dnf and apk' >&2
           exit 1
         fi
       - "{{ 'check' if ansible_check_mode else 'upgrade' }}"
@@ -28,7 +28,7 @@
   set_fact:
     outdated: "{{ packages.stdout_lines | default([]) | select('match', 'package ') | list }}"
 - name: Check whether a reboot is required
-  command: &need
+  command: &reboot_probe
     argv:
       - /bin/sh
       - -c
@@ -42,7 +42,7 @@
         # A container has no kernel of its own.
         command -v systemd-detect-virt >/dev/null && systemd-detect-virt --quiet --container && exit
         now=$(uname -r)
-        # Of several kernels only those of the same flavour come after the one that runs.
+        # Only a kernel of the same flavour replaces the running one.
         flavour() { case $1 in *.el*|*.fc*|*.amzn*) echo "${1##*.}";; *) echo "$1" | sed 's/^[0-9.+-]*//';; esac; }
         for kernel in $(ls -v /lib/modules 2>/dev/null); do
           kind=$(flavour "$kernel")
@@ -51,12 +51,12 @@
         done
         [ "${newest:-$now}" = "$now" ] || echo yes
       - "{{ ansible_facts.lab_root | default('', true) }}"
-  register: before
+  register: reboot_check
   changed_when: false
   check_mode: false
 - name: Decide whether to reboot
   set_fact:
-    reboots: "{{ not reboot_never | default(false) and (reboot_all | default(false) or before.stdout == 'yes') }}"
+    reboots: "{{ not reboot_never | default(false) and (reboot_all | default(false) or reboot_check.stdout == 'yes') }}"
 - name: Decide whether maintenance is due
   set_fact:
     due: "{{ reboots or outdated | length > 0 }}"
@@ -89,14 +89,14 @@
     timeout: 3600
   when: outdated | length > 0
 - name: Check whether the upgrade requires a reboot
-  command: *need
-  register: after
+  command: *reboot_probe
+  register: reboot_recheck
   changed_when: false
   when: outdated | length > 0 and not reboots and not reboot_never | default(false)
 - name: Schedule the reboot
   set_fact:
     reboots: true
-  when: after.stdout | default('') == 'yes'
+  when: reboot_recheck.stdout | default('') == 'yes'
 - name: Transfer leadership
   member:
     state: follower
@@ -116,7 +116,7 @@
         timeout: 300
       when: role == 'server' and (k3sup_node.has_kubelet or hooks is defined)
   rescue:
-    - name: Remember the failed step
+    - name: Record the failed step
       set_fact:
         failed_step: "{{ ansible_failed_task.name }}"
     - name: Return the node to service

@@ -5,7 +5,7 @@
 - name: Stop the server before its removal
   vars:
     voters: "{{ servers | selectattr('store') | map(attribute='name') | list }}"
-  when: inventory_hostname in voters | intersect(doors)
+  when: inventory_hostname in voters | intersect(k3sup_ready_servers)
   block:
     - name: Transfer leadership
       member:
@@ -16,4 +16,4 @@
         name: "{{ layout.service }}"
         state: stopped
         enabled: false
-      when: voters | k3sup.has_quorum_without(ansible_play_hosts, ready=doors)
+      when: voters | k3sup.has_quorum_without(ansible_play_hosts, ready=k3sup_ready_servers)

@@ -4,7 +4,7 @@
   member:
     state: forgotten
     node: "{{ leaving_node }}"
-  when: inventory_hostname == doors | k3sup.remaining_server([leaving_host])
+  when: inventory_hostname == k3sup_ready_servers | k3sup.remaining_server([leaving_host])
 - name: Delete the Kubernetes Node
   kube_object:
     path: "/api/v1/nodes/{{ leaving_node | urlencode }}"
