@@ -5,6 +5,11 @@
     name: "{{ layout.service }}"
     state: stopped
     enabled: false
+- name: Check whether the node has run pods
+  stat:
+    path: "{{ layout.bin_dir }}/k3sup-killall.sh"
+    get_checksum: false
+  register: killall_script
 - name: Stop the pods
   import_tasks: stop-pods.yml
 - name: Remove the state of the kubelet and the pod network

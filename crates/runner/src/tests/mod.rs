@@ -5,6 +5,7 @@ mod bootstrap;
 mod node_files;
 mod phases;
 mod rolling;
+mod stale_overrides;
 mod syntax;
 mod task_errors;
 
