@@ -22,6 +22,6 @@ pub(super) fn usage_hint_for(inventory: &str, name: &str) -> Result<String, Fail
     let env = shell_words::quote(&env);
     Ok(format!(
         "To inspect the cluster and use its store:\n  k3sup-rs status -i {inventory}\n  \
-             k3sup-rs nodes -i {inventory}\n  . {env} && etcdctl member list"
+             k3sup-rs nodes -i {inventory}\n  . {env}\n  k3sup-rs etcdctl member list"
     ))
 }

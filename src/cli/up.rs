@@ -66,7 +66,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             )
         }
     };
-    output::line(&format!("\n{} {next}", success_message(&inventory)))?;
+    output::line(&format!("\n{}\n{next}", success_message(&inventory)))?;
     let is_lab =
         inventory.servers().any(|host| matches!(host.connection(), Connection::Lab { .. }));
     if is_lab
@@ -74,8 +74,8 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         && kubernetes::is_enabled(&inventory)
     {
         output::line(
-            "\nLab hosts share this machine, so they run only the control plane: kubectl works, but \
-             there are no nodes, and pods need real hosts.",
+            "\nLab hosts share this machine, so they run only the control plane:\n\
+             kubectl works, but there are no nodes, and pods need real hosts.",
         )?;
     }
     Ok(())
