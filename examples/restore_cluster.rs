@@ -9,9 +9,9 @@
 
 use std::process::ExitCode;
 
-use k3sup_rs::error::Failure;
 use k3sup_rs::ops::restore::{RestoreEvent, RestoreRequest, restore};
 use k3sup_rs::ops::{Context, Observer, RunOptions};
+use k3sup_rs::types::Failure;
 
 /// Prints the plan and the progress of the restore.
 struct Printer;
@@ -48,7 +48,7 @@ async fn run(inventory: &str, snapshot: &str, is_confirmed: bool) -> Result<(), 
 
 fn main() -> ExitCode {
     // The hosts run a copy of this program as their executor and node.
-    if let Some(code) = k3sup_rs::cli::run_if_invoked() {
+    if let Some(code) = k3sup_rs::run_if_invoked() {
         return code.into();
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();

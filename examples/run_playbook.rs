@@ -10,10 +10,9 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use k3sup_rs::error::Failure;
 use k3sup_rs::ops::playbook_run::{PlaybookRun, PlaybookStart, Purpose, ensure_success};
 use k3sup_rs::ops::{Context, Observer, RunOptions};
-use k3sup_rs::run::event::{Event, EventSink};
+use k3sup_rs::types::{Event, EventSink, Failure};
 
 /// Prints the result of every task.
 struct Printer;
@@ -50,7 +49,7 @@ async fn run(inventory: PathBuf, playbook: Option<&Path>) -> Result<(), Failure>
 
 fn main() -> ExitCode {
     // The hosts run a copy of this program as their executor and node.
-    if let Some(code) = k3sup_rs::cli::run_if_invoked() {
+    if let Some(code) = k3sup_rs::run_if_invoked() {
         return code.into();
     }
     let mut arguments = std::env::args_os().skip(1).map(PathBuf::from);

@@ -1,11 +1,27 @@
-//! The public paths of earlier releases.
+//! The public paths of earlier releases, which the crate's documentation hides.
 //!
 //! A module here re-exports the module that replaces it, and adds the former names of its items as
 //! hidden aliases. New code uses the workspace's crates directly. `cargo xtask api` checks that no
 //! path is lost.
 
+#[doc(hidden)]
+pub use k3sup_rs_backup as backup;
+#[doc(hidden)]
 pub use k3sup_rs_core::{digest, error, limits, secret, vault};
+#[doc(hidden)]
+pub use k3sup_rs_executor as executor;
+#[doc(hidden)]
+pub use k3sup_rs_k3s as k3s;
+#[doc(hidden)]
+pub use k3sup_rs_node::{etcd, node};
+#[doc(hidden)]
+pub use k3sup_rs_runner as runner;
+#[doc(hidden)]
 pub use k3sup_rs_runner::control;
+#[doc(hidden)]
+pub use k3sup_rs_ssh as ssh;
+#[doc(hidden)]
+pub use k3sup_rs_store::{raft, rpc, store};
 
 /// High-availability logic: quorum arithmetic, the bootstrap-or-join decision, names and paths, and
 /// health checks for hosts and clusters.
