@@ -34,8 +34,8 @@ Examples:
   k3sup-rs certificate rotate -i inventory.yaml --check   show what would be done
   k3sup-rs certificate rotate --data-dir /var/lib/k3sup   rotate the local node only
 
-No node is restarted and no connection is dropped: new connections use the new certificates. The old
-certificates stay valid until they expire. To invalidate them, replace the CAs with
+Built-in nodes restart only their Kubernetes programs. K3s nodes restart, one server at a time. The
+old certificates stay valid until they expire. To invalidate them, replace the CAs with
 `k3sup-rs certificate rotate-ca`.")]
 pub struct Rotate {
     /// Run options
@@ -50,17 +50,17 @@ pub struct Rotate {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs certificate rotate-ca -i inventory.yaml                 confirm before the second and third stages
-  k3sup-rs certificate rotate-ca -i inventory.yaml --until trust   first stage only; distribute ca.crt, then run again
-  k3sup-rs certificate rotate-ca -i inventory.yaml --yes           run all three stages without pausing
+  k3sup-rs certificate rotate-ca                 confirm before the second and third stages
+  k3sup-rs certificate rotate-ca --until trust   first stage only; distribute ca.crt, then run again
+  k3sup-rs certificate rotate-ca --yes           run all three stages without pausing
 
 Stages:
   trust  all nodes trust both the old and the new CAs; ca.crt in the client bundle contains both
   sign   servers present certificates signed by the new CAs
   drop   the old CAs are no longer trusted
 
-Clients need the new ca.crt before `sign`, and a certificate from the new CA before `drop`. Pods keep
-working, and are not restarted.
+Clients need the new ca.crt before `sign`, and a certificate from the new CA before `drop`. Pods
+keep working, and are not restarted.
 
 K3s has no stages: the old CAs sign the new ones, and all nodes are restarted, one server at a time.
 

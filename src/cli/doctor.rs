@@ -19,8 +19,9 @@ Examples:
   k3sup-rs doctor -i inventory.yaml --output json   machine-readable output
 
 Runs all `preflight` checks, then checks the cluster itself: quorum, members, learners, lag, leader
-changes, alarms, quota, certificates and each member's counters. Each finding shows the measured
-value, the likely cause, the impact and the command to run.
+changes, alarms, quota, snapshots, certificates and each member's counters. With Kubernetes, it also
+reports what each node's loss would cost. Each finding shows the measured value, the likely cause,
+the impact and the command to run.
 
 Exits with 1 if there is a bad finding, and with 0 otherwise, even if there are warnings.")]
 pub struct Args {

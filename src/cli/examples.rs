@@ -87,6 +87,19 @@ fn examples_in_the_help_parse() {
     assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
+/// clap wraps longer lines, which breaks the columns of examples and leaves single words on a line.
+#[test]
+fn the_text_after_the_options_fits_the_width_of_the_help() {
+    let root = Cli::command();
+    let (mut commands, mut long_lines) = (vec![&root], Vec::new());
+    while let Some(command) = commands.pop() {
+        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        long_lines.extend(help.lines().filter(|line| line.chars().count() > 100).map(String::from));
+        commands.extend(command.get_subcommands());
+    }
+    assert!(long_lines.is_empty(), "{long_lines:#?}");
+}
+
 #[test]
 fn links_in_the_docs_resolve() {
     let link = regex::Regex::new(r"\]\(([^)#:]*)(?:#([^)]*))?\)").unwrap();

@@ -72,6 +72,7 @@ pub use crate::ops::ansible_cfg;
 const AFTER_HELP: &str = "\
 Examples:
   k3sup-rs up -i inventories/lab.yaml            create a local HA cluster, without root
+  k3sup-rs init                                  choose what to install, and write inventory.yaml
   k3sup-rs up -i inventory.yaml --check --diff   show what would change, and why
   k3sup-rs preflight -i inventory.yaml           check that the hosts meet the requirements
   k3sup-rs doctor -i inventory.yaml              diagnose a cluster and suggest fixes
@@ -127,7 +128,7 @@ pub enum Command {
     /// Maintain the operating system of the hosts
     #[command(subcommand)]
     Os(os::Command),
-    /// Run a failure drill: stop and kill servers under load, and check that no write is lost
+    /// Stop and kill servers under load, and check that no write is lost
     Verify(verify::Args),
     /// Restore a cluster or one namespace from a snapshot, or roll back a restore
     Restore(Box<restore::Args>),
@@ -137,12 +138,12 @@ pub enum Command {
     Defrag(defrag::Args),
     /// Show members, leader, quorum, certificates and nodes of a cluster
     Status(status::Args),
-    /// Write an HTML report: topology, versions, certificates, snapshots, runs and outages
+    /// Write an HTML report of a cluster, its snapshots and its recent runs
     Report(report::Args),
     /// List and inspect the runs started from this machine
     #[command(subcommand)]
     Runs(runs::Command),
-    /// Render a file for a host without contacting the host
+    /// Print a file as it would be written to a host
     Render(render::Args),
     /// List the nodes of a cluster, like `kubectl get nodes`
     Nodes(nodes::Args),
@@ -160,15 +161,15 @@ pub enum Command {
     /// Encrypt the Secrets of a cluster at rest, and rotate the keys
     #[command(subcommand)]
     SecretsEncrypt(secrets_encrypt::Command),
-    /// Run a server node
+    /// Run a server of the built-in node
     Server(Box<server::Args>),
-    /// Save, list and delete the snapshots of the local server
+    /// Save, list and delete the snapshots of the local built-in server
     EtcdSnapshot(Box<etcd_snapshot::Args>),
     /// Run a stand-alone store member with etcd's flags
     Etcd(etcd::Args),
     /// Run etcdctl-compatible commands against a cluster
     Etcdctl(Box<etcdctl::Args>),
-    /// Run an agent node
+    /// Run an agent of the built-in node
     Agent(Box<agent::Args>),
     /// List, stop, start and kill local lab hosts
     #[command(subcommand)]

@@ -17,9 +17,9 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs os upgrade -i inventory.yaml --check       show which hosts have upgrades
-  k3sup-rs os upgrade -i inventory.yaml               upgrade one host at a time, rebooting if needed
-  k3sup-rs os upgrade -i inventory.yaml --no-reboot   reboot later with `k3sup-rs reboot`
+  k3sup-rs os upgrade --check       show which hosts have upgrades
+  k3sup-rs os upgrade               upgrade one host at a time, rebooting if needed
+  k3sup-rs os upgrade --no-reboot   reboot later with `k3sup-rs reboot`
 
 Supports apt, dnf and apk. Hosts that are up to date are skipped. The run stops at the first host
 that does not come back.")]

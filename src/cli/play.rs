@@ -22,8 +22,8 @@ Examples:
   k3sup-rs play -i inventory.yaml web.yml --check --diff   show what would change, and why
 
 Templates and files are looked up next to the playbook and in its templates/ and files/ directories.
-Hosts need only sshd and a POSIX shell, not Python. See docs/guide/playbooks.md for the modules and
-keywords."
+For the built-in modules, hosts need only sshd and a POSIX shell, not Python. See
+docs/guide/playbooks.md and docs/reference/modules.md."
 )]
 pub struct Args {
     /// Playbook file

@@ -21,7 +21,7 @@ Examples:
   k3sup-rs render config -i inventory.yaml --host server1
   k3sup-rs render cloud-init -i inventory.yaml --host agent7 --with-token > user-data
 
-The host is not contacted, so it is assumed to run Debian with systemd and to have no data yet.
+The host is not inspected, so it is assumed to run Debian with systemd and to have no data yet.
 Override these facts with -e, for example `-e ansible_os_family=Alpine`.")]
 pub struct Args {
     /// File to render

@@ -14,9 +14,9 @@ use crate::ops::restore::{self, RecoverRequest, RestoreEvent, RestoreOutcome, Re
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs restore --snapshot latest --namespace shop         bring back one namespace; stops nothing
+  k3sup-rs restore --snapshot latest --namespace shop         only one namespace; stops nothing
   k3sup-rs restore --snapshot latest -n shop --only secret/db
-  k3sup-rs restore --snapshot latest                          the newest snapshot on any server or in S3
+  k3sup-rs restore --snapshot latest                          the newest on any server or in S3
   k3sup-rs restore --snapshot on-demand-server1-1790000000
   k3sup-rs restore --snapshot ./snapshot.db                   a local file
   k3sup-rs restore --snapshot backup.age --identity key.txt   a bundle from `snapshot fetch`

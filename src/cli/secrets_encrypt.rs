@@ -38,13 +38,14 @@ pub struct Status {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs secrets-encrypt enable -i inventory.yaml                K3s: first set `secrets-encryption: true` in `config`
-  k3sup-rs secrets-encrypt rotate-keys -i inventory.yaml
-  k3sup-rs secrets-encrypt rotate-keys -i inventory.yaml --check   show what would be done
+  k3sup-rs secrets-encrypt enable                K3s: needs `secrets-encryption: true` in `config`
+  k3sup-rs secrets-encrypt rotate-keys
+  k3sup-rs secrets-encrypt rotate-keys --check   show what would be done
 
-Servers are restarted one at a time, each only when the cluster is safe without it. If the command
-is interrupted, run it again. Earlier snapshots still contain the Secrets in their previous form.
-See docs/operations/secrets.md.")]
+K3s servers restart one at a time, each only when the cluster is safe without it. Built-in servers
+restart only their Kubernetes programs, and only for `rotate-keys`. If the command is interrupted,
+run it again. Earlier snapshots still contain the Secrets in their previous form. See
+docs/operations/secrets.md.")]
 pub struct Change {
     /// Run options
     #[command(flatten)]

@@ -17,9 +17,9 @@ use super::snapshot_flags::SnapshotFlags;
 
 const EXAMPLES: &str = "\
 Examples:
-  k3sup-rs server --cluster-init                                            start the first server of a new cluster
+  k3sup-rs server --cluster-init                                            start a new cluster
   k3sup-rs server -s https://10.0.0.11:6443 --token-file /etc/k3sup/token   join an existing cluster
-  k3sup-rs server -c /etc/k3sup/config.yaml                                 read all settings from a file
+  k3sup-rs server -c /etc/k3sup/config.yaml                                 use a file of settings
   k3sup-rs server --cluster-reset --cluster-reset-restore-path /path/to/snapshot
 
 Flags override the configuration file (and its config.yaml.d), which overrides the environment. A
@@ -76,8 +76,8 @@ pub struct Args {
     #[arg(long, value_name = "MODE")]
     pub write_kubeconfig_mode: Option<String>,
 
-    /// Set heartbeat-interval, election-timeout (ms), snapshot-count or quota-backend-bytes as
-    /// key=value; may be repeated
+    /// Setting of the store, such as election-timeout=2000; may be repeated.
+    /// docs/reference/configuration.md lists the keys
     #[arg(long, value_name = "KEY=VALUE")]
     pub etcd_arg: Vec<String>,
 

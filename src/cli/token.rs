@@ -19,7 +19,7 @@ const TOKEN_BYTES_MAX: u64 = 4096;
 /// Subcommands of `token`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Print the token that servers and agents join with
+    /// Print the token that servers join with; it gives full control of the cluster
     Show(Show),
     /// Replace the cluster token and invalidate the old one
     Rotate(Box<Rotate>),
@@ -57,12 +57,12 @@ pub struct Rotate {
 #[command(after_help = "\
 Examples:
   k3sup-rs token show -i inventory.yaml
-  k3sup-rs token show -i inventory.yaml --path   print the token file's path; back this file up")]
+  k3sup-rs token show -i inventory.yaml --path   print the path of this machine's copy")]
 pub struct Show {
     /// Cluster options
     #[command(flatten)]
     target: Target,
-    /// Print only the path of the token file
+    /// Print only the path of the token's copy on this machine
     #[arg(long)]
     path: bool,
 }

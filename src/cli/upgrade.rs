@@ -11,20 +11,21 @@ use crate::ops::upgrade::{FollowUp, UpgradeRequest, upgrade};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs upgrade -i inventory.yaml                         to the version of this binary
-  k3sup-rs upgrade -i inventory.yaml --to ./k3sup-rs-0.2.0   to another build of k3sup-rs
-  k3sup-rs upgrade -i inventory.yaml --to v1.34.3            to a Kubernetes version, with `kubernetes_version`
-  k3sup-rs upgrade -i inventory.yaml --to v1.36.3+k3s1       to a K3s version, with `distribution: k3s`
-  k3sup-rs upgrade -i inventory.yaml --to v1.36              to the newest K3s in a channel, such as `stable`
-  k3sup-rs upgrade -i inventory.yaml --to ./k3s --check      show the order
+  k3sup-rs upgrade                         the built-in node, to the version of this binary
+  k3sup-rs upgrade --to ./k3sup-rs-0.2.0   to another build of k3sup-rs
+  k3sup-rs upgrade --to v1.34.3            to a Kubernetes version, with `kubernetes_version`
+  k3sup-rs upgrade --to v1.36.3+k3s1       to a K3s version, with `distribution: k3s`
+  k3sup-rs upgrade --to v1.36              to the newest K3s in a channel, such as `stable`
+  k3sup-rs upgrade --to ./k3s --check      show the order
 
 A snapshot is saved first. Servers are upgraded one at a time, the leader last, and agents follow.
-Each node is drained, and the next one waits until the evicted pods are ready again. A node that fails
-to start gets its previous version back. Skipping a minor version, downgrading and removing an API
-that is still in use are refused. If the command is interrupted, run it again.")]
+Each node is drained, and the next one waits until the evicted pods are ready again. A node that
+fails to start gets its previous version back. Skipping a minor version, returning to an earlier one
+and removing an API that is still in use are refused. If the command is interrupted, run it again.")]
 pub struct Args {
     /// Upgrade target: a local binary, a version, a K3s channel, or a directory of Kubernetes
-    /// programs [default: the inventory's version, or the newest in its channel]
+    /// programs [default: the inventory's version, or the newest in its K3s channel; for the
+    /// built-in node also this binary]
     #[arg(long, value_name = "BINARY|VERSION|CHANNEL")]
     pub to: Option<String>,
     /// Do not save a snapshot first

@@ -11,10 +11,10 @@ use crate::report;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs verify -i inventories/lab.yaml                 stop and kill each server in turn, the leader last
-  k3sup-rs verify -i inventories/lab.yaml --quorum-loss   lose quorum; check that no write succeeds or is lost
-  k3sup-rs verify -i inventory.yaml --check               show the order
-  k3sup-rs verify -i inventory.yaml --seconds 30          make each failure last 30 seconds
+  k3sup-rs verify -i inventories/lab.yaml                 each server in turn, the leader last
+  k3sup-rs verify -i inventories/lab.yaml --quorum-loss   check that no write succeeds or is lost
+  k3sup-rs verify --check                                 show the order
+  k3sup-rs verify --seconds 30                            make each failure last 30 seconds
 
 If there are two or more load balancers, each is stopped too. The command asks for confirmation,
 except in a lab: an inventory whose hosts all have `ansible_connection: lab` or the variable `lab:

@@ -30,7 +30,7 @@ const EXAMPLES: &str = "\
 Examples:
   k3sup-rs etcdctl get / --prefix --keys-only
   k3sup-rs etcdctl endpoint status --cluster -w table
-  k3sup-rs etcdctl --endpoints=https://10.0.0.11:2379 --cacert ca.crt --cert c.crt --key c.key member list
+  k3sup-rs etcdctl --endpoints=https://10.0.0.11:2379 --cacert ca.crt --cert c.crt --key c.key get k
   k3sup-rs etcdctl --user root user grant-role alice reader
 
 Run as root on a server without --endpoints, the command connects to that server. These flags can

@@ -22,7 +22,7 @@ Examples:
   k3sup-rs install --ip 192.168.0.1 --user ubuntu
   k3sup-rs install --host HOST --user ubuntu --ssh-key $HOME/ec2-key.pem --cluster
   k3sup-rs install --ip 192.168.0.1 --k3s-extra-args '--disable traefik'
-  k3sup-rs install --ip 192.168.0.1 --skip-install --merge --local-path $HOME/.kube/config --context home
+  k3sup-rs install --ip 192.168.0.1 --skip-install --merge --local-path $HOME/.kube/config
   k3sup-rs install --local   install on this machine
 
 Add servers and agents afterwards with `k3sup-rs join`. Running the command again applies only the

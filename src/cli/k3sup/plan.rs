@@ -19,8 +19,8 @@ Example:
   k3sup-rs plan hosts.json --servers 3 --user ubuntu > make-cluster
   sh make-cluster
 
-hosts.json is a list such as [{\"hostname\": \"node-1\", \"ip\": \"192.168.0.101\"}]. The script writes inventory.yaml and runs
-`k3sup-rs up` with it; after that, you only need the inventory.")]
+hosts.json is a list such as [{\"hostname\": \"node-1\", \"ip\": \"192.168.0.101\"}]. The script
+writes inventory.yaml and runs `k3sup-rs up` with it; after that, you only need the inventory.")]
 pub struct Args {
     /// JSON files that list the machines
     #[arg(required = true, value_name = "FILE")]

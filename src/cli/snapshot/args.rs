@@ -149,11 +149,11 @@ pub(super) struct SnapshotRemovalArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  k3sup-rs snapshot fetch latest -i inventory.yaml -o backup.age --recipient age1…
-  k3sup-rs snapshot fetch on-demand-server1-1755900000 -i inventory.yaml -o backup.age   prompt for a passphrase
-  k3sup-rs snapshot fetch latest -i inventory.yaml -o plain.snap --plain
+  k3sup-rs snapshot fetch latest -o backup.age --recipient age1…
+  k3sup-rs snapshot fetch on-demand-server1-1755900000 -o backup.age   prompt for a passphrase
+  k3sup-rs snapshot fetch latest -o plain.snap --plain
 
-A bundle contains the snapshot, metadata about the snapshot and its cluster, and the token. A K3s
+A bundle contains the snapshot, metadata about the snapshot and its cluster, and the token. A
 snapshot cannot be restored without the token, and anyone with both controls the cluster, so bundles
 are always encrypted.")]
 pub struct Fetch {
