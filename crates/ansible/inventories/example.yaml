@@ -4,8 +4,10 @@ all:
   vars:
     # The cluster name, which is also used to name the client files on the control node.
     cluster_name: production
-    # The distribution to install: `builtin` (the built-in node) or `k3s`.
+    # Upstream Kubernetes on the built-in node. For K3s, replace both lines with `distribution: k3s`.
+    # docs/guide/getting-started.md compares them.
     distribution: builtin
+    kubernetes_version: v1.34.3
     # The first run generates the token and stores it outside the inventory. To use your own, put `token: …` into a file
     # with mode 0600 and add `-e @that-file` to each run.
 

@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use clap::builder::{ArgPredicate, PossibleValue};
+use clap::builder::PossibleValue;
 use k3sup_rs_ansible::inventory::variables::{InventoryOutline, OutlineHost};
 use k3sup_rs_ansible::inventory::{Inventory, InventoryDocument, InventorySources};
 use k3sup_rs_cluster::layout::{Distribution, Role};
@@ -14,14 +14,19 @@ use k3sup_rs_core::yaml::{self, SourceDiagnostic};
 use crate::cli::output;
 use crate::ops::inventory_source::{DEFAULT_INVENTORY, address_and_port};
 
+/// The release of upstream Kubernetes that the questions suggest, as the manual does.
+const SUGGESTED_KUBERNETES: &str = "v1.34.3";
+
 /// Arguments of `init`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
 A host is written as [NAME=][USER@]ADDRESS[:PORT]. Without --servers, a terminal asks questions.
+A cluster cannot change its distribution later; docs/guide/getting-started.md compares them.
 
 Examples:
   k3sup-rs init
-  k3sup-rs init --servers 192.0.2.11,192.0.2.12,192.0.2.13 --agents gpu=192.0.2.21 --user ops")]
+  k3sup-rs init --kubernetes-version v1.34.3 --user ops --servers server1,server2,server3
+  k3sup-rs init --distribution k3s --servers 192.0.2.11 --agents gpu=ops@192.0.2.21")]
 pub struct Args {
     /// Servers, which run the control plane; comma-separated or repeated
     #[arg(long, alias = "server", value_name = "HOSTS", value_delimiter = ',')]
@@ -35,17 +40,17 @@ pub struct Args {
     /// Name of the cluster
     #[arg(long, alias = "cluster-name")]
     name: Option<String>,
-    /// Software to install: K3s, or the built-in node
-    #[arg(long, default_value = "k3s", value_parser = [PossibleValue::new("k3s"), PossibleValue::new("builtin").alias("embedded")])]
-    #[arg(default_value_if("kubernetes_version", ArgPredicate::IsPresent, "builtin"))]
-    distribution: String,
+    /// Software to install: K3s, or the built-in node [default: builtin with --kubernetes-version,
+    /// otherwise k3s]
+    #[arg(long, value_parser = [PossibleValue::new("k3s"), PossibleValue::new("builtin").alias("embedded")])]
+    distribution: Option<String>,
     /// K3s release to install [default: the latest stable one]
     #[arg(long, value_name = "VERSION")]
     k3s_version: Option<String>,
     /// Upstream Kubernetes release to install on the built-in node, instead of K3s
     #[arg(long, value_name = "VERSION", conflicts_with = "k3s_version")]
     kubernetes_version: Option<String>,
-    /// Address of the K3s API for clients and joining nodes
+    /// Address of the Kubernetes API for clients, and for joining K3s nodes
     #[arg(long, value_name = "HOST[:PORT]")]
     api_endpoint: Option<String>,
     /// SSH user [default: as in ~/.ssh/config]
@@ -60,6 +65,39 @@ pub struct Args {
     /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
+}
+
+impl Args {
+    /// Returns the software that the options select, if they select any.
+    fn software(&self) -> Option<Software> {
+        match (self.distribution.as_deref(), &self.kubernetes_version) {
+            (Some("k3s"), _) => Some(Software::K3s),
+            (_, Some(_)) => Some(Software::Kubernetes),
+            (Some(_), None) => Some(Software::Store),
+            (None, None) => self.k3s_version.as_ref().map(|_| Software::K3s),
+        }
+    }
+}
+
+/// The software that an inventory installs.
+#[derive(Clone, Copy, Default)]
+enum Software {
+    Kubernetes,
+    #[default]
+    K3s,
+    Store,
+}
+
+impl Software {
+    const ALL: [Self; 3] = [Self::Kubernetes, Self::K3s, Self::Store];
+
+    fn description(self) -> &'static str {
+        match self {
+            Self::Kubernetes => "upstream Kubernetes on the built-in node",
+            Self::K3s => "K3s",
+            Self::Store => "only the built-in node's etcd-compatible store",
+        }
+    }
 }
 
 /// Runs the command.
@@ -86,8 +124,10 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     } else {
         format!(" -i {}", shell_words::quote(&name))
     };
+    let software = args.software().unwrap_or_default().description();
     output::line(&format!(
-        "Wrote {name}. Review it, then check the hosts and create the cluster:\n  \
+        "Wrote {name}, which installs {software}.\n\
+         Review it, then check the hosts and create the cluster:\n  \
          k3sup-rs preflight{option}\n  k3sup-rs up{option}"
     ))
 }
@@ -104,8 +144,12 @@ fn ask(mut args: Args) -> Result<Args, Failure> {
         input
             .interact_text()
             .map(|text| text.trim().to_owned())
-            .map_err(|error| Failure::new(ExitCode::Error, format!("cannot ask: {error}")))
+            .map_err(|error| prompt_failure(&error))
     };
+    let is_store_by_option = matches!(args.software(), Some(Software::Store));
+    if args.software().is_none() {
+        ask_for_software(&mut args).map_err(|error| prompt_failure(&error))?;
+    }
     args.servers = vec![answer("Addresses of the servers (one, three or five)", false)?];
     if args.agents.is_empty() {
         args.agents = vec![answer("Addresses of the agents (optional)", true)?];
@@ -114,15 +158,35 @@ fn ask(mut args: Args) -> Result<Args, Failure> {
         (&mut args.user, "SSH user (empty: as in ~/.ssh/config)"),
         (&mut args.name, "Name of the cluster (empty: default)"),
     ];
-    if args.distribution == "k3s" {
+    if args.distribution.as_deref() == Some("k3s") {
         optional.push((&mut args.k3s_version, "K3s release (empty: the latest stable one)"));
-    } else {
+    } else if is_store_by_option {
         optional.push((&mut args.kubernetes_version, "Kubernetes release (empty: only the store)"));
     }
     for (value, question) in optional.into_iter().filter(|(value, _)| value.is_none()) {
         *value = Some(answer(question, true)?).filter(|text| !text.is_empty());
     }
     Ok(args)
+}
+
+/// Asks what to install, and sets the option that selects it.
+fn ask_for_software(args: &mut Args) -> dialoguer::Result<()> {
+    let menu = dialoguer::Select::new().with_prompt("Software to install");
+    let index = menu.items(Software::ALL.map(Software::description)).default(0).interact()?;
+    match Software::ALL.get(index).copied().unwrap_or_default() {
+        Software::Kubernetes => {
+            let input = dialoguer::Input::new().with_prompt("Kubernetes release");
+            let release = input.default(SUGGESTED_KUBERNETES.to_owned()).interact_text()?;
+            args.kubernetes_version = Some(release.trim().to_owned());
+        }
+        Software::K3s => args.distribution = Some("k3s".to_owned()),
+        Software::Store => args.distribution = Some("builtin".to_owned()),
+    }
+    Ok(())
+}
+
+fn prompt_failure(error: &dialoguer::Error) -> Failure {
+    Failure::new(ExitCode::Error, format!("cannot ask: {error}"))
 }
 
 fn outline(args: &Args) -> Result<InventoryOutline, Failure> {
@@ -156,10 +220,9 @@ fn outline(args: &Args) -> Result<InventoryOutline, Failure> {
         return Err(Failure::new(ExitCode::BadInput, "a cluster needs at least one server"));
     }
     Ok(InventoryOutline {
-        distribution: if args.distribution == "k3s" {
-            Distribution::K3s
-        } else {
-            Distribution::Embedded
+        distribution: match args.software().unwrap_or_default() {
+            Software::K3s => Distribution::K3s,
+            Software::Kubernetes | Software::Store => Distribution::Embedded,
         },
         variables: variables
             .into_iter()
@@ -222,4 +285,41 @@ fn write(path: &Path, text: &str, overwrites: bool) -> Result<(), Failure> {
     written.map_err(|error| {
         Failure::new(ExitCode::Error, format!("cannot write {}: {error}", path.display()))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::cli::{Cli, Command};
+
+    fn software(line: &str) -> Option<Software> {
+        let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
+        let Command::Init(args) = cli.command else { panic!("{line}") };
+        args.software()
+    }
+
+    #[test]
+    fn the_software_is_open_until_an_option_selects_it() {
+        let with = |options: &str| software(&format!("k3sup-rs init {options}"));
+        assert!(with("--user ops").is_none());
+        assert!(matches!(with("--distribution k3s"), Some(Software::K3s)));
+        assert!(matches!(with("--k3s-version v1.33.5+k3s1"), Some(Software::K3s)));
+        assert!(matches!(with("--distribution embedded"), Some(Software::Store)));
+        assert!(matches!(with("--kubernetes-version v1.34.3"), Some(Software::Kubernetes)));
+    }
+
+    #[test]
+    fn the_manual_and_the_inventories_start_with_the_suggested_release() {
+        for (file, setting) in [
+            ("README.md", "init --kubernetes-version"),
+            ("docs/guide/getting-started.md", "init --kubernetes-version"),
+            ("inventories/example.yaml", "\n    kubernetes_version:"),
+            ("inventories/lab-kubernetes.yaml", "\n    kubernetes_version:"),
+        ] {
+            let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file));
+            assert!(text.unwrap().contains(&format!("{setting} {SUGGESTED_KUBERNETES}")), "{file}");
+        }
+    }
 }
