@@ -3,6 +3,8 @@
 //! clap supports only one heading for all subcommands, so the groups are rendered into the help
 //! template.
 
+#[cfg(test)]
+mod reference;
 mod tips;
 
 use std::fmt::Write as _;
