@@ -263,7 +263,7 @@ pub async fn resolve_k3s_channel(
 fn download_failure(error: DownloadError) -> Failure {
     Failure::new(ExitCode::Error, format!("cannot get K3s: {}", chain(&error))).hint(
         "without internet access, set `k3s_binary` or `k3s_bin_dir` (and \
-             `k3s_airgap_images`): see docs/guide/k3s.md",
+             `k3s_airgap_images`): see docs/guide/air-gap.md",
     )
 }
 
