@@ -3,10 +3,11 @@
 //!
 //! Messages are plain values, sent as length-prefixed postcard frames. A batch of reads takes one
 //! round trip regardless of its length. The protocol is independent of what the requests are used
-//! for.
+//! for. New instructions are variants of [`HostQuery`] or [`HostAction`].
 
 mod answers;
 pub mod error;
+mod extension;
 mod files;
 mod http;
 mod kubernetes;
@@ -22,6 +23,7 @@ pub use answers::{
     PathKind, PortListener, ReadResult, SavedSnapshot, ServiceFacts, UserFacts,
 };
 use bytes::Bytes;
+pub use extension::{HostAction, HostAnswer, HostQuery};
 pub use files::PathDetails;
 pub use http::{DownloadTarget, HostHttpResponse, HttpRequest};
 pub use kubernetes::{
@@ -46,7 +48,7 @@ use crate::layout::K3sNode;
 pub const COMMAND: [&str; 2] = ["host", "--marker"];
 
 /// Version of this protocol; the executor refuses any other.
-pub const PROTOCOL_VERSION: u32 = 7;
+pub const PROTOCOL_VERSION: u32 = 8;
 
 /// One message to the executor.
 #[derive(Clone, Debug, Serialize, Deserialize)]

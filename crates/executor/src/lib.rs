@@ -7,6 +7,7 @@
 
 mod busy;
 pub mod commands;
+mod extension;
 mod facts;
 pub mod files;
 pub mod frame;

@@ -15,7 +15,9 @@ use crate::frame::FrameError;
 use crate::lock::LockGuard;
 use crate::measure::{ProbeListeners, measure};
 use crate::services::ServiceManager;
-use crate::{NodeAdmin, busy, commands, facts, files, frame, http, packages, ports, users};
+use crate::{
+    NodeAdmin, busy, commands, extension, facts, files, frame, http, packages, ports, users,
+};
 
 /// The maximum number of reads in one request that run concurrently.
 const READS_AT_ONCE: usize = 16;
@@ -54,6 +56,9 @@ impl Host {
     }
 
     async fn read(&self, node: &dyn NodeAdmin, read: Read) -> HostResult<ReadResult> {
+        if let Some(query) = read.host_query() {
+            return extension::answer(node, query.clone()).await;
+        }
         match read {
             Read::Facts => facts::read(self).await.map(|facts| ReadResult::Facts(Box::new(facts))),
             Read::Path { path, follow, hash } => {
@@ -156,6 +161,9 @@ impl Host {
         change: Change,
         partial: &mut Option<files::PartialFile>,
     ) -> HostResult<ChangeResult> {
+        if let Some(action) = change.host_action() {
+            return extension::perform(self, node, action.clone()).await;
+        }
         match change {
             Change::PutFile { .. } | Change::PutFileOrOverwrite(_) => {
                 return files::put(change, partial, &self.hashes).await;

@@ -6,6 +6,7 @@ use k3sup_rs_cluster::protocol::{Change, Read};
 pub fn affects(change: &Change, read: &Read) -> bool {
     match change {
         Change::Lock { .. } | Change::Unlock { .. } | Change::Inspect { .. } => false,
+        _ if change.host_action().is_some() || read.host_query().is_some() => true,
         Change::PutFileOrOverwrite(change) => affects(change, read),
         // A command may change anything except host facts and remote HTTP resources, and a package
         // adds files, users and services.

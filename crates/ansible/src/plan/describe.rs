@@ -61,6 +61,7 @@ pub fn describe(change: &Change) -> String {
 
 fn describe_api_action(action: &ApiAction) -> String {
     match action {
+        ApiAction::Host(action) => action.to_string(),
         ApiAction::Send(request) => format!("write {}", request.path),
         ApiAction::StartMaintenance(maintenance) if maintenance.drain.is_some() => {
             format!("drain the node {}", maintenance.node)

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::PodProbe;
+use super::{HostAction, HostAnswer, HostQuery, PodProbe};
 
 /// The means by which the executor on a server reaches the Kubernetes API.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -105,6 +105,8 @@ pub enum ApiQuery {
     SandboxFailures,
     /// The effect of [`ApiAction::ApplyManifestSet`]: [`ApiAnswer::Manifests`].
     ManifestSet(ManifestSet),
+    /// Carries a query that does not use the API.
+    Host(HostQuery),
 }
 
 /// A change to the cluster's objects.
@@ -159,6 +161,8 @@ pub enum ApiAction {
         /// As in [`Self::ApplyManifests`].
         timeout_ms: Option<u64>,
     },
+    /// Carries an action that does not use the API.
+    Host(HostAction),
 }
 
 impl ApiAction {
@@ -205,6 +209,8 @@ pub enum ApiAnswer {
     PodProbes(Vec<(String, PodProbe)>),
     /// The effect of applying the manifests.
     Manifests(ManifestReport),
+    /// Carries the result of an instruction that does not use the API.
+    Host(HostAnswer),
 }
 
 /// A disruption of one node.

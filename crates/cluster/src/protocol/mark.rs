@@ -12,10 +12,11 @@ const _: fn(CertificateView) -> (String, String, String, u64) =
     };
 
 /// The sources that determine the message format.
-const SOURCES: [&[u8]; 17] = [
+const SOURCES: [&[u8]; 18] = [
     env!("CARGO_PKG_VERSION").as_bytes(),
     include_bytes!("../protocol.rs"),
     include_bytes!("answers.rs"),
+    include_bytes!("extension.rs"),
     include_bytes!("files.rs"),
     include_bytes!("http.rs"),
     include_bytes!("kubernetes.rs"),

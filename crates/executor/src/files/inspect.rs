@@ -292,6 +292,12 @@ pub(crate) fn part(path: &str, offset: u64, bytes_max: u32) -> HostResult<Option
     Ok(Some(Bytes::from(bytes)))
 }
 
+/// Reads up to `bytes_max` bytes from the end of a regular file, if it exists.
+pub(crate) fn tail(path: &str, bytes_max: u32) -> HostResult<Option<Bytes>> {
+    let Some(file) = stat(path, true, false)? else { return Ok(None) };
+    part(path, file.size.saturating_sub(bytes_max.into()), bytes_max)
+}
+
 /// Returns the sorted names in a directory, or `None` if it does not exist.
 pub(crate) fn list_names(path: &str) -> HostResult<Option<Vec<String>>> {
     let path = absolute(path)?;

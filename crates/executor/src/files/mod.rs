@@ -25,7 +25,7 @@ pub(crate) use details::{details, report};
 pub use hashes::HashCache;
 pub(crate) use inspect::{
     Digester, digest, free_space, glob, hash_file, list_names, part, read_file, stat,
-    stat_with_cache, tree,
+    stat_with_cache, tail, tree,
 };
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{HostError, HostErrorKind};
@@ -325,6 +325,16 @@ pub(crate) fn remove(path: &str) -> HostResult<()> {
             Err(HostError::io("remove", path.display(), &error))
         }
         _ => sync_directory(parent(path)?),
+    }
+}
+
+/// Removes `path` if it is an empty directory and not a mount point.
+pub(crate) fn remove_empty_directory(path: &str) -> HostResult<()> {
+    use io::ErrorKind::{DirectoryNotEmpty, NotADirectory, NotFound, ResourceBusy};
+    let Err(error) = fs::remove_dir(absolute(path)?) else { return Ok(()) };
+    match error.kind() {
+        NotFound | DirectoryNotEmpty | NotADirectory | ResourceBusy => Ok(()),
+        _ => Err(HostError::io("remove", path, &error)),
     }
 }
 

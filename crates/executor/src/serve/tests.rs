@@ -1,7 +1,8 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use k3sup_rs_cluster::protocol::{
-    CommandSpec, FileContent, LockHolder, MeasureRequest, MeasureResult, ServiceAction,
+    CommandSpec, FileContent, HostAction, HostAnswer, HostQuery, LockHolder, MeasureRequest,
+    MeasureResult, ServiceAction,
 };
 use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
 use tokio::io::DuplexStream;
@@ -191,4 +192,33 @@ impl NodeAdmin for NoNode {
     }
 
     fn before_service_action(&self, _: &str, _: ServiceAction) {}
+}
+
+#[tokio::test]
+async fn the_tail_of_a_file_is_read_without_a_node() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("log"), "12345").unwrap();
+    let mut caller = TestClient::greeted().await;
+    for (name, bytes_max, tail) in
+        [("log", 2, Some("45")), ("log", 9, Some("12345")), ("missing", 2, None)]
+    {
+        let path = dir.path().join(name).display().to_string();
+        let replies = caller.read(vec![HostQuery::FileTail { path, bytes_max }.into()]).await;
+        assert_eq!(replies, [Ok(HostAnswer::FileTail(tail.map(Bytes::from)).into())]);
+    }
+}
+
+#[tokio::test]
+async fn only_an_empty_directory_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("full/empty")).unwrap();
+    std::fs::write(dir.path().join("file"), "").unwrap();
+    let mut caller = TestClient::greeted().await;
+    for (name, stays) in [("full", true), ("file", true), ("full/empty", false), ("missing", false)]
+    {
+        let path = dir.path().join(name);
+        let action = HostAction::RemoveEmptyDirectory { path: path.display().to_string() };
+        assert_eq!(caller.change(vec![action.into()]).await, [Ok(HostAnswer::Done.into())]);
+        assert_eq!(path.exists(), stays, "{name}");
+    }
 }

@@ -1,0 +1,114 @@
+//! The instructions that extend [`Read`] and [`Change`]. New instructions are added here.
+//!
+//! Those enums and their results are exhaustive, so a new variant would break programs that match
+//! on them. Only their `Kubernetes` variants hold extensible types, so these instructions travel
+//! there, beside an empty [`KubernetesApi`]. They need no Kubernetes, and can be batched and planned
+//! like any other. Use the conversions of this module rather than that nesting.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ApiAction, ApiAnswer, ApiQuery, Change, ChangeResult, KubernetesApi, Read, ReadResult,
+};
+
+const NO_API: KubernetesApi = KubernetesApi { kubeconfig: String::new(), k3s: None };
+
+/// An instruction that never changes the host. It converts into a [`Read`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum HostQuery {
+    /// The end of a regular file: [`HostAnswer::FileTail`].
+    FileTail {
+        /// Absolute path.
+        path: String,
+        /// The maximum length.
+        bytes_max: u32,
+    },
+}
+
+/// An instruction that changes the host. It converts into a [`Change`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum HostAction {
+    /// Removes a path if it is an empty directory and not a mount point: [`HostAnswer::Done`].
+    RemoveEmptyDirectory {
+        /// Absolute path.
+        path: String,
+    },
+}
+
+/// The result of a [`HostQuery`] or a [`HostAction`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum HostAnswer {
+    /// The action is complete.
+    Done,
+    /// The end of the file; `None` if it does not exist.
+    FileTail(Option<Bytes>),
+}
+
+impl fmt::Display for HostAction {
+    /// Describes the action as a step of a plan.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::RemoveEmptyDirectory { path } => write!(f, "remove {path} if it is empty"),
+        }
+    }
+}
+
+impl From<HostQuery> for Read {
+    fn from(query: HostQuery) -> Self {
+        Self::Kubernetes { api: NO_API, query: ApiQuery::Host(query) }
+    }
+}
+
+impl From<HostAction> for Change {
+    fn from(action: HostAction) -> Self {
+        Self::Kubernetes { api: NO_API, action: ApiAction::Host(action) }
+    }
+}
+
+impl From<HostAnswer> for ReadResult {
+    fn from(answer: HostAnswer) -> Self {
+        Self::Kubernetes(ApiAnswer::Host(answer))
+    }
+}
+
+impl From<HostAnswer> for ChangeResult {
+    fn from(answer: HostAnswer) -> Self {
+        Self::Kubernetes(ApiAnswer::Host(answer))
+    }
+}
+
+impl Read {
+    /// Returns the query that this read was converted from, if any.
+    pub fn host_query(&self) -> Option<&HostQuery> {
+        match self {
+            Self::Kubernetes { query: ApiQuery::Host(query), .. } => Some(query),
+            _ => None,
+        }
+    }
+}
+
+impl Change {
+    /// Returns the action that this change was converted from, if any.
+    pub fn host_action(&self) -> Option<&HostAction> {
+        match self {
+            Self::Kubernetes { action: ApiAction::Host(action), .. } => Some(action),
+            _ => None,
+        }
+    }
+}
+
+impl ReadResult {
+    /// Returns the answer, if this is the result of a [`HostQuery`].
+    pub fn host_answer(&self) -> Option<&HostAnswer> {
+        match self {
+            Self::Kubernetes(ApiAnswer::Host(answer)) => Some(answer),
+            _ => None,
+        }
+    }
+}
