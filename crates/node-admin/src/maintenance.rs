@@ -7,7 +7,8 @@ use bytes::Bytes;
 use k3sup_rs_cluster::checks::counters;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    HostError, MetricsSource, StoreEndpoint, StoreMaintenance, StorePage, StoreStatus,
+    HostError, HostErrorKind, MetricsSource, StoreEndpoint, StoreMaintenance, StorePage,
+    StoreStatus,
 };
 use k3sup_rs_core::limits::CLIENT_PORT;
 use k3sup_rs_store::rpc::client::{Client, connect};
@@ -208,7 +209,7 @@ where
         if !is_transient(&status)
             || started_at.elapsed().as_millis() >= u128::from(endpoint.retry_ms)
         {
-            return Err(to_host_error(status.message()));
+            return Err(HostError { kind: error_kind(&status), ..to_host_error(status.message()) });
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
@@ -222,4 +223,25 @@ fn is_transient(status: &Status) -> bool {
     status.source().is_some()
         || matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
         || status.message().contains("context ")
+}
+
+/// Classifies an error of etcd, whose API tells errors with one code apart by their fixed texts.
+fn error_kind(status: &Status) -> HostErrorKind {
+    if status.message().contains(ApiError::NO_SPACE.text()) {
+        HostErrorKind::DiskFull
+    } else {
+        HostErrorKind::Other
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_store_differs_from_an_overloaded_one() {
+        let kind = |text| error_kind(&Status::resource_exhausted(text));
+        assert_eq!(kind("etcdserver: mvcc: database space exceeded"), HostErrorKind::DiskFull);
+        assert_eq!(kind("etcdserver: too many requests"), HostErrorKind::Other);
+    }
 }
