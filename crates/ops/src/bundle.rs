@@ -5,13 +5,13 @@ use std::path::Path;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Session;
 
-use crate::{cluster_state, server};
+use crate::client::HostClient;
+use crate::{cluster_state, failures, server};
 
 /// The name of each file in the bundle, and its source relative to a server's data directory. The
 /// first source that exists is used.
@@ -21,9 +21,6 @@ const FILES: [(&str, &str); 4] = [
     ("client.crt", "server/tls/client-admin.crt"),
     ("client.key", "server/tls/client-admin.key"),
 ];
-
-/// Largest file of the bundle, in bytes.
-const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Fetches the bundle from a responding server, with the endpoints of all members.
 pub async fn refresh(inventory: &Inventory, connector: &InventoryConnector) -> Result<(), Failure> {
@@ -44,12 +41,10 @@ pub async fn fetch(
     layout: &Layout,
     endpoints: &[String],
 ) -> Result<(), Failure> {
-    let read = |(_, source): &(&str, &str)| Read::File {
-        path: format!("{}/{source}", layout.data_dir),
-        bytes_max: FILE_BYTES_MAX,
-    };
-    let reads = session.read(FILES.iter().map(read).collect()).await;
-    let responses = reads.map_err(|error| fetch_failure(&error.to_string()))?;
+    let failed = |failure| failures::prefixed("cannot fetch the client bundle", failure);
+    let paths = FILES.map(|(_, source)| format!("{}/{source}", layout.data_dir));
+    let responses = HostClient::borrowing(session).read_files(paths.into()).await;
+    let responses = responses.map_err(|error| failed(error.into()))?;
     let dir = cluster_state::private_directory(cluster)?;
     let mut written: Vec<&str> = Vec::new();
     for (index, ((name, _), response)) in FILES.iter().zip(responses).enumerate() {
@@ -57,13 +52,15 @@ pub async fn fetch(
             continue;
         }
         match response {
-            Ok(ReadResult::File(Some(content))) => {
+            Some(content) => {
                 write(&dir.join(name), &content)?;
                 written.push(name);
             }
-            Ok(_) if FILES.iter().skip(index + 1).any(|(other, _)| other == name) => {}
-            Ok(_) => return Err(fetch_failure(&format!("the server has no {name}"))),
-            Err(error) => return Err(fetch_failure(&error.to_string())),
+            None if FILES.iter().skip(index + 1).any(|(other, _)| other == name) => {}
+            None => {
+                let message = format!("the server has no {name}");
+                return Err(failed(Failure::new(ExitCode::Error, message)));
+            }
         }
     }
     write(&dir.join("etcdctl.env"), environment(&dir, endpoints).as_bytes())
@@ -71,10 +68,6 @@ pub async fn fetch(
 
 fn write(path: &Path, content: &[u8]) -> Result<(), Failure> {
     files::write_private(path, content).map_err(|error| cluster_state::io_failure(path, &error))
-}
-
-fn fetch_failure(reason: &str) -> Failure {
-    Failure::new(ExitCode::Error, format!("cannot fetch the client bundle: {reason}"))
 }
 
 /// Returns the shell script `etcdctl.env`, which sets the environment variables of `etcdctl`.

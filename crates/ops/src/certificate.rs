@@ -3,15 +3,15 @@
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
 use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 use k3sup_rs_runner::reach::InventoryConnector;
 
+use crate::client::{ClientResult, HostClient};
 use crate::playbook_run::{PlaybookRun, ensure_success};
-use crate::{Context, distribution, kubernetes, server};
+use crate::{Context, distribution, kubernetes};
 
 /// The certificates of several hosts.
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ pub async fn list_on(
             Ok(views) => {
                 listing.certificates.extend(views.into_iter().map(|view| (name.clone(), view)));
             }
-            Err(reason) => listing.unreachable.push((name.clone(), reason)),
+            Err(error) => listing.unreachable.push((name.clone(), error.cause.to_string())),
         }
     }
     listing
@@ -87,19 +87,12 @@ async fn read(
     inventory: &Inventory,
     connector: &InventoryConnector,
     host: &Host,
-) -> Result<Vec<CertificateView>, String> {
-    let session = server::session(connector, host).await;
-    let mut session = session.map_err(|failure| failure.message)?;
-    let facts = server::facts(session.as_mut()).await?;
+) -> ClientResult<Vec<CertificateView>> {
+    let mut client = HostClient::connect(connector, host).await?;
+    let facts = client.facts().await?;
     let role = host.role().unwrap_or(Role::Server);
     let data_dir = Layout::on_host(inventory.distribution, role, &facts).data_dir;
-    let read = Read::Measure(MeasureRequest::Certificates { data_dir });
-    let responses = session.read(vec![read]).await.map_err(|error| error.to_string())?;
-    match responses.into_iter().next() {
-        Some(Ok(ReadResult::Measured(MeasureResult::Certificates(views)))) => Ok(views),
-        Some(Err(error)) => Err(error.to_string()),
-        _ => Err("unexpected reply to the certificate listing".to_owned()),
-    }
+    client.certificates(data_dir).await
 }
 
 /// Issues new certificates to all nodes.

@@ -168,13 +168,13 @@ fn hosts(source: &str, level: ValidationLevel) -> Result<String, Failure> {
 
 /// Returns the contents of standard input, cached because it can be read only once.
 fn stdin() -> Result<&'static str, Failure> {
-    static TEXT: OnceLock<Result<String, String>> = OnceLock::new();
+    static TEXT: OnceLock<std::io::Result<String>> = OnceLock::new();
     let read = || {
         let mut text = String::new();
         // Read one byte more than the limit, so that the inventory parser reports the excess.
         let limit = YAML_BYTES_MAX as u64 + 1;
         let read = std::io::stdin().lock().take(limit).read_to_string(&mut text);
-        read.map(|_| text).map_err(|error| error.to_string())
+        read.map(|_| text)
     };
     match TEXT.get_or_init(read) {
         Ok(text) if text.trim().is_empty() => Err(bad_input("-i -: standard input is empty")),

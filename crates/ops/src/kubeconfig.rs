@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
+use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::address::bracketed;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::fs::expand_home;
@@ -21,10 +21,8 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
 pub use self::files::{merge_into, merge_into_list, replace};
-use crate::{Context, cluster_state, kubernetes, server};
-
-/// Largest kubeconfig, in bytes.
-const FILE_BYTES_MAX: u64 = 64 * 1024;
+use crate::client::HostClient;
+use crate::{Context, cluster_state, failures, kubernetes};
 
 /// Overrides for the fetched kubeconfig.
 #[derive(Clone, Debug, Default)]
@@ -93,30 +91,24 @@ pub async fn fetch(
                 server_name::set_if_needed(&mut config, &url, host, &facts);
                 return Ok(config);
             }
-            Err(reason) => reasons.push(format!("{}: {reason}", host.name)),
+            Err(failure) => reasons.push(failure),
         }
     }
-    let message = format!("no server has a kubeconfig\n{}", reasons.join("\n"));
-    Err(Failure::new(ExitCode::Unreachable, message).hint("bring the cluster up: `k3sup-rs up`"))
+    Err(failures::combined(ExitCode::Unreachable, "no server has a kubeconfig", &reasons)
+        .hint("bring the cluster up: `k3sup-rs up`"))
 }
 
 async fn read(
     connector: &InventoryConnector,
     distribution: Distribution,
     host: &Host,
-) -> Result<(Json, Facts), String> {
-    let mut session = server::session(connector, host).await.map_err(|failure| failure.message)?;
-    let facts = server::facts(session.as_mut()).await?;
+) -> Result<(Json, Facts), Failure> {
+    let mut client = HostClient::connect(connector, host).await?;
+    let facts = client.facts().await?;
     let path = Layout::on_host(distribution, Role::Server, &facts).admin_kubeconfig(distribution);
-    let read = Read::File { path: path.clone(), bytes_max: FILE_BYTES_MAX };
-    match session.read(vec![read]).await.map_err(|error| error.to_string())?.pop() {
-        Some(Ok(ReadResult::File(Some(bytes)))) => {
-            Ok((parse(&path, &String::from_utf8_lossy(&bytes))?, facts))
-        }
-        Some(Ok(ReadResult::File(None))) => Err(format!("{path} does not exist")),
-        Some(Err(error)) => Err(error.to_string()),
-        _ => Err("unexpected reply when reading the kubeconfig".to_owned()),
-    }
+    let config = parse(&path, &client.read_text(path.clone()).await?)
+        .map_err(|reason| Failure::new(ExitCode::HostFailed, format!("{}: {reason}", host.name)))?;
+    Ok((config, facts))
 }
 
 /// Returns the API URL for clients: the inventory's endpoint, else the only load balancer, else the

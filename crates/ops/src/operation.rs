@@ -1,12 +1,11 @@
 //! The journal and the cluster lock of an operation that changes hosts without a playbook.
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, ReadResult};
-use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::event::{Event, EventSink, Status, TaskResult};
-use k3sup_rs_runner::{Journal, JournalFooter, OperationLock};
-use k3sup_rs_ssh::{RemoteError, Session};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::event::{Event, EventSink as _, Status, TaskResult};
+use k3sup_rs_runner::{Journal, JournalFooter};
 
+use crate::client::{ClientResult, HostClient};
 use crate::context::Context;
 use crate::journal;
 
@@ -41,12 +40,20 @@ impl ActiveOperation {
         &mut self,
         host: &str,
         step: &str,
-        outcome: Result<Option<String>, String>,
+        outcome: Result<Option<String>, &Failure>,
     ) {
-        let (status, message) = match outcome {
-            Ok(message) => (Status::Changed, message),
-            Err(message) => (Status::Failed, Some(message)),
-        };
+        match outcome {
+            Ok(message) => self.record(host, step, Status::Changed, message),
+            Err(failure) => self.record_failure(host, step, failure.message.clone()),
+        }
+    }
+
+    /// Records a failed step on `host` in the journal.
+    pub(crate) fn record_failure(&mut self, host: &str, step: &str, reason: String) {
+        self.record(host, step, Status::Failed, Some(reason));
+    }
+
+    fn record(&mut self, host: &str, step: &str, status: Status, message: Option<String>) {
         self.journal.event(&Event::Task { name: step.to_owned(), handler: false });
         let (host, task) = (host.to_owned(), step.to_owned());
         let result = TaskResult { host, task, status, message, ..TaskResult::default() };
@@ -65,41 +72,17 @@ impl ActiveOperation {
         outcome
     }
 
-    /// Takes the operation lock on the host of `session`. `root` is empty on a real host; on a lab
+    /// Takes the operation lock on the host of `client`. `root` is empty on a real host; on a lab
     /// host (a host simulated on the control node) it is the directory that acts as `/`.
     ///
     /// # Errors
     /// Fails if another run holds the lock, or the host is unreachable.
-    pub(crate) async fn lock(
-        &mut self,
-        name: &str,
-        session: &mut dyn Session,
-        root: &str,
-    ) -> Result<(), Failure> {
-        let unreachable_error =
-            |error: RemoteError| Failure::new(ExitCode::Unreachable, format!("{name}: {error}"));
-        let held =
-            session.read(vec![OperationLock::read(root)]).await.map_err(unreachable_error)?.pop();
-        let held = match &held {
-            Some(Ok(ReadResult::File(Some(bytes)))) => Some(bytes.as_ref()),
-            _ => None,
-        };
-        let acquire = OperationLock::take(root, &self.id, &self.purpose, held, self.break_lock);
-        let refused = |error: HostError| match error.kind {
-            HostErrorKind::Locked => {
-                Failure::new(ExitCode::Locked, format!("{name}: {}", error.message)).hint(
-                    "wait until that run finishes; if it is no longer running, pass \
-                         --break-lock",
-                )
-            }
-            _ => Failure::new(ExitCode::HostFailed, format!("{name}: {error}")),
-        };
-        let responses = session.change(vec![acquire]).await.map_err(unreachable_error)?;
-        responses.into_iter().try_for_each(|response| response.map(drop).map_err(refused))
+    pub(crate) async fn lock(&self, client: &mut HostClient<'_>, root: &str) -> ClientResult<()> {
+        client.lock(root, &self.id, &self.purpose, self.break_lock).await
     }
 
     /// Releases the lock. On an unreachable host, the lock expires instead.
-    pub(crate) async fn unlock(&self, session: &mut dyn Session, root: &str) {
-        let _ = session.change(vec![OperationLock::release(root, &self.id)]).await;
+    pub(crate) async fn unlock(&self, client: &mut HostClient<'_>, root: &str) {
+        client.unlock(root, &self.id).await;
     }
 }

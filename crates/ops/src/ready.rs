@@ -9,7 +9,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_k3s::kubeconfig;
 use serde_json::{Map, Value as Json, json};
 
-use crate::kube_api::Api;
+use crate::kube_api::{Api, KubeconfigError};
 use crate::{Observer, cluster_state};
 
 /// The default service account, without which pods that specify no account cannot start.
@@ -42,8 +42,9 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
     let bad_input =
         |reason: String| Failure::new(ExitCode::BadInput, format!("{}: {reason}", path.display()));
     let config = kubeconfig::parse(&path.display().to_string(), &text).map_err(bad_input)?;
-    let (url, config) = extract_context(&config, &request.context, &path).map_err(bad_input)?;
-    let api = Api::from_kubeconfig(&config, &url).map_err(bad_input)?;
+    let api = extract_context(&config, &request.context, &path)
+        .and_then(|(url, config)| Api::from_kubeconfig(&config, &url))
+        .map_err(|error| bad_input(error.to_string()))?;
     for attempt in 1..=request.attempts.max(1) {
         let Some(missing) = unmet_condition(&api).await else { break };
         if attempt >= request.attempts {
@@ -63,7 +64,7 @@ async fn unmet_condition(api: &Api) -> Option<String> {
     let nodes = match api.get("/api/v1/nodes").await {
         Ok((200, nodes)) => nodes,
         Ok((status, _)) => return Some(format!("the API server responded with status {status}")),
-        Err(reason) => return Some(reason),
+        Err(error) => return Some(error.to_string()),
     };
     let nodes = nodes.get("items").and_then(Json::as_array).cloned().unwrap_or_default();
     let waiting: Vec<&str> = nodes
@@ -93,13 +94,17 @@ fn is_ready(node: &Json) -> bool {
 
 /// Returns the API URL of a context, and a kubeconfig with only that context and with referenced
 /// files inlined.
-fn extract_context(config: &Json, name: &str, path: &Path) -> Result<(String, Json), String> {
-    let entry = |list: &str, name: &str, part: &str| -> Result<Map<String, Json>, String> {
+fn extract_context(
+    config: &Json,
+    name: &str,
+    path: &Path,
+) -> Result<(String, Json), KubeconfigError> {
+    let entry = |list: &'static str, name: &str, part: &str| {
         let entries = config.get(list).and_then(Json::as_array);
         let item =
             entries.into_iter().flatten().find(|entry| entry.get("name") == Some(&name.into()));
         let item = item.and_then(|entry| entry.get(part)).and_then(Json::as_object);
-        item.cloned().ok_or_else(|| format!("the kubeconfig's `{list}` has no `{name}`"))
+        item.cloned().ok_or_else(|| KubeconfigError::MissingEntry { list, name: name.to_owned() })
     };
     let text = |map: &Map<String, Json>, key: &str| {
         map.get(key).and_then(Json::as_str).unwrap_or_default().to_owned()
@@ -108,12 +113,12 @@ fn extract_context(config: &Json, name: &str, path: &Path) -> Result<(String, Js
     let mut cluster = entry("clusters", &text(&context, "cluster"), "cluster")?;
     let mut user = entry("users", &text(&context, "user"), "user")?;
     let base_dir = path.parent().unwrap_or(Path::new("."));
-    let inline_file = |map: &mut Map<String, Json>, key: &str| -> Result<(), String> {
+    let inline_file = |map: &mut Map<String, Json>, key: &str| -> Result<(), KubeconfigError> {
         let file = text(map, key);
         let data = format!("{key}-data");
         if !file.is_empty() && !map.contains_key(&data) {
-            let bytes =
-                std::fs::read(base_dir.join(&file)).map_err(|error| format!("{file}: {error}"))?;
+            let bytes = std::fs::read(base_dir.join(&file))
+                .map_err(|error| KubeconfigError::invalid(&file, error))?;
             map.insert(data, STANDARD.encode(bytes).into());
         }
         Ok(())
@@ -146,7 +151,7 @@ mod tests {
         assert_eq!(url, "https://b:6443");
         assert_eq!(alone["clusters"][0]["cluster"]["certificate-authority-data"], "Q0E=");
         assert_eq!(alone["users"][0]["user"]["client-key-data"], "S0VZ");
-        assert!(extract_context(&config, "work", &path).unwrap_err().contains("work"));
+        assert!(extract_context(&config, "work", &path).unwrap_err().to_string().contains("work"));
     }
 
     #[test]

@@ -159,11 +159,16 @@ impl TlsDirectory {
         files::create_private_directory(&self.root.join("etcd"))
     }
 
+    /// Returns the paths of the certificate and the key of each CA.
+    pub fn authority_paths(&self) -> Vec<PathBuf> {
+        [SERVER_CA, CLIENT_CA, PEER_CA]
+            .map(|name| [self.certificate_path(name), self.key_path(name)])
+            .concat()
+    }
+
     /// Reads the CAs from disk. Returns `None` if there are none at all.
     pub fn authorities(&self) -> Result<Option<Authorities>, TlsDirectoryError> {
-        let paths = [SERVER_CA, CLIENT_CA, PEER_CA]
-            .map(|name| [self.certificate_path(name), self.key_path(name)]);
-        if paths.iter().flatten().all(|path| matches!(path.try_exists(), Ok(false))) {
+        if self.authority_paths().iter().all(|path| matches!(path.try_exists(), Ok(false))) {
             return Ok(None);
         }
         let read = |name| {

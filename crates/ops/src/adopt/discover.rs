@@ -9,21 +9,18 @@ use std::sync::Arc;
 use futures::future::join_all;
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role, external_installation};
-use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{Facts, Read};
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_k3s::adopted::AdoptedNode;
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
-use k3sup_rs_ssh::{RemoteError, Session};
 use serde_json::{Map, Value as Json, json};
 
 use super::parse_inventory;
-use crate::server;
-
-/// Largest file that is read, in bytes.
-const FILE_BYTES_MAX: u64 = 64 * 1024;
+use crate::client::{ClientError, ClientResult, ErrorCause, HostClient};
+use crate::failures;
 
 /// The number of attempts to query a server for its cluster before the next server is tried.
 const QUERY_ATTEMPTS_MAX: usize = 3;
@@ -47,7 +44,7 @@ struct InspectedHost {
     connection: ConnectionVars,
     facts: Facts,
     installed: K3sInstallation,
-    session: Box<dyn Session>,
+    client: HostClient<'static>,
 }
 
 /// Inspects the given hosts, queries a server for the remaining nodes, and inspects those too.
@@ -129,32 +126,18 @@ impl InspectedHost {
         Layout::on_host(Distribution::K3s, self.installed.role(), &self.facts)
     }
 
-    async fn read(&mut self, read: Read) -> Result<ReadResult, String> {
-        match self.session.read(vec![read]).await.map_err(|error| error.to_string())?.pop() {
-            Some(Ok(observed)) => Ok(observed),
-            Some(Err(error)) => Err(error.to_string()),
-            None => Err("the host does not respond to a read request".to_owned()),
-        }
-    }
-
-    async fn read_file(&mut self, path: String) -> Result<String, String> {
-        let read = Read::File { path: path.clone(), bytes_max: FILE_BYTES_MAX };
-        match self.read(read).await? {
-            ReadResult::File(Some(text)) => Ok(String::from_utf8_lossy(&text).trim().to_owned()),
-            _ => Err(format!("{path} does not exist")),
-        }
-    }
-
-    async fn read_cluster_view(&mut self) -> Result<ClusterView, String> {
+    /// Returns this server's view of the cluster, and the cluster's token.
+    async fn query_cluster(&mut self) -> ClientResult<(ClusterView, Secret)> {
         let node = self.layout().k3s_node(Role::Server, &self.installed.node_name);
         // A small, busy server can be slow to respond.
         for _ in 0..QUERY_ATTEMPTS_MAX {
             let read = Read::K3sCluster { node: node.clone() };
-            if let ReadResult::Cluster(Some(view)) = self.read(read).await? {
-                return Ok(*view);
+            if let Some(view) = self.client.cluster_view(read).await? {
+                let token_file = format!("{}/server/token", self.layout().data_dir);
+                return Ok((view, Secret::new(self.client.read_text(token_file).await?.trim())));
             }
         }
-        Err("K3s does not respond".to_owned())
+        Err(self.client.error(ErrorCause::NodeUnresponsive))
     }
 }
 
@@ -165,21 +148,18 @@ async fn query_cluster(
 ) -> Result<(ClusterView, Secret, bool), Failure> {
     let mut reasons = Vec::new();
     for host in inspected.iter_mut().filter(|host| host.installed.is_server) {
-        let token_file = format!("{}/server/token", host.layout().data_dir);
-        let result = match host.read_cluster_view().await {
-            Ok(view) => host.read_file(token_file).await.map(|token| (view, Secret::new(token))),
-            Err(reason) => Err(reason),
-        };
-        match result {
+        match host.query_cluster().await {
             Ok((view, token)) => {
                 let external = host.installed.setting("datastore-endpoint").is_some();
                 return Ok((view, token, external));
             }
-            Err(reason) => reasons.push(format!("{}: {reason}", host.installed.node_name)),
+            Err(error) => {
+                reasons.push(ClientError { host: host.installed.node_name.clone(), ..error }.into())
+            }
         }
     }
-    let message = format!("cannot read the cluster state from any server\n{}", reasons.join("\n"));
-    Err(Failure::new(ExitCode::HostFailed, message).hint(
+    let summary = "cannot read the cluster state from any server";
+    Err(failures::combined(ExitCode::HostFailed, summary, &reasons).hint(
         "start K3s on these servers, or specify another server; only a running cluster \
              can be adopted",
     ))
@@ -233,24 +213,29 @@ impl HostInspector<'_> {
         let inventory = parse_inventory(&address, &text)?;
         let connector = InventoryConnector::new(&inventory, self.login, false, Arc::new(|_, _| {}))
             .with_binaries(self.bin_dir);
-        let host_failure =
-            |reason: String| Failure::new(ExitCode::HostFailed, format!("{address}: {reason}"));
-        let mut session = connect(&connector, &host, None).await?;
-        let mut facts = server::facts(session.as_mut()).await.map_err(host_failure)?;
+        let connect = async |user: Option<&str>| match connector.session(&host, user).await {
+            Ok(session) => Ok(HostClient::new(&address, session)),
+            Err(error) => {
+                Err(ClientError { host: address.clone(), cause: ErrorCause::Connection(error) })
+            }
+        };
+        let mut client = connect(None).await?;
+        let mut facts = client.facts().await?;
         if !facts.is_root && facts.lab_root.is_none() {
-            session = connect(&connector, &host, Some("root")).await?;
-            facts = server::facts(session.as_mut()).await.map_err(host_failure)?;
+            client = connect(Some("root")).await?;
+            facts = client.facts().await?;
             connection.insert("ansible_become".to_owned(), true.into());
         }
         let Some(installed) = facts.k3s.first().cloned() else {
-            let failure = host_failure("no K3s service found in systemd or OpenRC".to_owned());
-            return Err(failure.hint("install K3s with `k3sup-rs up`; see docs/guide/k3s.md"));
+            let message = format!("{address}: no K3s service found in systemd or OpenRC");
+            return Err(Failure::new(ExitCode::HostFailed, message)
+                .hint("install K3s with `k3sup-rs up`; see docs/guide/k3s.md"));
         };
         // If the host has two services, use the one that a playbook run would select.
         let installed = external_installation(Distribution::K3s, Role::Server, &facts)
             .cloned()
             .unwrap_or(installed);
-        Ok(InspectedHost { connection, facts, installed, session })
+        Ok(InspectedHost { connection, facts, installed, client })
     }
 
     /// Finds a server through the addresses that `agents` connect to.
@@ -263,7 +248,7 @@ impl HostInspector<'_> {
         for agent in agents {
             let state_path =
                 format!("{}/agent/etc/k3s-agent-load-balancer.json", agent.layout().data_dir);
-            let text = agent.read_file(state_path).await.unwrap_or_default();
+            let text = agent.client.read_text(state_path).await.unwrap_or_default();
             let balancer_state: Json = serde_json::from_str(&text).unwrap_or_default();
             let listed = balancer_state.get("ServerAddresses").and_then(Json::as_array);
             let listed = listed.into_iter().flatten().filter_map(Json::as_str);
@@ -285,25 +270,4 @@ impl HostInspector<'_> {
         );
         Err(Failure::new(ExitCode::Unreachable, message).hint("specify a server of the cluster"))
     }
-}
-
-async fn connect(
-    connector: &InventoryConnector,
-    host: &str,
-    user: Option<&str>,
-) -> Result<Box<dyn Session>, Failure> {
-    connector.session(host, user).await.map_err(|error| {
-        let failure = Failure::new(ExitCode::Unreachable, error.to_string());
-        match error {
-            // The host is reachable; only privilege escalation failed.
-            RemoteError::Become { hint, .. } => {
-                let failure = Failure { code: ExitCode::HostFailed, ..failure };
-                hint.into_iter().fold(failure, Failure::hint)
-            }
-            RemoteError::Unreachable { hint, .. }
-            | RemoteError::HostKey { hint, .. }
-            | RemoteError::Authentication { hint, .. }
-            | RemoteError::Executor { hint, .. } => hint.into_iter().fold(failure, Failure::hint),
-        }
-    })
 }

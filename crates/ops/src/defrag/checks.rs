@@ -1,8 +1,9 @@
 //! The preconditions of `defrag`, and its advice when they fail. Performs no I/O.
 
-use k3sup_rs_cluster::protocol::StoreStatus;
+use k3sup_rs_cluster::protocol::{HostErrorKind, StoreStatus};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
+use crate::client::{ClientError, ErrorCause};
 use crate::distribution::Descriptor;
 use crate::units::bytes;
 
@@ -92,12 +93,20 @@ pub(super) fn quota(
     Ok(reaches(NEARLY_FULL_PERCENT).then(|| format!("{message}: delete data or raise the quota")))
 }
 
+/// Adds advice to the failure of a step.
+pub(super) fn step_failure(error: ClientError) -> Failure {
+    Failure::from(error).hint(
+        "no key was lost; run the same command again to continue, with a longer --timeout \
+             to retry for longer",
+    )
+}
+
 /// Adds the advice for a full store to the failure of the write that follows clearing the alarm.
-pub(super) fn explain_failed_write(failure: Failure, distribution: &Descriptor) -> Failure {
-    if !failure.message.contains("database space exceeded") {
-        return failure;
+pub(super) fn explain_failed_write(error: ClientError, distribution: &Descriptor) -> Failure {
+    if !matches!(&error.cause, ErrorCause::Instruction(it) if it.kind == HostErrorKind::DiskFull) {
+        return step_failure(error);
     }
-    with_advice(Failure::new(ExitCode::Error, failure.message), distribution)
+    with_advice(Failure::new(ExitCode::Error, error.to_string()), distribution)
         .hint("`k3sup-rs doctor` shows whether a member's disk is full instead")
 }
 
@@ -110,6 +119,9 @@ fn with_advice(failure: Failure, distribution: &Descriptor) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_cluster::layout::Distribution;
+    use k3sup_rs_cluster::protocol::HostError;
+
     use super::*;
 
     fn member(id: u64, is_full: bool) -> StoreStatus {
@@ -137,6 +149,17 @@ mod tests {
         let corrupt = [1, 2, 3].map(|id| StoreStatus { is_corrupt: true, ..member(id, true) });
         assert_eq!(code(&corrupt, true), Err(ExitCode::Refused));
         assert_eq!(code(&[1, 2, 9].map(|id| member(id, true)), true), Err(ExitCode::Refused));
+    }
+
+    #[test]
+    fn only_a_full_store_gets_the_advice_on_its_quota() {
+        let k3s = crate::distribution::describe(Distribution::K3s);
+        let has_advice = |kind| {
+            let cause = ErrorCause::Instruction(HostError::new(kind, "cannot write"));
+            let failure = explain_failed_write(ClientError { host: "s1".to_owned(), cause }, k3s);
+            failure.hints.iter().any(|hint| hint == k3s.raise_quota_hint)
+        };
+        assert!(has_advice(HostErrorKind::DiskFull) && !has_advice(HostErrorKind::Other));
     }
 
     #[test]

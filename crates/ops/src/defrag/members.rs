@@ -2,18 +2,16 @@
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::protocol::{
-    Change, MeasureRequest, MeasureResult, Read, ReadResult, StoreEndpoint, StoreMaintenance,
-    StoreStatus,
-};
+use k3sup_rs_cluster::protocol::{Change, StoreEndpoint, StoreMaintenance, StoreStatus};
 use k3sup_rs_cluster::view::Datastore;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde::Serialize;
 
+use crate::client::ClientResult;
 use crate::operation::ActiveOperation;
 use crate::server::ServerSession;
-use crate::{Context, distribution};
+use crate::{Context, distribution, failures};
 
 /// A voting member that has responded.
 pub(super) struct Member {
@@ -61,7 +59,7 @@ pub(super) async fn find(
     let distribution = distribution::select(inventory.distribution);
     let read_status = async |server: &mut ServerSession, retry_ms| {
         let endpoint = distribution.store_endpoint(server, retry_ms);
-        status(server, endpoint).await
+        server.client.store_status(endpoint).await
     };
     let mut results = join_all(servers.iter_mut().map(|server| read_status(server, 0))).await;
     // Waiting is worthwhile only if the store may be full, since K3s then crashes again and again.
@@ -74,22 +72,23 @@ pub(super) async fn find(
     for (server, result) in servers.into_iter().zip(results) {
         match result {
             Ok(status) if status.is_learner => {
-                problems.push(format!("{}: skipped, because it is a learner", server.name));
+                let message = format!("{}: skipped, because it is a learner", server.name);
+                problems.push(Failure::new(ExitCode::HostFailed, message));
             }
             Ok(status) => {
                 let endpoint = distribution.store_endpoint(&server, retry_ms);
                 members.push(Member { initial_bytes: status.size_bytes, server, status, endpoint });
             }
-            Err(problem) => problems.push(problem),
+            Err(error) => problems.push(error.into()),
         }
     }
     match (members.is_empty(), problems.is_empty()) {
-        (false, _) => Ok((members, problems)),
+        (false, _) => Ok((members, failures::messages(&problems))),
         (true, true) => Err(Failure::new(ExitCode::Error, "no server has an etcd member")
             .hint("SQLite and external datastores are maintained with their own tools")),
         (true, false) => {
-            let message = format!("no member of the etcd cluster answers\n{}", problems.join("\n"));
-            Err(Failure::new(ExitCode::Unreachable, message).hint(
+            let summary = "no member of the etcd cluster answers";
+            Err(failures::combined(ExitCode::Unreachable, summary, &problems).hint(
                 "etcd answers only while a majority of the servers runs; see `k3sup-rs doctor`",
             ))
         }
@@ -101,33 +100,17 @@ async fn open(
     inventory: &Inventory,
     connector: &InventoryConnector,
     host: &Host,
-) -> Result<Option<ServerSession>, String> {
+) -> Result<Option<ServerSession>, Failure> {
     let mut server = ServerSession::open(inventory, connector, host).await?;
-    let disk = server.read(server.location.disk_read()).await?;
-    if !matches!(disk, ReadResult::Disk(Some(disk)) if disk.datastore == Datastore::Etcd) {
+    let disk = server.client.disk(&server.location).await?;
+    if disk.is_none_or(|disk| disk.datastore != Datastore::Etcd) {
         return Ok(None);
     }
     if !server.is_running().await? {
-        return Err(format!("{}: its service is not running", server.name));
+        let message = format!("{}: its service is not running", server.name);
+        return Err(Failure::new(ExitCode::HostFailed, message));
     }
     Ok(Some(server))
-}
-
-async fn status(
-    server: &mut ServerSession,
-    endpoint: StoreEndpoint,
-) -> Result<StoreStatus, String> {
-    match server.measure(MeasureRequest::Store(endpoint)).await? {
-        MeasureResult::Store(status) => Ok(status),
-        _ => Err(server.unexpected_response()),
-    }
-}
-
-fn host_failed(message: String) -> Failure {
-    Failure::new(ExitCode::HostFailed, message).hint(
-        "no key was lost; run the same command again to continue, with a longer --timeout \
-             to retry for longer",
-    )
 }
 
 impl Member {
@@ -138,16 +121,18 @@ impl Member {
         operation: &mut ActiveOperation,
         step_name: &str,
         step: StoreMaintenance,
-    ) -> Result<(), Failure> {
+    ) -> ClientResult<()> {
         let change = Change::MaintainStore { endpoint: self.endpoint.clone(), step };
-        let result = self.server.change(change).await;
-        operation.record_step(&self.server.name, step_name, result.clone().map(|()| None));
-        result.map_err(host_failed)?;
+        if let Err(error) = self.server.client.apply(vec![change]).await {
+            operation.record_failure(&self.server.name, step_name, error.to_string());
+            return Err(error);
+        }
+        operation.record_step(&self.server.name, step_name, Ok(None));
         self.refresh().await
     }
 
-    pub(super) async fn refresh(&mut self) -> Result<(), Failure> {
-        let new = status(&mut self.server, self.endpoint.clone()).await.map_err(host_failed)?;
+    pub(super) async fn refresh(&mut self) -> ClientResult<()> {
+        let new = self.server.client.store_status(self.endpoint.clone()).await?;
         // K3s may have crashed between the status and the metrics, which have the quota.
         let quota_bytes = new.quota_bytes.or(self.status.quota_bytes);
         self.status = StoreStatus { quota_bytes, ..new };
@@ -155,12 +140,9 @@ impl Member {
     }
 
     /// Returns the free space of the file system that holds the database.
-    pub(super) async fn free_bytes(&mut self, database_dir: &str) -> Result<u64, Failure> {
+    pub(super) async fn free_bytes(&mut self, database_dir: &str) -> ClientResult<u64> {
         let path = format!("{}/{database_dir}", self.endpoint.data_dir);
-        match self.server.read(Read::Space { path }).await.map_err(host_failed)? {
-            ReadResult::Space { free_bytes, .. } => Ok(free_bytes),
-            _ => Err(host_failed(self.server.unexpected_response())),
-        }
+        Ok(self.server.client.space(path).await?.free_bytes)
     }
 
     pub(super) fn report(&self) -> MemberReport {

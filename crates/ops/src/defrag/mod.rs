@@ -8,9 +8,10 @@ mod members;
 
 use std::time::Duration;
 
+use checks::step_failure;
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::{ReadResult, StoreMaintenance};
+use k3sup_rs_cluster::protocol::StoreMaintenance;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
 use members::Member;
@@ -18,6 +19,7 @@ pub use members::MemberReport;
 use serde::Serialize;
 
 use crate::Context;
+use crate::client::ClientError;
 use crate::distribution::{self, Descriptor};
 use crate::operation::ActiveOperation;
 use crate::units::bytes;
@@ -126,8 +128,8 @@ impl<'a> Defrag<'a> {
     async fn run_locked(&mut self, mut operation: ActiveOperation) -> Result<(), Failure> {
         let result = async {
             for Member { server, .. } in &mut self.members {
-                let root = server.lab_root.as_deref().unwrap_or_default();
-                operation.lock(&server.name, server.session.as_mut(), root).await?;
+                let root = server.facts.lab_root.as_deref().unwrap_or_default();
+                operation.lock(&mut server.client, root).await?;
             }
             self.compact(&mut operation).await?;
             self.defragment(&mut operation).await?;
@@ -135,8 +137,8 @@ impl<'a> Defrag<'a> {
         };
         let result = result.await;
         for Member { server, .. } in &mut self.members {
-            let root = server.lab_root.as_deref().unwrap_or_default();
-            operation.unlock(server.session.as_mut(), root).await;
+            let root = server.facts.lab_root.as_deref().unwrap_or_default();
+            operation.unlock(&mut server.client, root).await;
         }
         operation.end(result)
     }
@@ -146,7 +148,10 @@ impl<'a> Defrag<'a> {
         let revisions = self.members.iter().map(|member| member.status.revision);
         let revision = revisions.max().unwrap_or_default();
         for member in &mut self.members {
-            member.apply(operation, "compact", StoreMaintenance::Compact { revision }).await?;
+            member
+                .apply(operation, "compact", StoreMaintenance::Compact { revision })
+                .await
+                .map_err(step_failure)?;
         }
         self.progress(&format!("compacted to revision {revision}"))
     }
@@ -154,18 +159,22 @@ impl<'a> Defrag<'a> {
     async fn defragment(&mut self, operation: &mut ActiveOperation) -> Result<(), Failure> {
         // The size of each new database is known only after the compaction.
         for member in &mut self.members {
-            let free_bytes = member.free_bytes(self.distribution.database_dir).await?;
+            let free_bytes =
+                member.free_bytes(self.distribution.database_dir).await.map_err(step_failure)?;
             checks::check_free_space(&member.server.name, &member.status, free_bytes)?;
         }
         for index in 0..self.members.len() {
             let waiting = self.members.get_mut(index..).unwrap_or_default();
             // The leader may have changed since the last step.
             for member in waiting.iter_mut() {
-                member.refresh().await?;
+                member.refresh().await.map_err(step_failure)?;
             }
             waiting.sort_by_key(|member| member.status.is_leader);
             let Some(member) = waiting.first_mut() else { break };
-            member.apply(operation, "defragment", StoreMaintenance::Defragment).await?;
+            member
+                .apply(operation, "defragment", StoreMaintenance::Defragment)
+                .await
+                .map_err(step_failure)?;
             let (before, after) = (bytes(member.initial_bytes), bytes(member.status.size_bytes));
             let text = format!("{}: defragmented from {before} to {after}", member.server.name);
             self.progress(&text)?;
@@ -186,14 +195,14 @@ impl<'a> Defrag<'a> {
         let Some(member) = self.members.last_mut().filter(|_| self.was_full) else { return Ok(()) };
         let cleared =
             member.apply(operation, "clear the alarm", StoreMaintenance::ClearAlarms).await;
-        cleared.map_err(|failure| checks::explain_failed_write(failure, self.distribution))?;
+        cleared.map_err(|error| checks::explain_failed_write(error, self.distribution))?;
         self.progress("the NOSPACE alarm is cleared: the store accepts writes again")?;
         // A K3s that was crash-looping needs one more restart, which its service manager performs.
         let (context, timeout_ms) = (self.context, self.timeout_ms);
         let waits = self.members.iter_mut().map(|Member { server, .. }| async move {
-            let ready = server.read(server.location.ready_read(timeout_ms)).await;
-            if let Ok(ReadResult::Ready(Err(reason))) = ready {
-                context.warning(&format!("warning: {} is not ready yet: {reason}", server.name));
+            let ready = server.client.wait_until_ready(&server.location, timeout_ms).await;
+            if let Err(ClientError { host, cause }) = ready {
+                context.warning(&format!("warning: {host} is not ready yet: {cause}"));
             }
         });
         join_all(waits).await;

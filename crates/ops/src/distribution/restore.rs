@@ -33,7 +33,7 @@ pub(crate) trait RestoreChecks {
     ) -> Result<(), Failure>;
 
     /// Checks that the servers can read the format of `snapshot`.
-    fn check_snapshot_format(&self, snapshot: &SnapshotView) -> Result<(), String>;
+    fn check_snapshot_format(&self, snapshot: &SnapshotView) -> Result<(), Failure>;
 
     /// Checks that the servers' version can take over the data of `snapshot`.
     async fn check_snapshot_version(

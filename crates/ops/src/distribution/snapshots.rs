@@ -3,13 +3,15 @@
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_runner::NodeLocation;
 
+use crate::snapshot::SettingError;
+
 /// Validates snapshot settings, and builds the requests that manage snapshots on a server.
 pub(crate) trait Snapshots {
     /// Checks that the servers accept `schedule`.
-    fn check_schedule(&self, schedule: &str) -> Result<(), String>;
+    fn check_schedule(&self, schedule: &str) -> Result<(), SettingError>;
 
     /// Checks that the servers accept the S3 `endpoint`.
-    fn check_s3_endpoint(&self, endpoint: &str) -> Result<(), String>;
+    fn check_s3_endpoint(&self, endpoint: &str) -> Result<(), SettingError>;
 
     /// Returns the directory with the metadata of verified snapshots. `root` is the directory that
     /// acts as `/` on a lab host (a host simulated on the control node).

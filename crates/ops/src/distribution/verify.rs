@@ -7,9 +7,10 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
 
+use crate::kube_api::RequestError;
 use crate::verify::{DrillState, Endpoints, MemberHashes};
 
 /// Provides the workload of a drill.
@@ -53,7 +54,7 @@ pub(crate) trait Workload {
         inventory: &Inventory,
         connector: &InventoryConnector,
         view: &ClusterView,
-    ) -> Result<Comparison, String>;
+    ) -> Result<Comparison, Failure>;
 }
 
 /// The result of comparing the members' data.
@@ -74,8 +75,26 @@ pub(crate) trait StoreClient: Send + Sync {
     fn write_interval(&self) -> Duration;
 
     /// Returns all keys that drills wrote and their values, using linearizable reads.
-    async fn all(&self) -> Result<BTreeMap<String, String>, String>;
+    async fn all(&self) -> Result<BTreeMap<String, String>, StoreError>;
 
     /// Deletes everything that drills wrote, including drills that were killed.
-    async fn clear(&self) -> Result<(), String>;
+    async fn clear(&self) -> Result<(), StoreError>;
+}
+
+/// A failed request of a [`StoreClient`].
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StoreError {
+    #[error(transparent)]
+    Kubernetes(#[from] RequestError),
+    #[error("{}", .0.message())]
+    Etcd(tonic::Status),
+    #[error("no answer from etcd within the timeout")]
+    Timeout,
+}
+
+impl StoreError {
+    /// Returns this error as a failure of the endpoint `name`.
+    pub(crate) fn on(&self, name: &str) -> Failure {
+        Failure::new(ExitCode::Error, format!("{name}: {self}"))
+    }
 }

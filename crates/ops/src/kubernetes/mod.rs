@@ -8,19 +8,16 @@ pub(crate) mod removed_apis;
 use futures::future::BoxFuture;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb, Change, ChangeResult,
-    KubernetesApi, Read, ReadResult,
-};
+use k3sup_rs_cluster::protocol::{ApiBody, ApiError, ApiRequest, KubernetesApi};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_kube::{Client, Transport};
 use k3sup_rs_runner::reach::InventoryConnector;
-use k3sup_rs_ssh::Session;
 use tokio::sync::Mutex;
 
-use crate::distribution;
+use crate::client::HostClient;
 use crate::server::ServerSession;
+use crate::{distribution, failures};
 
 /// Returns whether the cluster runs Kubernetes.
 pub fn is_enabled(inventory: &Inventory) -> bool {
@@ -55,8 +52,11 @@ pub(crate) async fn connect(
             Err(reason) => reasons.push(reason),
         }
     }
-    let message = format!("the Kubernetes API responds on no server\n{}", reasons.join("\n"));
-    Err(Failure::new(ExitCode::Unreachable, message))
+    Err(failures::combined(
+        ExitCode::Unreachable,
+        "the Kubernetes API responds on no server",
+        &reasons,
+    ))
 }
 
 /// Returns a client of the API server on `host`.
@@ -64,50 +64,32 @@ async fn connect_to(
     inventory: &Inventory,
     connector: &InventoryConnector,
     host: &Host,
-) -> Result<Client, String> {
-    let ServerSession { name, location, session, .. } =
+) -> Result<Client, Failure> {
+    let failed = |message: String| Failure::new(ExitCode::HostFailed, message);
+    let ServerSession { name, location, client, .. } =
         ServerSession::open(inventory, connector, host).await?;
     let api = location
         .kubernetes
         .and_then(|node| node.api)
-        .ok_or_else(|| format!("{name} runs no Kubernetes"))?;
-    let client = Client::new(ExecutorTransport { api, session: Mutex::new(session) });
-    client.text("/api/v1/nodes?limit=1").await.map_err(|error| format!("{name}: {error}"))?;
+        .ok_or_else(|| failed(format!("{name} runs no Kubernetes")))?;
+    let client = Client::new(ExecutorTransport { api, client: Mutex::new(client) });
+    client
+        .text("/api/v1/nodes?limit=1")
+        .await
+        .map_err(|error| failed(format!("{name}: {error}")))?;
     Ok(client)
 }
 
 struct ExecutorTransport {
     api: KubernetesApi,
-    session: Mutex<Box<dyn Session>>,
-}
-
-impl ExecutorTransport {
-    async fn exchange(&self, request: ApiRequest) -> Result<Option<ApiAnswer>, String> {
-        let (api, mut session) = (self.api.clone(), self.session.lock().await);
-        if request.verb == ApiVerb::Get {
-            let read = Read::Kubernetes { api, query: ApiQuery::Get(request.path) };
-            let result = session.read(vec![read]).await.map_err(|error| error.to_string())?.pop();
-            return Ok(match result.transpose().map_err(|error| error.to_string())? {
-                Some(ReadResult::Kubernetes(answer)) => Some(answer),
-                _ => None,
-            });
-        }
-        let change = Change::Kubernetes { api, action: ApiAction::Send(request) };
-        let result = session.change(vec![change]).await.map_err(|error| error.to_string())?.pop();
-        Ok(match result.transpose().map_err(|error| error.to_string())? {
-            Some(ChangeResult::Kubernetes(answer)) => Some(answer),
-            _ => None,
-        })
-    }
+    client: Mutex<HostClient<'static>>,
 }
 
 impl Transport for ExecutorTransport {
     fn send(&self, request: ApiRequest) -> BoxFuture<'_, Result<ApiBody, ApiError>> {
         Box::pin(async move {
-            match self.exchange(request).await.map_err(ApiError::other)? {
-                Some(ApiAnswer::Response(response)) => response,
-                _ => Err(ApiError::other("unexpected reply from the executor")),
-            }
+            let response = self.client.lock().await.send_to_api(self.api.clone(), request).await;
+            response.map_err(|error| ApiError::other(error.cause.to_string()))?
         })
     }
 }

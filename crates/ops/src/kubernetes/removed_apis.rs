@@ -24,7 +24,7 @@ pub(crate) async fn check(
             Ok(client) => {
                 in_use(&client, minor).await.map_err(|error| format!("{}: {error}", host.name))
             }
-            Err(reason) => Err(reason),
+            Err(failure) => Err(failure.message),
         };
         match used {
             Ok(used) => apis.extend(used),

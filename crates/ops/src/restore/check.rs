@@ -1,7 +1,6 @@
 //! The checks that run before a restore stops anything. A server is "left out" if the user named it
 //! in `--leave-out` to continue without it.
 
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::restore::{LogEnd, RestoreServerState};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::quorum::quorum;
@@ -24,18 +23,21 @@ pub(crate) fn refusal_error(message: String) -> Failure {
     Failure::new(ExitCode::Refused, message).hint("nothing was stopped or changed")
 }
 
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("not enough disk space: {} free, up to {} needed", units::bytes(*.free), units::bytes(*.needed))]
+struct SpaceShortage {
+    free: u64,
+    needed: u64,
+}
+
 /// Checks that `free` bytes are enough to restore a snapshot of `snapshot_bytes`.
-fn check_free_space(free: u64, snapshot_bytes: u64) -> Result<(), String> {
+fn check_free_space(free: u64, snapshot_bytes: u64) -> Result<(), SpaceShortage> {
     let needed =
         snapshot_bytes.saturating_mul(SNAPSHOT_GROWTH_FACTOR).saturating_add(HEADROOM_BYTES);
     if free >= needed {
         return Ok(());
     }
-    Err(format!(
-        "not enough disk space: {} free, up to {} needed",
-        units::bytes(free),
-        units::bytes(needed)
-    ))
+    Err(SpaceShortage { free, needed })
 }
 
 /// Runs all checks without changing anything, and returns notes for the user.
@@ -77,17 +79,16 @@ pub(super) async fn run_checks(
     } else {
         // A recovery copies the first server's store, and the other servers receive it.
         let server = servers.get(first_server)?;
-        let database = server.stat(server.data_path("server/db/etcd/member/snap/db")).await?;
+        let database =
+            server.client.stat(server.data_path("server/db/etcd/member/snap/db")).await?;
         database.map_or(0, |file| file.size)
     };
     for server in &mut servers.connected {
         // The store may be on a separate disk.
-        let read = Read::Space { path: server.data_path("server/db") };
-        if let Some(ReadResult::Space { free_bytes, writable, .. }) =
-            server.read(vec![read]).await?.pop()
-        {
-            let checked = writable.and_then(|()| check_free_space(free_bytes, bytes));
-            checked.map_err(|reason| refusal_error(format!("{}: {reason}", server.name)))?;
+        let space = server.client.space(server.data_path("server/db")).await?;
+        let shortage = check_free_space(space.free_bytes, bytes).err();
+        if let Some(reason) = space.write_problem.or(shortage.map(|it| it.to_string())) {
+            return Err(refusal_error(format!("{}: {reason}", server.name)));
         }
     }
     let serving_view = servers.connected.iter().find_map(|server| {
@@ -127,8 +128,7 @@ pub(super) async fn select_recovery_source(
         if job.is_left_out(&server.name) {
             continue;
         }
-        let read = server.location.log_end_read();
-        if let Some(ReadResult::LogEnd(Some(end))) = server.read(vec![read]).await?.pop() {
+        if let Some(end) = server.client.log_end(&server.location).await? {
             log_ends.push((end, server.name.clone()));
         }
     }
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn insufficient_disk_space_is_refused() {
         assert_eq!(check_free_space(1 << 40, 1 << 30), Ok(()));
-        let refusal_error = check_free_space(1 << 28, 1 << 30).unwrap_err();
+        let refusal_error = check_free_space(1 << 28, 1 << 30).unwrap_err().to_string();
         assert!(refusal_error.starts_with("not enough disk space: "), "{refusal_error}");
     }
 }

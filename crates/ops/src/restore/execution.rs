@@ -188,8 +188,7 @@ impl Execution<'_> {
         result: Result<(), Failure>,
     ) -> Result<(), Failure> {
         let description = step.describe(self.intent);
-        let journal_result =
-            result.as_ref().map(|()| None).map_err(|failure| failure.message.clone());
+        let journal_result = result.as_ref().map(|()| None);
         operation.record_step(step.host().unwrap_or("all"), &description, journal_result);
         result.map_err(|failure| {
             let message = format!("{}\nwhile: {description}", failure.message);
@@ -279,13 +278,13 @@ impl Execution<'_> {
         let fence = Fence { cluster, ..self.opened_fence() };
         if self.intent.operation == FenceOperation::Rollback {
             let remove = Change::Remove { path: server.data_path(LAST_RESTORE_PATH) };
-            server.change(vec![remove]).await?;
+            server.client.apply(vec![remove]).await?;
         } else {
             server.write_fence(&fence, LAST_RESTORE_PATH).await?;
         }
         let mut changes = self.job.distribution.cleanup(self, server);
         changes.push(Change::Remove { path: server.data_path(FENCE_PATH) });
-        server.change(changes).await.map(drop)
+        Ok(server.client.apply(changes).await?)
     }
 
     /// Installs the binary, configuration and token on the server `name`, with `variables` as extra variables.

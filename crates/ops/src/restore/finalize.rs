@@ -8,7 +8,6 @@ use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::fence::FenceOperation;
-use k3sup_rs_cluster::protocol::ReadResult;
 use k3sup_rs_cluster::restore::RestoreIntent;
 use k3sup_rs_cluster::view::NodeView;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -65,7 +64,7 @@ pub(super) async fn run(
             "agents still not ready after a minute: {not_ready}; run `k3sup-rs doctor` \
                  for the cause"
         );
-        operation.record_step("all", "wait for agents", Err(text.clone()));
+        operation.record_failure("all", "wait for agents", text.clone());
         job.report_notice("missed", &text)?;
     }
     Ok(())
@@ -150,10 +149,7 @@ async fn compare(
 
 async fn read_store_hash(server: &mut RestoreServer, revision: i64) -> Result<(i64, u32), Failure> {
     let read = server.distribution.store_hash_read(server, revision)?;
-    match server.read(vec![read]).await?.last() {
-        Some(ReadResult::StoreHash(revision, hash)) => Ok((*revision, *hash)),
-        _ => Err(Failure::new(ExitCode::HostFailed, "unexpected reply to the store hash request")),
-    }
+    Ok(server.client.store_hash(read).await?)
 }
 
 /// Waits until the inventory's agents that are in the cluster are ready. Returns those that are

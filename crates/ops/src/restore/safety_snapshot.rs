@@ -1,12 +1,12 @@
 //! Saves the state that a restore is about to replace.
 
 use k3sup_rs_cluster::snapshots::SAFETY_BASE;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 
 use super::job::RestoreJob;
 use super::servers::RestoreServers;
+use crate::client::ClientResult;
 use crate::operation::ActiveOperation;
-use crate::snapshot::NewSnapshot;
 
 /// Takes a snapshot of the current state, if that is still possible. The old data is kept aside in
 /// any case.
@@ -24,12 +24,11 @@ pub(super) async fn take(
             operation.record_step(&server, "take a safety snapshot", Ok(Some(text.clone())));
             format!("{text}: {SAFETY_BASE}-{server}-…")
         }
-        Some(Err(failure)) => {
-            operation.record_step("all", "take a safety snapshot", Err(failure.message.clone()));
+        Some(Err(error)) => {
+            operation.record_failure("all", "take a safety snapshot", error.to_string());
             format!(
-                "cannot take a safety snapshot ({}); the old data that is kept aside \
-                     preserves the current state",
-                failure.message
+                "cannot take a safety snapshot ({error}); the old data that is kept aside \
+                     preserves the current state"
             )
         }
     };
@@ -44,17 +43,14 @@ pub(super) async fn take(
 async fn save(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-) -> Option<Result<String, Failure>> {
+) -> Option<ClientResult<String>> {
     let server = servers.find_serving()?;
     let name = server.name.clone();
-    let responses =
-        server.change(job.distribution.save_snapshot_request(&server.location, SAFETY_BASE)).await;
-    Some(responses.and_then(|mut responses| {
-        let snapshot = NewSnapshot::from_response(responses.pop())
-            .map_err(|reason| Failure::new(ExitCode::HostFailed, format!("{name}: {reason}")))?;
+    let request = job.distribution.save_snapshot_request(&server.location, SAFETY_BASE);
+    Some(server.client.save_snapshot(request).await.map(|snapshot| {
         if let Some(warning) = snapshot.warning {
             job.context.warning(&format!("warning: {name}: {warning}"));
         }
-        Ok(name)
+        name
     }))
 }

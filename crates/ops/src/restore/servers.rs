@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::protocol::{Change, FileContent, ReadResult};
+use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::OperationLock;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::check::refusal_error;
 use super::job::RestoreJob;
-use super::server::{RestoreServer, put_private_file};
+use super::server::RestoreServer;
 use super::source::SelectedSnapshot;
+use crate::client::put_private_file;
 
 /// All servers of the inventory.
 pub(crate) struct RestoreServers<'a> {
@@ -43,6 +43,9 @@ impl<'a> RestoreServers<'a> {
                 && !job.is_left_out(&host.name)
             {
                 job.context.warning(&format!("warning: {}", failure.message));
+                for hint in &failure.hints {
+                    job.context.warning(&format!("hint: {hint}"));
+                }
             }
             server.ok()
         });
@@ -134,16 +137,9 @@ impl<'a> RestoreServers<'a> {
         let id = format!("{}-{}", crate::journal::now_unix_s(), std::process::id());
         self.lock = Some(id.clone());
         for server in &mut self.connected {
-            let root = server.lab_root();
-            let existing_lock = server.read(vec![OperationLock::read(&root)]).await?.pop();
-            let existing_lock = match &existing_lock {
-                Some(ReadResult::File(Some(bytes))) => Some(bytes.as_ref()),
-                _ => None,
-            };
-            let change = OperationLock::take(&root, &id, purpose, existing_lock, steal);
-            if let Err(failure) = server.change(vec![change]).await {
+            if let Err(error) = server.client.lock(&server.lab_root(), &id, purpose, steal).await {
                 self.unlock().await;
-                return Err(Failure { code: ExitCode::Locked, ..failure });
+                return Err(error.into());
             }
         }
         Ok(())
@@ -152,11 +148,10 @@ impl<'a> RestoreServers<'a> {
     /// Releases the lock.
     pub(crate) async fn unlock(&mut self) {
         let Some(id) = self.lock.take() else { return };
-        let releases = self.connected.iter_mut().map(|server| {
-            let release = OperationLock::release(&server.lab_root(), &id);
-            server.change(vec![release])
+        let id = &id;
+        let releases = self.connected.iter_mut().map(|server| async move {
+            server.client.unlock(&server.lab_root(), id).await;
         });
-        // On an unreachable server, the lock expires instead.
         join_all(releases).await;
     }
 
@@ -179,7 +174,7 @@ impl<'a> RestoreServers<'a> {
         let mut changes = server.create_dir_changes();
         changes.push(Change::MakeDirectory { path: dir, mode: 0o700, owner: None, group: None });
         changes.push(put_private_file(path.clone(), content));
-        server.change(changes).await?;
+        server.client.apply(changes).await?;
         Ok(path)
     }
 }

@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety_snapshot};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::secret::Secret;
@@ -100,15 +99,14 @@ pub(super) async fn choose(
                 .map(|snapshot| (snapshot, first))
         }
         SnapshotLocation::OnServer(server, path) => {
-            let read = Read::Snapshot { path: path.clone() };
-            let response = servers.get(&server)?.read(vec![read]).await?.pop();
-            let Some(ReadResult::Snapshot(Some(view))) = response else {
+            let Some(view) = servers.get(&server)?.client.verify_snapshot(path.clone()).await?
+            else {
                 return Err(bad_input(format!("{server}: {path} no longer exists")));
             };
             let requested = requested_name.clone();
             let snapshot = SelectedSnapshot {
                 requested,
-                view: *view,
+                view,
                 path,
                 local: None,
                 bundled_token: None,
@@ -204,7 +202,9 @@ fn validate_snapshot(
     if let Some(problem) = &snapshot.view.problem {
         return Err(bad_input(format!("snapshot {name} cannot be used: {problem}")));
     }
-    job.distribution.check_snapshot_format(&snapshot.view).map_err(bad_input)?;
+    job.distribution
+        .check_snapshot_format(&snapshot.view)
+        .map_err(|failure| failure.hint("nothing was stopped or changed"))?;
     Ok(snapshot)
 }
 
@@ -238,9 +238,7 @@ async fn find_snapshot(
         }
         let dir = job.snapshot_dir(server);
         let metadata = server.snapshot_metadata_dir();
-        let response =
-            server.read(vec![Read::Snapshots { dir: dir.clone(), metadata }]).await?.pop();
-        let Some(ReadResult::Snapshots(views)) = response else { continue };
+        let views = server.client.list_snapshots(dir.clone(), metadata).await?;
         for view in views.iter().filter(|view| is_match(view)) {
             let location =
                 SnapshotLocation::OnServer(server.name.clone(), format!("{dir}/{}", view.name));

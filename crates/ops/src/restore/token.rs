@@ -13,11 +13,11 @@ use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_node::node::secrets;
 
 use super::job::RestoreJob;
 use super::servers::RestoreServers;
 use crate::cluster_state;
+use crate::snapshot::token::opens;
 use crate::token::{LocalTokens, TokenStore, archive_path, archived, generate, parse, survey};
 
 /// Returns the inventory's token, or else the stored one.
@@ -41,22 +41,9 @@ async fn candidates(
         for relative_path in std::iter::once("server/token").chain(backup_token_path.as_deref()) {
             tokens.extend(server.read_token(server.data_path(relative_path)).await?);
         }
-        tokens.extend(archived(server.session.as_mut(), &server.location.layout.data_dir).await);
+        tokens.extend(archived(&mut server.client, &server.location.layout.data_dir).await);
     }
     Ok(tokens)
-}
-
-/// Returns whether `token` belongs to the snapshot's cluster, or `None` if the snapshot does not
-/// record that.
-fn matches_snapshot(job: &RestoreJob<'_>, view: &SnapshotView, token: &Token) -> Option<bool> {
-    if let Some(hash) = &view.token_hash {
-        return Some(secrets::matches(hash, &token.password));
-    }
-    // K3s accepts any token for bootstrap data that was encrypted with the empty one (`pkg/cluster/storage.go`).
-    let keys = job.distribution.bootstrap_keys(view);
-    let has_bootstrap_key = |password: &Secret| keys.contains(&short_hash(password));
-    (!keys.is_empty())
-        .then(|| has_bootstrap_key(&token.password) || has_bootstrap_key(&Secret::default()))
 }
 
 /// Finds the token of a snapshot. `bundled` is the one that came with it. For a snapshot that works
@@ -68,9 +55,9 @@ pub(super) async fn for_snapshot(
     bundled: Option<&Secret>,
     current: Option<Token>,
 ) -> Result<Token, Failure> {
-    let is_usable = |token: &Token| matches_snapshot(job, view, token) != Some(false);
     let requires_token =
         view.token_hash.is_some() || !job.distribution.bootstrap_keys(view).is_empty();
+    let is_usable = |token: &Token| !requires_token || opens(view, &token.password);
     // A token in the inventory is never passed over for one that the user did not name.
     let configured = job.inventory.token.as_ref().map(parse).transpose()?;
     let mut tokens = Vec::from_iter(configured.or(current));

@@ -6,12 +6,10 @@
 use std::time::{Duration, Instant};
 
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
 
-use super::ActiveServer;
+use super::{ActiveServer, ServerSession};
 use crate::context::Context;
 
 /// The time that a restarting server has to respond.
@@ -64,11 +62,6 @@ async fn running_service<'a>(
     connector: &InventoryConnector,
     host: &'a Host,
 ) -> Option<&'a str> {
-    let mut session = super::session(connector, host).await.ok()?;
-    let facts = super::facts(session.as_mut()).await.ok()?;
-    let name = Layout::on_host(inventory.distribution, Role::Server, &facts).service;
-    match session.read(vec![Read::Service { name }]).await.ok()?.pop()?.ok()? {
-        ReadResult::Service(service) if service.active || service.starting => Some(&host.name),
-        _ => None,
-    }
+    let mut server = ServerSession::open(inventory, connector, host).await.ok()?;
+    server.is_running().await.ok()?.then_some(host.name.as_str())
 }

@@ -2,24 +2,24 @@
 //! is the name of the server that has it, or `s3`.
 
 use std::fs::File;
-use std::io::{Seek as _, SeekFrom, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::inventory::{Connection, Inventory};
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_node::node::snapshots::bundle;
 use k3sup_rs_node::node::snapshots::bundle::{BundleCryptoKey, BundleManifest};
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 use k3sup_rs_node::node::wire::WireSecret;
 
-use super::stores::{S3, SnapshotServer, SnapshotStores, StoredSnapshot};
+use super::error::SnapshotError;
+use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::{KeySource, settings, token};
-use crate::cluster_state;
 use crate::context::Context;
 use crate::operation::ActiveOperation;
+use crate::{cluster_state, failures};
 
 /// The size of the chunks in which a file is downloaded, in bytes.
 const CHUNK_BYTES: u32 = 8 * 1024 * 1024;
@@ -59,11 +59,7 @@ pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSn
         Some(format!("revision {}, saved as {}", view.revision, request.file.display()))
     });
     let step = format!("fetch {}", selected.view.name);
-    operation.record_step(
-        &selected.place,
-        &step,
-        journal_message.map_err(|failure| failure.message.clone()),
-    );
+    operation.record_step(&selected.place, &step, journal_message);
     Ok(StoredSnapshot { view: operation.end(result)?, place: selected.place })
 }
 
@@ -118,7 +114,7 @@ pub(super) fn select_snapshot(
     stored: &[StoredSnapshot],
     name: &str,
     from: Option<&str>,
-    problems: &[String],
+    problems: &[Failure],
 ) -> Result<StoredSnapshot, Failure> {
     let in_location =
         stored.iter().filter(|stored| from.is_none_or(|location| stored.place == location));
@@ -131,15 +127,11 @@ pub(super) fn select_snapshot(
         (stored.view.problem.is_none(), stored.view.created_unix_s, verified, stored.place != S3)
     });
     selected.cloned().ok_or_else(|| {
-        let mut message = match from {
+        let summary = match from {
             Some(location) => format!("{location} has no snapshot {name}"),
             None => format!("there is no snapshot {name}"),
         };
-        for problem in problems {
-            message.push('\n');
-            message.push_str(problem);
-        }
-        Failure::new(ExitCode::Error, message)
+        failures::combined(ExitCode::Error, &summary, problems)
             .hint("list the snapshots with `k3sup-rs snapshot ls`")
     })
 }
@@ -150,45 +142,31 @@ pub(super) async fn download(
     selected: &StoredSnapshot,
     local_path: &Path,
 ) -> Result<(), Failure> {
-    let fetch_error = |reason: String| {
-        let message =
-            format!("cannot fetch {} from {}: {reason}", selected.view.name, selected.place);
-        Failure::new(ExitCode::HostFailed, message)
-    };
-    if selected.place == S3 {
-        let bucket =
-            stores.bucket.as_ref().ok_or_else(|| fetch_error("S3 is not configured".to_owned()))?;
-        let result = bucket.download(&selected.view.name, local_path).await;
-        return result.map_err(|error| fetch_error(chain(&error)));
-    }
-    let server = stores
-        .server(&selected.place)
-        .ok_or_else(|| fetch_error("the server is not connected".to_owned()))?;
-    download_from_server(server, &selected.view, local_path).await.map_err(fetch_error)
+    copy_to_file(stores, selected, local_path).await.map_err(|error| {
+        let summary = format!("cannot fetch {} from {}", selected.view.name, selected.place);
+        failures::prefixed(&summary, error.into())
+    })
 }
 
-async fn download_from_server(
-    server: &mut SnapshotServer,
-    view: &SnapshotView,
+async fn copy_to_file(
+    stores: &mut SnapshotStores,
+    StoredSnapshot { place, view }: &StoredSnapshot,
     local_path: &Path,
-) -> Result<(), String> {
-    let mut file =
-        k3sup_rs_core::fs::create_private_file(local_path).map_err(|error| error.to_string())?;
+) -> Result<(), SnapshotError> {
+    if place == S3 {
+        return Ok(stores.bucket()?.download(&view.name, local_path).await?);
+    }
+    let server = stores.server(place)?;
+    let mut file = k3sup_rs_core::fs::create_private_file(local_path)?;
     let path = server.path(&view.name);
     let mut offset = 0;
     while offset < view.bytes {
-        let read = Read::FilePart { path: path.clone(), offset, bytes_max: CHUNK_BYTES };
-        let chunk = match server.read(read).await? {
-            ReadResult::File(Some(chunk)) if !chunk.is_empty() => chunk,
-            ReadResult::File(_) => {
-                return Err("the file was deleted or truncated during the download".to_owned());
-            }
-            _ => return Err("unexpected reply when reading the snapshot file".to_owned()),
-        };
+        let chunk = server.client.read_part(path.clone(), offset, CHUNK_BYTES).await?;
+        let chunk = chunk.filter(|chunk| !chunk.is_empty()).ok_or(SnapshotError::Truncated)?;
         offset += chunk.len() as u64;
-        file.write_all(&chunk).map_err(|error| error.to_string())?;
+        file.write_all(&chunk)?;
     }
-    file.seek(SeekFrom::Start(0)).and_then(|_| file.sync_all()).map_err(|error| error.to_string())
+    Ok(file.sync_all()?)
 }
 
 /// Reads the downloaded file in full and verifies it.
@@ -234,7 +212,7 @@ async fn manifest(
     }
     for server in &mut stores.servers {
         let read = server.location.cluster_read();
-        if let Ok(ReadResult::Cluster(Some(view))) = server.read(read).await {
+        if let Ok(Some(view)) = server.client.cluster_view(read).await {
             manifest.ca_hash = Some(view.ca_hash).filter(|hash| !hash.is_empty());
             let nodes = view.nodes.into_iter();
             manifest.versions = nodes.map(|node| (node.name, node.version)).collect();

@@ -19,9 +19,25 @@ use crate::token::{self, LocalTokens};
 /// The outcome of opening a snapshot's bootstrap data.
 pub(super) struct Bootstrap {
     /// `Ok(false)` if the snapshot has no such data, and the reason if it cannot be opened.
-    pub(super) opened: Result<bool, String>,
+    pub(super) opened: Result<bool, BootstrapError>,
     /// The `EncryptionConfiguration` that the user gave, or else the snapshot's own.
     pub(super) encryption_config: Option<Secret>,
+}
+
+/// The reason why a snapshot's bootstrap data cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BootstrapError {
+    #[error("the cluster's token is needed: pass -i INVENTORY or --token-file FILE")]
+    NoToken,
+    #[error(
+        "the token is not the one that the cluster had when the snapshot was taken: pass that one \
+         with --token-file FILE"
+    )]
+    WrongToken,
+    #[error("{}", .0.message)]
+    UnreadableTokens(Failure),
+    #[error("{0}")]
+    Damaged(String),
 }
 
 pub(super) struct SnapshotKeys {
@@ -99,7 +115,7 @@ impl SnapshotReader<'_> {
     ) -> Result<SnapshotKeys, Failure> {
         let has_data = builtin.is_some() || bootstrap::is_present(pairs);
         let own_config = if has_data {
-            let passwords = self.passwords(bundled_token).map_err(|failure| failure.message);
+            let passwords = self.passwords(bundled_token).map_err(BootstrapError::UnreadableTokens);
             passwords.and_then(|passwords| open(pairs, builtin, &passwords))
         } else {
             Ok(None)
@@ -113,11 +129,11 @@ impl SnapshotReader<'_> {
                 )
             })?,
             Ok(None) => {}
-            Err(reason) => keyring.set_unavailable(reason.clone()),
+            Err(reason) => keyring.set_unavailable(reason.to_string()),
         }
-        let opened = own_config.as_ref().map(|_| has_data).map_err(String::clone);
         let encryption_config =
-            self.given_keys.encryption_config.clone().or(own_config.ok().flatten());
+            self.given_keys.encryption_config.clone().or_else(|| own_config.as_ref().ok()?.clone());
+        let opened = own_config.map(|_| has_data);
         Ok(SnapshotKeys { keyring, bootstrap: Bootstrap { opened, encryption_config } })
     }
 
@@ -146,22 +162,15 @@ fn open(
     pairs: &[Pair],
     builtin: Option<BuiltInState<'_>>,
     passwords: &[Secret],
-) -> Result<Option<Secret>, String> {
+) -> Result<Option<Secret>, BootstrapError> {
     // A built-in node that was restored from a snapshot of K3s has both kinds of data.
     if let Some((state, hash)) = builtin {
         if let Some(password) = passwords.iter().find(|password| secrets::matches(hash, password)) {
-            return Ok(
-                ClusterKeys::from_state(state, password)?.map(|keys| keys.encryption_config())
-            );
+            let keys = ClusterKeys::from_state(state, password).map_err(BootstrapError::Damaged)?;
+            return Ok(keys.map(|keys| keys.encryption_config()));
         }
-    } else if let Some(data) = bootstrap::open(pairs, passwords)? {
+    } else if let Some(data) = bootstrap::open(pairs, passwords).map_err(BootstrapError::Damaged)? {
         return Ok(data.encryption_config);
     }
-    Err(if passwords.is_empty() {
-        "the cluster's token is needed: pass -i INVENTORY or --token-file FILE"
-    } else {
-        "the token is not the one that the cluster had when the snapshot was taken: pass that one \
-         with --token-file FILE"
-    }
-    .to_owned())
+    Err(if passwords.is_empty() { BootstrapError::NoToken } else { BootstrapError::WrongToken })
 }

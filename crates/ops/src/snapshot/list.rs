@@ -2,14 +2,17 @@
 //! the server that has it, or `s3`.
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name};
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_node::node::snapshots::inspect::{inspect, inspect_copy};
 
+use super::error::SnapshotError;
 use super::reader::{LOCAL_FILE, is_file_or_url, private_directory};
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::token::{WRONG_BUNDLED_TOKEN, bundle_opens, candidates, opens};
 use super::{KeySource, settings};
 use crate::context::Context;
+use crate::failures;
 use crate::token::LocalTokens;
 
 /// Snapshots, and the errors of the servers or the bucket that could not be used.
@@ -63,7 +66,7 @@ pub async fn list(context: &Context) -> Result<SnapshotList, Failure> {
     let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
     let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
     let snapshots = stores.list().await;
-    Ok(SnapshotList { snapshots, problems: stores.problems })
+    Ok(SnapshotList { snapshots, problems: failures::messages(&stores.problems) })
 }
 
 /// Reads snapshots completely, as a restore would. A damaged one is not an error: see
@@ -179,7 +182,7 @@ async fn verify_stored(
         snapshots.push(verify_snapshot(&mut stores, snapshot).await);
     }
     check_tokens(context, &inventory, &snapshots).await?;
-    Ok(SnapshotList { snapshots, problems: stores.problems })
+    Ok(SnapshotList { snapshots, problems: failures::messages(&stores.problems) })
 }
 
 /// Returns the newest snapshot of each location.
@@ -196,14 +199,7 @@ fn newest(snapshots: Vec<StoredSnapshot>) -> Vec<StoredSnapshot> {
 
 /// Reads a snapshot in full and verifies it: on its server, or on the control node if it is in S3.
 async fn verify_snapshot(stores: &mut SnapshotStores, snapshot: StoredSnapshot) -> StoredSnapshot {
-    let result = if snapshot.place == S3 {
-        verify_from_s3(stores, &snapshot).await
-    } else {
-        match stores.server(&snapshot.place) {
-            Some(server) => server.verify(&snapshot.view.name).await,
-            None => Err("the server is not connected".to_owned()),
-        }
-    };
+    let result = read_in_full(stores, &snapshot).await;
     let mut verified = snapshot.clone();
     match result {
         Ok(Some(mut view)) => {
@@ -216,33 +212,33 @@ async fn verify_snapshot(stores: &mut SnapshotStores, snapshot: StoredSnapshot) 
             verified.view = view;
         }
         Ok(None) => verified.view.problem = Some("the file no longer exists".to_owned()),
-        Err(problem) => verified.view.problem = Some(problem),
+        Err(problem) => verified.view.problem = Some(problem.to_string()),
     }
-    if let (None, Some(server)) = (&verified.view.problem, stores.server(&snapshot.place)) {
+    if let (None, Ok(server)) = (&verified.view.problem, stores.server(&snapshot.place)) {
         server.store_metadata(&verified.view).await;
     }
     verified
 }
 
-async fn verify_from_s3(
-    stores: &SnapshotStores,
+async fn read_in_full(
+    stores: &mut SnapshotStores,
     snapshot: &StoredSnapshot,
-) -> Result<Option<k3sup_rs_cluster::snapshots::SnapshotView>, String> {
-    let bucket = stores.bucket.as_ref().ok_or("S3 is not configured")?;
-    let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
+) -> Result<Option<SnapshotView>, SnapshotError> {
+    let name = &snapshot.view.name;
+    if snapshot.place != S3 {
+        return Ok(stores.server(&snapshot.place)?.verify(name).await?);
+    }
     // The name comes from the bucket, so make sure that it is not a path.
-    k3sup_rs_cluster::snapshots::check_file_name(&snapshot.view.name)
-        .map_err(|reason| format!("the snapshot's name {reason}"))?;
-    let local_path = scratch.path().join(&snapshot.view.name);
-    bucket.download(&snapshot.view.name, &local_path).await.map_err(|error| chain(&error))?;
-    let path = local_path.clone();
+    check_file_name(name).map_err(|reason| SnapshotError::InvalidName { reason })?;
+    let scratch = tempfile::tempdir()?;
+    let path = scratch.path().join(name);
+    stores.bucket()?.download(name, &path).await?;
     let result = tokio::task::spawn_blocking(move || inspect(&path)).await;
-    result.map_err(|error| error.to_string())?.map(Some).map_err(|error| error.to_string())
+    Ok(Some(result.map_err(std::io::Error::from)??))
 }
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::snapshots::SnapshotView;
 
     use super::*;
 

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use k3sup_rs_backup::{Contents, Keyring, Pair, bootstrap};
-use k3sup_rs_cluster::protocol::{Read, ReadResult, StoreEndpoint};
+use k3sup_rs_cluster::protocol::StoreEndpoint;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::reader::SnapshotReader;
-use crate::distribution;
+use crate::client::ClientResult;
 use crate::server::ServerSession;
+use crate::{distribution, failures};
 
 impl SnapshotReader<'_> {
     /// Returns the cluster's revision and contents. The built-in node does not serve its keys, so
@@ -39,11 +40,10 @@ impl SnapshotReader<'_> {
             };
             match read.await {
                 Ok(store) => return Ok(store),
-                Err(reason) => reasons.push(reason),
+                Err(error) => reasons.push(error.into()),
             }
         }
-        let message = format!("cannot read the cluster's store\n{}", reasons.join("\n"));
-        Err(Failure::new(ExitCode::Unreachable, message))
+        Err(failures::combined(ExitCode::Unreachable, "cannot read the cluster's store", &reasons))
     }
 }
 
@@ -51,15 +51,12 @@ impl SnapshotReader<'_> {
 async fn read_member(
     server: &mut ServerSession,
     endpoint: &StoreEndpoint,
-) -> Result<(i64, Vec<Pair>), String> {
+) -> ClientResult<(i64, Vec<Pair>)> {
     let (mut pairs, mut revision) = (Vec::<Pair>::new(), 0);
     loop {
         let last_key = pairs.last().map(|(key, _)| key.as_ref()).unwrap_or_default();
         let start = Bytes::from([last_key, &[0]].concat());
-        let read = Read::StorePage { endpoint: endpoint.clone(), start, revision };
-        let ReadResult::StorePage(page) = server.read(read).await? else {
-            return Err(server.unexpected_response());
-        };
+        let page = server.client.store_page(endpoint.clone(), start, revision).await?;
         let is_last = !page.has_more || page.pairs.is_empty();
         revision = page.revision;
         pairs.extend(page.pairs);

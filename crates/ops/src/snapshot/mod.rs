@@ -3,6 +3,7 @@
 
 mod bundle_key;
 mod contents;
+mod error;
 mod event;
 mod fetch;
 mod keys;
@@ -12,11 +13,10 @@ mod push;
 pub(crate) mod reader;
 mod rehearsal;
 mod remove;
-mod reply;
 mod save;
 mod settings;
 pub(crate) mod stores;
-mod token;
+pub(crate) mod token;
 
 pub use bundle_key::KeySource;
 pub use contents::{DiffRequest, ShowRequest, SnapshotContent, SnapshotDiff, diff, show};
@@ -27,7 +27,7 @@ pub use push::{PushOutcome, PushRequest, push};
 pub use reader::{SnapshotAccess, SnapshotOrigin};
 pub use rehearsal::{KindCount, Rehearsal, RehearsalReport, RehearsalRequest, rehearse};
 pub use remove::{PruneRequest, RemoveOutcome, prune, remove};
-pub(crate) use reply::NewSnapshot;
 pub use save::{SaveOutcome, SaveRequest, SaveTarget, describe_saved, save};
+pub(crate) use settings::SettingError;
 pub use settings::{SnapshotSettings, settings};
 pub use stores::{S3, StoredSnapshot};

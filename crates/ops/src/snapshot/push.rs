@@ -9,13 +9,14 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_node::node::snapshots::bundle::BundleManifest;
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 
-use super::stores::{SnapshotServer, SnapshotStores, create_parent_directory, put_private_file};
+use super::stores::{SnapshotServer, SnapshotStores, create_parent_directory};
 use super::token::{WRONG_BUNDLED_TOKEN, bundle_opens};
 use super::{KeySource, SnapshotEvent, settings};
+use crate::client::put_private_file;
 use crate::context::Context;
 use crate::operation::ActiveOperation;
 use crate::token::{self, LocalTokens};
-use crate::{cluster_state, distribution, units};
+use crate::{cluster_state, distribution, failures, units};
 
 /// A request to upload a snapshot or a bundle to a server.
 #[derive(Clone, Debug)]
@@ -83,8 +84,8 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
     };
     let server_name = target.map(|server| server.name.clone()).ok_or_else(|| {
         let requested_server = request.to.as_deref().unwrap_or("any server");
-        let message = format!("cannot reach {requested_server}\n{}", stores.problems.join("\n"));
-        Failure::new(ExitCode::Unreachable, message.trim_end())
+        let summary = format!("cannot reach {requested_server}");
+        failures::combined(ExitCode::Unreachable, &summary, &stores.problems)
     })?;
     let mut outcome = PushOutcome { server: server_name, name, snapshot: view, uploaded: false };
     if context.options.check {
@@ -92,17 +93,11 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
     }
     let action = async |stores: &mut SnapshotStores, operation: &mut ActiveOperation| {
         let server_name = &outcome.server;
-        let server = stores
-            .server(server_name)
-            .ok_or_else(|| host_failure(format!("{server_name} is not connected")))?;
+        let server = stores.server(server_name)?;
         let upload_result =
             upload_and_verify(server, &path, &outcome.snapshot, &outcome.name).await;
         let record = upload_result.as_ref().map(|_| Some(outcome.describe()));
-        operation.record_step(
-            server_name,
-            "push",
-            record.map_err(|failure| failure.message.clone()),
-        );
+        operation.record_step(server_name, "push", record);
         outcome.uploaded = upload_result?;
         context.observer().snapshot_event(&SnapshotEvent::Pushed(&outcome))?;
         manifest.map_or(Ok(()), |manifest| {
@@ -113,10 +108,6 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
     Ok(outcome)
 }
 
-fn host_failure(reason: String) -> Failure {
-    Failure::new(ExitCode::HostFailed, reason)
-}
-
 /// Uploads the snapshot to `server` and verifies it there. Returns `false` if the server already
 /// had it.
 async fn upload_and_verify(
@@ -125,7 +116,7 @@ async fn upload_and_verify(
     view: &SnapshotView,
     name: &str,
 ) -> Result<bool, Failure> {
-    if let Some(existing) = server.verify(name).await.map_err(host_failure)? {
+    if let Some(existing) = server.verify(name).await? {
         if existing.sha256 == view.sha256 {
             return Ok(false);
         }
@@ -134,17 +125,11 @@ async fn upload_and_verify(
             .hint("choose another name with --as, or remove the existing snapshot first"));
     }
     let changes = changes(server, path, view, name)?;
-    let responses = server.session.change(changes).await;
-    let responses = responses.map_err(|error| host_failure(error.to_string()))?;
-    for response in responses {
-        response.map_err(|error| host_failure(format!("{}: {error}", server.name)))?;
-    }
-    let uploaded = server.verify(name).await.map_err(host_failure)?.unwrap_or_default();
+    server.client.apply(changes).await?;
+    let uploaded = server.verify(name).await?.unwrap_or_default();
     if uploaded.problem.is_some() || uploaded.sha256 != view.sha256 {
-        return Err(host_failure(format!(
-            "{name} on {} does not match the uploaded file",
-            server.name
-        )));
+        let message = format!("{name} on {} does not match the uploaded file", server.name);
+        return Err(Failure::new(ExitCode::HostFailed, message));
     }
     Ok(true)
 }
@@ -187,10 +172,11 @@ fn changes(
         sha256: view.sha256.clone().unwrap_or_default(),
         size: view.bytes,
     };
-    let metadata_changes =
-        server.metadata_changes(&record).map_err(|reason| Failure::new(ExitCode::Error, reason))?;
+    let metadata_changes = server
+        .metadata_changes(&record)
+        .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
     Ok([
-        vec![create_parent_directory(&remote_path), put_private_file(&remote_path, local)],
+        vec![create_parent_directory(&remote_path), put_private_file(remote_path, local)],
         metadata_changes,
     ]
     .concat())

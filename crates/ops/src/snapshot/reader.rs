@@ -234,7 +234,7 @@ impl<'a> SnapshotReader<'a> {
         let mut stored = stores.list().await;
         stored.retain(|it| from.as_ref().is_none_or(|from| *from == it.place));
         for problem in stores.problems.drain(..) {
-            context.warning(&format!("warning: cannot list all snapshots: {problem}"));
+            context.warning(&format!("warning: cannot list all snapshots: {}", problem.message));
         }
         Ok(stored)
     }
@@ -285,9 +285,9 @@ impl<'a> SnapshotReader<'a> {
         let builtin = view.token_hash.as_deref().map(|hash| (state.as_ref(), hash));
         let SnapshotKeys { keyring, bootstrap } =
             self.find_keys(&view.name, &pairs, builtin, bundled_token.as_ref())?;
-        if self.access.token_file.is_some() && bootstrap.opened != Ok(true) {
-            let reason =
-                bootstrap.opened.as_ref().err().map_or("it needs no token", String::as_str);
+        if self.access.token_file.is_some() && !matches!(bootstrap.opened, Ok(true)) {
+            let error = bootstrap.opened.as_ref().err();
+            let reason = error.map_or_else(|| "it needs no token".to_owned(), ToString::to_string);
             self.context
                 .warning(&format!("warning: --token-file is not used for {}: {reason}", view.name));
         }

@@ -2,13 +2,15 @@
 //! or `s3`.
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::{Change, ReadResult};
+use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotView, expired_snapshots};
-use k3sup_rs_core::error::{ExitCode, Failure, chain};
+use k3sup_rs_core::error::{ExitCode, Failure};
 
+use super::error::SnapshotError;
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::{SnapshotEvent, SnapshotList, settings};
 use crate::context::Context;
+use crate::failures;
 use crate::journal::now_unix_s;
 use crate::operation::ActiveOperation;
 
@@ -97,7 +99,9 @@ pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOu
         }
     }
     if selected.is_empty() {
-        return Ok(RemoveOutcome::NothingToRemove { problems: stores.problems });
+        return Ok(RemoveOutcome::NothingToRemove {
+            problems: failures::messages(&stores.problems),
+        });
     }
     confirm_and_remove(context, &inventory, "snapshot prune", stores, &listed, selected).await
 }
@@ -106,12 +110,12 @@ pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOu
 async fn own_clusters(stores: &mut SnapshotStores) -> Vec<String> {
     let mut ids = Vec::new();
     for server in &mut stores.servers {
-        match server.read(server.location.disk_read()).await {
-            Ok(ReadResult::Disk(Some(disk))) => {
+        match server.client.disk(&server.location).await {
+            Ok(Some(disk)) => {
                 ids.extend(disk.supersedes.into_iter().chain([disk.cluster_id]));
             }
-            Ok(_) => {}
-            Err(problem) => stores.problems.push(format!("{}: {problem}", server.name)),
+            Ok(None) => {}
+            Err(error) => stores.problems.push(error.into()),
         }
     }
     ids
@@ -141,7 +145,7 @@ async fn confirm_and_remove(
     if check {
         return Ok(RemoveOutcome::Planned(SnapshotList {
             snapshots: selected,
-            problems: stores.problems,
+            problems: failures::messages(&stores.problems),
         }));
     }
     context.confirm(&format!("Permanently remove {} snapshot files?", selected.len()))?;
@@ -157,56 +161,53 @@ async fn remove_all(
     operation: &mut ActiveOperation,
     selected: Vec<StoredSnapshot>,
 ) -> Result<Vec<StoredSnapshot>, Failure> {
-    let mut problems = stores.problems.clone();
+    let mut problems = std::mem::take(&mut stores.problems);
     let mut removed = Vec::new();
     for snapshot in selected {
-        let result = remove_one(stores, &snapshot).await;
+        let result = remove_one(stores, &snapshot).await.map_err(Failure::from);
         operation.record_step(
             &snapshot.place,
             &format!("remove {}", snapshot.view.name),
-            result.clone().map(|()| None),
+            result.as_ref().map(|()| None),
         );
         match result {
             Ok(()) => {
                 context.observer().snapshot_event(&SnapshotEvent::Removed(&snapshot))?;
                 removed.push(snapshot);
             }
-            Err(reason) => {
-                problems.push(format!("{} on {}: {reason}", snapshot.view.name, snapshot.place));
+            Err(failure) => {
+                let subject = format!("{} on {}", snapshot.view.name, snapshot.place);
+                problems.push(failures::prefixed(&subject, failure));
             }
         }
     }
     context.observer().snapshot_event(&SnapshotEvent::RemovalFinished {
         removed: &removed,
-        problems: &problems,
+        problems: &failures::messages(&problems),
     })?;
     if problems.is_empty() {
         return Ok(removed);
     }
-    Err(Failure::new(ExitCode::HostFailed, problems.join("\n")))
+    Err(failures::combined(ExitCode::HostFailed, "the removal is incomplete", &problems))
 }
 
-async fn remove_one(stores: &mut SnapshotStores, snapshot: &StoredSnapshot) -> Result<(), String> {
+async fn remove_one(
+    stores: &mut SnapshotStores,
+    snapshot: &StoredSnapshot,
+) -> Result<(), SnapshotError> {
     if snapshot.place == S3 {
-        let bucket = stores.bucket.as_ref().ok_or("S3 is not configured")?;
-        return bucket.remove(&snapshot.view.name).await.map_err(|error| chain(&error));
+        return Ok(stores.bucket()?.remove(&snapshot.view.name).await?);
     }
-    let server = stores.server(&snapshot.place).ok_or("the server is not connected")?;
+    let server = stores.server(&snapshot.place)?;
     let name = &snapshot.view.name;
     if let Some(delete) = server.distribution.forget_snapshot_request(&server.location, name) {
         // The file is removed below in any case: the node may be down, and K3s
         // 1.21 looks only in the default directory.
-        let responses =
-            server.session.change(vec![delete]).await.map_err(|error| error.to_string())?;
-        for error in responses.into_iter().filter_map(Result::err) {
-            tracing::debug!("{}: {error}", server.name);
+        if let Err(error) = server.client.apply(vec![delete]).await {
+            tracing::debug!("{error}");
         }
     }
     let paths = [server.path(name), format!("{}/{name}", server.metadata_dir)];
     let changes = paths.map(|path| Change::Remove { path }).into();
-    let responses = server.session.change(changes).await.map_err(|error| error.to_string())?;
-    responses
-        .into_iter()
-        .try_for_each(|response| response.map(drop))
-        .map_err(|error| error.to_string())
+    Ok(server.client.apply(changes).await?)
 }

@@ -3,11 +3,13 @@
 use k3sup_rs_cluster::snapshots::{SnapshotView, check_base};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
+use super::error::SnapshotError;
 use super::stores::{SnapshotServer, SnapshotStores};
-use super::{NewSnapshot, SnapshotEvent, SnapshotList, StoredSnapshot, settings};
+use super::{SnapshotEvent, SnapshotList, StoredSnapshot, settings};
+use crate::client::NewSnapshot;
 use crate::context::Context;
 use crate::operation::ActiveOperation;
-use crate::units;
+use crate::{failures, units};
 
 /// The servers on which a snapshot is saved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -79,35 +81,33 @@ async fn save_on_servers(
     required_count: usize,
 ) -> Result<SnapshotList, Failure> {
     let mut saved = Vec::new();
-    let mut problems = stores.problems.clone();
+    let mut problems = std::mem::take(&mut stores.problems);
     for server in &mut stores.servers {
-        let result = save_and_verify(server, &request.name).await;
-        let journal_message =
-            result.as_ref().map(|(view, _)| Some(describe_saved(view))).map_err(Clone::clone);
+        let result = save_and_verify(server, &request.name).await.map_err(Failure::from);
+        let journal_message = result.as_ref().map(|(view, _)| Some(describe_saved(view)));
         operation.record_step(&server.name, "save", journal_message);
         match result {
             Ok((view, warning)) => {
-                problems.extend(warning.map(|text| format!("{}: {text}", server.name)));
+                problems.extend(warning.map(|text| {
+                    Failure::new(ExitCode::HostFailed, format!("{}: {text}", server.name))
+                }));
                 saved.push(StoredSnapshot { place: server.name.clone(), view });
             }
-            Err(problem) => problems.push(format!("{}: {problem}", server.name)),
+            Err(problem) => problems.push(failures::prefixed(&server.name, problem)),
         }
         if saved.len() == required_count {
             break;
         }
     }
+    let messages = failures::messages(&problems);
     context
         .observer()
-        .snapshot_event(&SnapshotEvent::Saved { snapshots: &saved, problems: &problems })?;
+        .snapshot_event(&SnapshotEvent::Saved { snapshots: &saved, problems: &messages })?;
     if saved.len() < required_count {
-        let message = format!(
-            "snapshots taken: {} of {required_count}\n{}",
-            saved.len(),
-            problems.join("\n")
-        );
-        return Err(Failure::new(ExitCode::HostFailed, message));
+        let summary = format!("snapshots taken: {} of {required_count}", saved.len());
+        return Err(failures::combined(ExitCode::HostFailed, &summary, &problems));
     }
-    Ok(SnapshotList { snapshots: saved, problems })
+    Ok(SnapshotList { snapshots: saved, problems: messages })
 }
 
 /// Describes a snapshot that was just saved.
@@ -121,19 +121,15 @@ pub fn describe_saved(view: &SnapshotView) -> String {
 async fn save_and_verify(
     server: &mut SnapshotServer,
     base: &str,
-) -> Result<(SnapshotView, Option<String>), String> {
-    let responses = server
-        .session
-        .change(server.distribution.save_snapshot_request(&server.location, base))
-        .await;
-    let response = responses.map_err(|error| error.to_string())?.pop();
-    let response = response.transpose().map_err(|error| error.to_string())?;
-    let NewSnapshot { name, path, warning } = NewSnapshot::from_response(response)?;
-    let view = server.verify_at(path.unwrap_or_else(|| server.path(&name))).await?;
-    let view =
-        view.ok_or_else(|| format!("{name} was reported as saved, but the file does not exist"))?;
-    if let Some(problem) = &view.problem {
-        return Err(format!("{name} was saved but is damaged: {problem}"));
+) -> Result<(SnapshotView, Option<String>), SnapshotError> {
+    let request = server.distribution.save_snapshot_request(&server.location, base);
+    let NewSnapshot { name, path, warning } = server.client.save_snapshot(request).await?;
+    let path = path.unwrap_or_else(|| server.path(&name));
+    let Some(view) = server.client.verify_snapshot(path).await? else {
+        return Err(SnapshotError::MissingAfterSave { name });
+    };
+    if let Some(problem) = view.problem {
+        return Err(SnapshotError::DamagedAfterSave { name, problem });
     }
     if !server.distribution.descriptor().writes_snapshot_metadata {
         server.store_metadata(&view).await;

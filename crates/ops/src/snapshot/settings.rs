@@ -31,6 +31,38 @@ pub struct SnapshotSettings {
     pub s3: Option<S3Config>,
 }
 
+/// An invalid setting in the `snapshot` variable.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SettingError {
+    #[error("{0}")]
+    Schedule(String),
+    #[error("s3: {0}")]
+    S3(String),
+    #[error(
+        "s3: config_secret: this setting is for `distribution: k3s`: only Kubernetes has Secrets"
+    )]
+    SecretUnsupported,
+    #[error(
+        "s3: config_secret: invalid name: a Secret's name has lower-case letters, digits, `-` and `.`"
+    )]
+    SecretName,
+    #[error("monitor: must be true, false or a mapping")]
+    MonitorType,
+    #[error("monitor: {}: {}", .0.path(), .0.inner())]
+    MonitorField(serde_path_to_error::Error<serde_json::Error>),
+    #[error(
+        "monitor: this setting is for `distribution: k3s`; built-in nodes report an overdue \
+         snapshot themselves (`status`, /metrics)"
+    )]
+    MonitorUnsupported,
+    #[error("monitor: with {0} there are no snapshots to watch")]
+    NothingToMonitor(&'static str),
+    #[error("monitor: `image` is not a valid image name")]
+    MonitorImage,
+    #[error("monitor: `max_age_minutes` must be greater than 0")]
+    MonitorMaxAge,
+}
+
 /// The `snapshot` variable as written in the inventory.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -76,9 +108,10 @@ struct RawS3Settings {
 }
 
 impl RawS3Settings {
-    fn into_config(self, local_retention: Option<usize>) -> Result<S3Config, String> {
+    fn into_config(self, local_retention: Option<usize>) -> Result<S3Config, SettingError> {
         let default = S3Config::default();
-        let timeout = self.timeout.map(|text| parse_duration(&text)).transpose()?;
+        let timeout =
+            self.timeout.map(|text| parse_duration(&text)).transpose().map_err(SettingError::S3)?;
         let config = S3Config {
             endpoint: self.endpoint.unwrap_or(default.endpoint),
             endpoint_ca: self
@@ -98,7 +131,7 @@ impl RawS3Settings {
             proxy: self.proxy.unwrap_or_default(),
             timeout: timeout.unwrap_or(default.timeout),
         };
-        config.check().map(|()| config)
+        config.check().map(|()| config).map_err(SettingError::S3)
     }
 }
 
@@ -115,6 +148,7 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
         let mark = host.marks.get("snapshot").unwrap_or(&host.mark);
         Failure::new(ExitCode::BadInput, mark.finding(format!("`snapshot`: {reason}")).to_string())
     };
+    let rejected = |error: SettingError| invalid_setting(error.to_string());
     let evaluated = |expression: &str| {
         let template = json!(format!("{{{{ {expression} }}}}"));
         engine.evaluate(&template, &host.vars).map(|evaluated| evaluated.value)
@@ -136,7 +170,7 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
     };
     let distribution = distribution::select(inventory.distribution);
     if let Some(text) = &raw.schedule {
-        distribution.check_schedule(text).map_err(invalid_setting)?;
+        distribution.check_schedule(text).map_err(rejected)?;
     }
     // K3s's own settings pass through as they are.
     if let Ok(Json::String(text)) =
@@ -149,9 +183,9 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
         })?;
     }
     let is_external = host.vars.get("datastore_endpoint").is_some();
-    check_monitor(&raw, distribution.descriptor(), is_external).map_err(invalid_setting)?;
+    check_monitor(&raw, distribution.descriptor(), is_external).map_err(rejected)?;
     if let Some(name) = raw.s3.as_ref().and_then(|s3| s3.config_secret.as_deref()) {
-        check_secret_name(name, distribution.descriptor()).map_err(invalid_setting)?;
+        check_secret_name(name, distribution.descriptor()).map_err(rejected)?;
     }
     let name = raw.name.unwrap_or_else(|| NAME_DEFAULT.to_owned());
     check_base(&name).map_err(|reason| invalid_setting(format!("the name `{name}` {reason}")))?;
@@ -160,11 +194,9 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
         _ => None,
     };
     let s3 = raw.s3.map(|s3| s3.into_config(raw.retention)).transpose();
-    let s3 = s3.map_err(|reason| invalid_setting(format!("s3: {reason}")))?;
+    let s3 = s3.map_err(rejected)?;
     if let Some(s3) = &s3 {
-        distribution
-            .check_s3_endpoint(&s3.endpoint)
-            .map_err(|reason| invalid_setting(format!("s3: {reason}")))?;
+        distribution.check_s3_endpoint(&s3.endpoint).map_err(rejected)?;
     }
     Ok(SnapshotSettings { name, dir: configured_dir(), retention: raw.retention, s3 })
 }
@@ -174,38 +206,38 @@ fn check_monitor(
     raw: &RawSnapshotSettings,
     distribution: &Descriptor,
     is_external: bool,
-) -> Result<(), String> {
+) -> Result<(), SettingError> {
     let monitor: RawMonitorSettings = match &raw.monitor {
         Json::Null | Json::Bool(false) => return Ok(()),
         Json::Bool(true) => RawMonitorSettings::default(),
-        mapping @ Json::Object(_) => serde_path_to_error::deserialize(mapping)
-            .map_err(|error| format!("monitor: {}: {}", error.path(), error.inner()))?,
-        _ => return Err("monitor: must be true, false or a mapping".to_owned()),
+        mapping @ Json::Object(_) => {
+            serde_path_to_error::deserialize(mapping).map_err(SettingError::MonitorField)?
+        }
+        _ => return Err(SettingError::MonitorType),
     };
     if !distribution.has_kubernetes {
-        return Err("monitor: this setting is for `distribution: k3s`; built-in nodes report an \
-             overdue snapshot themselves (`status`, /metrics)"
-            .to_owned());
+        return Err(SettingError::MonitorUnsupported);
     }
     if raw.disabled || is_external {
         let reason = if raw.disabled { "`disabled`" } else { "an external datastore" };
-        return Err(format!("monitor: with {reason} there are no snapshots to watch"));
+        return Err(SettingError::NothingToMonitor(reason));
     }
     if monitor.image.is_some_and(|image| image.is_empty() || image.contains(char::is_whitespace)) {
-        return Err("monitor: `image` is not a valid image name".to_owned());
+        return Err(SettingError::MonitorImage);
     }
     if monitor.max_age_minutes == Some(0) {
-        return Err("monitor: `max_age_minutes` must be greater than 0".to_owned());
+        return Err(SettingError::MonitorMaxAge);
     }
-    monitor.schedule.map_or(Ok(()), |text| check_cron_job_schedule(&text))
+    monitor
+        .schedule
+        .map_or(Ok(()), |text| check_cron_job_schedule(&text))
+        .map_err(SettingError::Schedule)
 }
 
 /// Checks that K3s can read the S3 settings from a Secret called `name`.
-fn check_secret_name(name: &str, distribution: &Descriptor) -> Result<(), String> {
+fn check_secret_name(name: &str, distribution: &Descriptor) -> Result<(), SettingError> {
     if !distribution.has_kubernetes {
-        return Err("s3: config_secret: this setting is for `distribution: k3s`: only Kubernetes \
-                 has Secrets"
-            .to_owned());
+        return Err(SettingError::SecretUnsupported);
     }
     let is_allowed = |character: char| {
         character.is_ascii_lowercase() || character.is_ascii_digit() || "-.".contains(character)
@@ -219,9 +251,7 @@ fn check_secret_name(name: &str, distribution: &Descriptor) -> Result<(), String
     {
         return Ok(());
     }
-    Err("s3: config_secret: invalid name: a Secret's name has lower-case letters, digits, `-` \
-         and `.`"
-        .to_owned())
+    Err(SettingError::SecretName)
 }
 
 /// Returns a parser's error message without the value that it quotes.

@@ -5,21 +5,23 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Role, external_installation};
-use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::s3::Bucket;
 use k3sup_rs_runner::address::NodeLocation;
 use k3sup_rs_runner::reach::InventoryConnector;
-use k3sup_rs_ssh::Session;
 
 use super::SnapshotSettings;
+use super::error::SnapshotError;
+use crate::client::{ClientResult, HostClient, put_private_file};
 use crate::context::Context;
 use crate::distribution::{self, Distribution};
+use crate::failures;
 use crate::operation::ActiveOperation;
+use crate::server::ServerSession;
 
 /// The name of S3 in [`StoredSnapshot::place`] and wherever a server can be named.
 pub const S3: &str = "s3";
@@ -27,7 +29,7 @@ pub const S3: &str = "s3";
 /// A connected server.
 pub(super) struct SnapshotServer {
     pub(super) name: String,
-    pub(super) session: Box<dyn Session>,
+    pub(super) client: HostClient<'static>,
     pub(super) location: NodeLocation,
     pub(super) distribution: &'static dyn Distribution,
     /// The directory that acts as `/` on a lab host (a simulated host on the control node); empty
@@ -53,9 +55,9 @@ pub struct StoredSnapshot {
 /// All reachable snapshot locations.
 pub(crate) struct SnapshotStores {
     pub(super) servers: Vec<SnapshotServer>,
-    pub(super) bucket: Option<Bucket>,
-    /// One message for each location that could not be used.
-    pub(super) problems: Vec<String>,
+    bucket: Option<Bucket>,
+    /// The failure of each location that could not be used.
+    pub(super) problems: Vec<Failure>,
 }
 
 impl SnapshotStores {
@@ -74,19 +76,22 @@ impl SnapshotStores {
         for opened in join_all(opened).await {
             match opened {
                 Ok(server) => servers.push(server),
-                Err(problem) => problems.push(problem),
+                Err(error) => problems.push(error.into()),
             }
         }
         let bucket = match settings.s3.as_ref().map(Bucket::open).transpose() {
             Ok(bucket) => bucket,
             Err(error) => {
-                problems.push(chain(&error));
+                problems.push(SnapshotError::S3(error).into());
                 None
             }
         };
         if servers.is_empty() && bucket.is_none() {
-            let message = format!("no server is reachable\n{}", problems.join("\n"));
-            return Err(Failure::new(ExitCode::Unreachable, message));
+            return Err(failures::combined(
+                ExitCode::Unreachable,
+                "no server is reachable",
+                &problems,
+            ));
         }
         Ok(Self { servers, bucket, problems })
     }
@@ -105,7 +110,7 @@ impl SnapshotStores {
                             .map(|view| StoredSnapshot { place: location.clone(), view }),
                     );
                 }
-                Err(problem) => self.problems.push(format!("{location}: {problem}")),
+                Err(error) => self.problems.push(error.into()),
             }
         }
         if let Some(bucket) = &self.bucket {
@@ -115,7 +120,7 @@ impl SnapshotStores {
                         views.into_iter().map(|view| StoredSnapshot { place: S3.to_owned(), view }),
                     );
                 }
-                Err(error) => self.problems.push(chain(&error)),
+                Err(error) => self.problems.push(SnapshotError::S3(error).into()),
             }
         }
         snapshot_list.sort_by_key(|snapshot_list| {
@@ -138,7 +143,7 @@ impl SnapshotStores {
             Err(failure) => Err(failure),
         };
         for server in &mut self.servers {
-            operation.unlock(server.session.as_mut(), &server.lab_root).await;
+            operation.unlock(&mut server.client, &server.lab_root).await;
         }
         operation.end(result)
     }
@@ -146,21 +151,27 @@ impl SnapshotStores {
     /// Takes or renews the lock on all reachable servers.
     pub(crate) async fn lock(&mut self, operation: &mut ActiveOperation) -> Result<(), Failure> {
         for server in &mut self.servers {
-            operation.lock(&server.name, server.session.as_mut(), &server.lab_root).await?;
+            operation.lock(&mut server.client, &server.lab_root).await?;
         }
         Ok(())
     }
 
     /// Returns the error for a snapshot `name` that no reachable store has.
     pub(super) fn not_found(&self, name: &str) -> Failure {
-        let message = format!("there is no snapshot {name}\n{}", self.problems.join("\n"));
-        Failure::new(ExitCode::Error, message.trim_end())
+        failures::combined(ExitCode::Error, &format!("there is no snapshot {name}"), &self.problems)
             .hint("list the snapshots with `k3sup-rs snapshot ls`")
     }
 
     /// Returns the server `name`.
-    pub(super) fn server(&mut self, name: &str) -> Option<&mut SnapshotServer> {
-        self.servers.iter_mut().find(|server| server.name == name)
+    pub(super) fn server(&mut self, name: &str) -> Result<&mut SnapshotServer, SnapshotError> {
+        self.servers
+            .iter_mut()
+            .find(|server| server.name == name)
+            .ok_or(SnapshotError::NotConnected)
+    }
+
+    pub(super) fn bucket(&self) -> Result<&Bucket, SnapshotError> {
+        self.bucket.as_ref().ok_or(SnapshotError::NoBucket)
     }
 }
 
@@ -169,19 +180,9 @@ async fn server(
     connector: &InventoryConnector,
     settings: &SnapshotSettings,
     host: &Host,
-) -> Result<SnapshotServer, String> {
-    let mut session =
-        crate::server::session(connector, host).await.map_err(|failure| failure.message)?;
-    let facts = crate::server::facts(session.as_mut()).await;
-    let facts = facts.map_err(|reason| format!("{}: {reason}", host.name))?;
-    let location = NodeLocation::locate(
-        &Engine::new(),
-        &host.name,
-        Role::Server,
-        &host.vars,
-        &facts,
-        inventory.distribution,
-    );
+) -> ClientResult<SnapshotServer> {
+    let ServerSession { name, location, facts, client } =
+        ServerSession::open(inventory, connector, host).await?;
     let data_dir = &location.layout.data_dir;
     let adopted = external_installation(inventory.distribution, Role::Server, &facts);
     let default_dir = adopted.and_then(|installed| installed.setting("etcd-snapshot-dir"));
@@ -191,49 +192,37 @@ async fn server(
     let distribution = distribution::select(inventory.distribution);
     Ok(SnapshotServer {
         distribution,
-        name: host.name.clone(),
+        name,
         dir: settings.dir.clone().unwrap_or(default_dir),
         metadata_dir: distribution.snapshot_metadata_dir(&location, &root),
         lab_root: root,
         location,
-        session,
+        client,
     })
 }
 
 impl SnapshotServer {
-    async fn list(&mut self) -> Result<Vec<SnapshotView>, String> {
-        let read = Read::Snapshots { dir: self.dir.clone(), metadata: self.metadata_dir.clone() };
-        match self.read(read).await? {
-            ReadResult::Snapshots(mut views) => {
-                for view in views.iter_mut().filter(|view| view.node.is_empty()) {
-                    view.node.clone_from(&self.name);
-                }
-                Ok(views)
-            }
-            _ => Err("unexpected reply to the snapshot listing".to_owned()),
+    async fn list(&mut self) -> ClientResult<Vec<SnapshotView>> {
+        let mut views =
+            self.client.list_snapshots(self.dir.clone(), self.metadata_dir.clone()).await?;
+        for view in views.iter_mut().filter(|view| view.node.is_empty()) {
+            view.node.clone_from(&self.name);
         }
+        Ok(views)
     }
 
     /// Reads a snapshot in full on the host. Returns `None` if it does not exist.
-    pub(super) async fn verify(&mut self, name: &str) -> Result<Option<SnapshotView>, String> {
-        self.verify_at(self.path(name)).await
-    }
-
-    /// Like [`Self::verify`], for the file at `path`.
-    pub(super) async fn verify_at(&mut self, path: String) -> Result<Option<SnapshotView>, String> {
-        match self.read(Read::Snapshot { path }).await? {
-            ReadResult::Snapshot(view) => Ok(view.map(|view| *view)),
-            _ => Err("unexpected reply to the snapshot verification".to_owned()),
-        }
+    pub(super) async fn verify(&mut self, name: &str) -> ClientResult<Option<SnapshotView>> {
+        self.client.verify_snapshot(self.path(name)).await
     }
 
     /// Returns the changes that store the metadata of a verified snapshot, for later listings.
-    pub(super) fn metadata_changes(&self, view: &SnapshotView) -> Result<Vec<Change>, String> {
+    pub(super) fn metadata_changes(&self, view: &SnapshotView) -> serde_json::Result<Vec<Change>> {
         let metadata_path = format!("{}/{}", self.metadata_dir, view.name);
-        let metadata_json = serde_json::to_vec(view).map_err(|error| error.to_string())?;
+        let metadata_json = serde_json::to_vec(view)?;
         Ok(vec![
             create_parent_directory(&metadata_path),
-            put_private_file(&metadata_path, FileContent::Bytes(Bytes::from(metadata_json))),
+            put_private_file(metadata_path, FileContent::Bytes(Bytes::from(metadata_json))),
         ])
     }
 
@@ -241,25 +230,14 @@ impl SnapshotServer {
     /// merely show less detail.
     pub(super) async fn store_metadata(&mut self, view: &SnapshotView) {
         let Ok(changes) = self.metadata_changes(view) else { return };
-        let responses = self.session.change(changes).await.unwrap_or_default();
-        for error in responses.into_iter().filter_map(Result::err) {
-            tracing::warn!(
-                "{}: cannot record snapshot {} as verified: {error}",
-                self.name,
-                view.name
-            );
+        if let Err(error) = self.client.apply(changes).await {
+            tracing::warn!("cannot record snapshot {} as verified: {error}", view.name);
         }
     }
 
     /// Returns the path of the snapshot `name`.
     pub(super) fn path(&self, name: &str) -> String {
         format!("{}/{name}", self.dir)
-    }
-
-    pub(super) async fn read(&mut self, read: Read) -> Result<ReadResult, String> {
-        let responses = self.session.read(vec![read]).await.map_err(|error| error.to_string())?;
-        let response = responses.into_iter().next();
-        response.ok_or("the server returned no result")?.map_err(|error| error.to_string())
     }
 }
 
@@ -294,18 +272,5 @@ pub(super) fn create_parent_directory(path: &str) -> Change {
         mode: 0o700,
         owner: None,
         group: None,
-    }
-}
-
-/// Returns the change that writes a file with mode 0600.
-pub(super) fn put_private_file(path: &str, content: FileContent) -> Change {
-    Change::PutFile {
-        path: path.to_owned(),
-        content,
-        mode: 0o600,
-        owner: None,
-        group: None,
-        backup: false,
-        validate: Vec::new(),
     }
 }

@@ -2,7 +2,6 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::k3s::token::short_hash;
-use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
@@ -10,7 +9,7 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::secrets;
 
 use crate::context::Context;
-use crate::server;
+use crate::server::ServerSession;
 use crate::token::{self, LocalTokens};
 
 /// The problem of a bundle whose token is wrong.
@@ -18,11 +17,12 @@ pub(super) const WRONG_BUNDLED_TOKEN: &str = "the bundle's token does not open i
     the token that the cluster had at that time, and fetch a new bundle";
 
 /// Returns whether `password` opens the verified snapshot `view`. Any opens one that needs none.
-pub(super) fn opens(view: &SnapshotView, password: &Secret) -> bool {
+pub(crate) fn opens(view: &SnapshotView, password: &Secret) -> bool {
     if let Some(hash) = &view.token_hash {
         return secrets::matches(hash, password);
     }
-    // K3s accepts any token for bootstrap data that was encrypted with the empty one.
+    // K3s accepts any token for bootstrap data that was encrypted with the empty one
+    // (`pkg/cluster/storage.go`).
     let has_key = |password: &Secret| view.bootstrap_keys.contains(&short_hash(password));
     view.bootstrap_keys.is_empty() || has_key(password) || has_key(&Secret::default())
 }
@@ -42,10 +42,8 @@ pub(super) async fn candidates(
     let local = LocalTokens::new(inventory, true)?.all()?;
     let connector = context.connector(inventory)?;
     let archives = inventory.servers().map(async |host| {
-        let mut session = server::session(&connector, host).await.ok()?;
-        let facts = server::facts(session.as_mut()).await.ok()?;
-        let layout = Layout::on_host(inventory.distribution, Role::Server, &facts);
-        Some(crate::token::archived(session.as_mut(), &layout.data_dir).await)
+        let mut server = ServerSession::open(inventory, &connector, host).await.ok()?;
+        Some(token::archived(&mut server.client, &server.location.layout.data_dir).await)
     });
     let archived = futures::future::join_all(archives).await.into_iter().flatten().flatten();
     Ok(survey

@@ -14,11 +14,11 @@ use crate::{Context, distribution, server};
 pub async fn status(context: &Context) -> Result<ClusterView, Failure> {
     let inventory = context.inventory()?;
     let connector = context.connector(&inventory)?;
-    let mut view = match server::find_active(&inventory, &connector).await {
+    let mut view = match server::probe_servers(&inventory, &connector).await {
         Ok(server) => server.view,
-        Err(failure) => {
+        Err(errors) => {
             return Err(
-                outage::explain(failure, &inventory, &connector, &inventory_flag(context)).await
+                outage::explain(&errors, &inventory, &connector, &inventory_flag(context)).await
             );
         }
     };

@@ -3,12 +3,12 @@
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::k3s::log::{failure_message, is_store_full};
-use k3sup_rs_cluster::protocol::MeasureResult;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
 
+use crate::client::{ClientError, ClientResult, ErrorCause};
 use crate::distribution;
-use crate::server::ServerSession;
+use crate::server::{ServerSession, no_server_answers};
 
 /// The state of a server whose node does not respond.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,33 +24,29 @@ enum ServerState {
 /// Adds the state of each reached server's service, and advice, to the error that no server
 /// responds. `flags` names the inventory in suggested commands.
 pub(super) async fn explain(
-    failure: Failure,
+    errors: &[ClientError],
     inventory: &Inventory,
     connector: &InventoryConnector,
     flags: &str,
 ) -> Failure {
     // A second attempt at the other hosts would double a timeout, or repeat a refused password.
     let was_reached = |host: &&Host| {
-        failure.message.lines().any(|line| reports_unresponsive_node(line, &host.name))
+        errors.iter().any(|error| {
+            error.host == host.name && matches!(error.cause, ErrorCause::NodeUnresponsive)
+        })
     };
     let states = inventory.servers().filter(was_reached).map(|host| async move {
         Some((host.name.as_str(), read_server_state(inventory, connector, host).await.ok()?))
     });
     let states: Vec<_> = join_all(states).await.into_iter().flatten().collect();
-    with_states(failure, &states, flags)
-}
-
-/// Returns whether a line of the error reports that `server` was reached, but its node did not
-/// respond.
-fn reports_unresponsive_node(line: &str, server: &str) -> bool {
-    line.strip_prefix(server) == Some(": no node answers")
+    with_states(errors, &states, flags)
 }
 
 async fn read_server_state(
     inventory: &Inventory,
     connector: &InventoryConnector,
     host: &Host,
-) -> Result<ServerState, String> {
+) -> ClientResult<ServerState> {
     let mut server = ServerSession::open(inventory, connector, host).await?;
     if !server.is_running().await? {
         return Ok(ServerState::Stopped);
@@ -58,7 +54,7 @@ async fn read_server_state(
     let service = server.location.layout.service.clone();
     let request = distribution::select(inventory.distribution).log_request(service);
     // The log only refines the answer, so a failure to read it is not reported.
-    let Ok(MeasureResult::Log(log)) = server.measure(request).await else {
+    let Ok(log) = server.client.node_log(request).await else {
         return Ok(ServerState::Starting);
     };
     if is_store_full(&log) {
@@ -68,22 +64,26 @@ async fn read_server_state(
     Ok(failure_message(&log).map_or(ServerState::Starting, restarting))
 }
 
-fn with_states(mut failure: Failure, states: &[(&str, ServerState)], flags: &str) -> Failure {
-    let explain_line =
-        |line: &str| match states.iter().find(|(name, _)| reports_unresponsive_node(line, name)) {
-            None => line.to_owned(),
-            Some((_, ServerState::Stopped)) => format!("{line}: its service is not running"),
-            Some((_, ServerState::Starting)) => format!("{line} yet, but its service runs"),
-            Some((_, ServerState::Restarting(reason))) => {
-                format!("{line}: it is restarting after: {reason}")
-            }
-            Some((_, ServerState::StoreFull)) => {
-                format!(
-                    "{line}: the store has reached its quota (`database space exceeded` in its log)"
-                )
-            }
-        };
-    failure.message = failure.message.lines().map(explain_line).collect::<Vec<_>>().join("\n");
+fn with_states(errors: &[ClientError], states: &[(&str, ServerState)], flags: &str) -> Failure {
+    let explain_line = |error: &ClientError| match states
+        .iter()
+        .find(|(name, _)| *name == error.host)
+    {
+        None => error.to_string(),
+        Some((_, ServerState::Stopped)) => format!("{error}: its service is not running"),
+        Some((_, ServerState::Starting)) => format!("{error} yet, but its service runs"),
+        Some((_, ServerState::Restarting(reason))) => {
+            format!("{error}: it is restarting after: {reason}")
+        }
+        Some((_, ServerState::StoreFull)) => {
+            format!(
+                "{error}: the store has reached its quota (`database space exceeded` in its log)"
+            )
+        }
+    };
+    let causes: Vec<_> =
+        errors.iter().map(|error| error.cause.to_failure(explain_line(error))).collect();
+    let mut failure = no_server_answers(&causes);
     let any_state =
         |predicate: fn(&ServerState) -> bool| states.iter().any(|(_, state)| predicate(state));
     if any_state(|state| *state == ServerState::StoreFull) {
@@ -105,14 +105,18 @@ fn with_states(mut failure: Failure, states: &[(&str, ServerState)], flags: &str
 
 #[cfg(test)]
 mod tests {
+    use k3sup_rs_ssh::RemoteError;
+
     use super::*;
 
     #[test]
     fn up_is_suggested_only_if_something_must_be_started() {
         let text = |first| {
-            let message = "no server answers\ns1: no node answers\ns2: timed out";
-            let failure = Failure::new(k3sup_rs_core::error::ExitCode::Unreachable, message);
-            with_states(failure, &[("s1", first)], "-i inv").to_string()
+            let timeout = RemoteError::Unreachable { message: "timed out".to_owned(), hint: None };
+            let errors =
+                [("s1", ErrorCause::NodeUnresponsive), ("s2", ErrorCause::Connection(timeout))]
+                    .map(|(host, cause)| ClientError { host: host.to_owned(), cause });
+            with_states(&errors, &[("s1", first)], "-i inv").to_string()
         };
         assert!(text(ServerState::Stopped).contains("k3sup-rs up -i inv"));
         let restarting = text(ServerState::Restarting("leaderelection lost".to_owned()));

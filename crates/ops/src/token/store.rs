@@ -4,7 +4,6 @@
 //! snapshots from before a rotation, so a token that is replaced is archived and never deleted.
 
 use std::cmp::Reverse;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::k3s::token::short_hash;
@@ -77,10 +76,7 @@ impl TokenStore {
             self.keep(&pending)?;
         }
         let path = self.directory.join(PENDING);
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(io_failure(&path, &error)),
-            _ => Ok(()),
-        }
+        k3sup_rs_core::fs::remove_file(&path).map_err(|error| io_failure(&path, &error))
     }
 
     /// Archives `token`, unless it is the current one. Returns the file that has it.

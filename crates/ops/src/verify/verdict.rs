@@ -5,14 +5,14 @@ use k3sup_rs_cluster::drill;
 use k3sup_rs_cluster::drill::{DrillFailureKind, DrillRow};
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::{ClusterView, MemberView};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::files;
 use serde::Serialize;
 
 use super::clients::WriteLog;
 use super::{Drill, current_view};
 use crate::distribution::verify::Comparison;
-use crate::{cluster_state, journal};
+use crate::{cluster_state, failures, journal};
 
 /// The file in the cluster's state directory that holds the last verdict.
 pub const DRILL_FILE: &str = "drill.json";
@@ -79,9 +79,9 @@ pub(super) async fn evaluate_drill(
         members: MemberHashes::default(),
         uncompared: None,
     };
-    let read_failure = |why: String| {
+    let read_failure = |failure: Failure| {
         let leftovers = workload.leftovers();
-        Failure::new(ExitCode::Error, format!("cannot read the drill's keys from a server: {why}"))
+        failures::prefixed("cannot read the drill's keys from a server", failure)
             .hint(format!("{leftovers} are left in the cluster; the next drill removes them"))
     };
     let mut replicas = Vec::new();
@@ -89,7 +89,7 @@ pub(super) async fn evaluate_drill(
         replicas.push((name, workload.connect(&urls)?));
     }
     for (name, client) in &replicas {
-        let stored = client.all().await.map_err(|why| read_failure(format!("{name}: {why}")))?;
+        let stored = client.all().await.map_err(|error| read_failure(error.on(name)))?;
         let is_lost = |key: &&String| stored.get(*key) != Some(*key);
         verdict.lost.extend(writes.acknowledged.iter().filter(is_lost).cloned());
     }
@@ -102,7 +102,7 @@ pub(super) async fn evaluate_drill(
     if verdict.violation().is_none()
         && let Some((name, client)) = replicas.last()
     {
-        client.clear().await.map_err(|why| read_failure(format!("{name}: {why}")))?;
+        client.clear().await.map_err(|error| read_failure(error.on(name)))?;
     }
     Ok(verdict)
 }

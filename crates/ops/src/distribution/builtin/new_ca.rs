@@ -31,8 +31,11 @@ pub(super) async fn announce(
     server: &mut RestoreServer,
     outcome: &PlaybookOutcome,
 ) -> Result<(), Failure> {
-    let ca =
-        server.read_file(server.data_path("server/tls/server-ca.crt")).await?.unwrap_or_default();
+    let ca = server
+        .client
+        .read_file(server.data_path("server/tls/server-ca.crt"))
+        .await?
+        .unwrap_or_default();
     let ca = String::from_utf8_lossy(&ca);
     let client = kubernetes::connect(&outcome.inventory, &outcome.reach).await?;
     let restart = match wait_for_publication(&client, &ca).await {

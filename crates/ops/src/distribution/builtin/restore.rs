@@ -7,10 +7,11 @@
 use async_trait::async_trait;
 use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, backup_dir_name};
-use k3sup_rs_cluster::protocol::{ApiAction, Change, CommandSpec, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{ApiAction, Change, CommandSpec, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::TlsDirectory;
 use k3sup_rs_runner::NodeLocation;
 
 use super::{Builtin, new_ca};
@@ -38,7 +39,7 @@ impl RestoreChecks for Builtin {
         }
     }
 
-    fn check_snapshot_format(&self, _snapshot: &SnapshotView) -> Result<(), String> {
+    fn check_snapshot_format(&self, _snapshot: &SnapshotView) -> Result<(), Failure> {
         // The built-in store also imports etcd's snapshots.
         Ok(())
     }
@@ -154,7 +155,7 @@ impl RestoreSteps for Builtin {
             execution.install(servers, name, None).await?;
         }
         let server = servers.get(name)?;
-        server.run_command(reset_command(execution, server)).await
+        Ok(server.client.run(reset_command(execution, server)).await?)
     }
 
     async fn set_aside(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
@@ -176,7 +177,7 @@ impl RestoreSteps for Builtin {
             let from = server
                 .data_path(&format!("server/db/{}", backup_dir_name(execution.fence.stamp())));
             let to = server.data_path("server/db/etcd");
-            server.change(vec![Change::Move { from, to }]).await?;
+            server.client.apply(vec![Change::Move { from, to }]).await?;
         }
         Ok(())
     }
@@ -221,25 +222,25 @@ impl RestoreSteps for Builtin {
         let api = server.location.kubernetes.as_ref().and_then(|node| node.api.clone());
         let action = ApiAction::Delete(format!("/api/v1/nodes/{}", k3sup_rs_kube::escape(name)));
         let delete = api.map(|api| Change::Kubernetes { api, action });
-        server.change([forget].into_iter().chain(delete).collect()).await.map(drop)
+        Ok(server.client.apply([forget].into_iter().chain(delete).collect()).await?)
     }
 }
 
 /// Refuses a server with an incomplete set of CAs, on which the reset would fail. Without any, the
 /// reset generates them.
 async fn check_authorities(server: &mut RestoreServer) -> Result<(), Failure> {
-    let directory = server.data_path("server/tls");
-    let paths = ["server-ca", "client-ca", "etcd/peer-ca"]
-        .map(|name| ["crt", "key"].map(|kind| format!("{directory}/{name}.{kind}")))
-        .concat();
-    let stat = |path: &String| Read::Path { path: path.clone(), follow: true, hash: false };
-    let files = server.read(paths.iter().map(stat).collect()).await?;
-    let has_any = files.iter().any(|file| matches!(file, ReadResult::Path(Some(_))));
-    let is_usable = |file: &ReadResult| matches!(file, ReadResult::Path(Some(it)) if it.size > 0);
-    let Some((path, _)) = paths.iter().zip(&files).find(|(_, file)| has_any && !is_usable(file))
-    else {
-        return Ok(());
-    };
+    let tls = TlsDirectory::new(server.location.layout.data_dir.as_ref());
+    let (mut has_any, mut unusable) = (false, None);
+    for path in tls.authority_paths() {
+        let path = path.display().to_string();
+        let file = server.client.stat(path.clone()).await?;
+        has_any |= file.is_some();
+        if file.is_none_or(|file| file.size == 0) {
+            unusable.get_or_insert(path);
+        }
+    }
+    let Some(path) = unusable.filter(|_| has_any) else { return Ok(()) };
+    let directory = tls.root().display();
     Err(Failure::new(ExitCode::Refused, format!("{}: {path} is missing or empty", server.name))
         .hint(format!("copy it from another server, or rename {directory} to get new CAs"))
         .hint("nothing was stopped or changed"))

@@ -6,16 +6,17 @@ use k3sup_rs_runner::NodeLocation;
 
 use super::Builtin;
 use crate::distribution::snapshots::Snapshots;
+use crate::snapshot::SettingError;
 
 /// The time that saving a snapshot may take, in milliseconds.
 const SAVE_TIMEOUT_MS: u64 = 900_000;
 
 impl Snapshots for Builtin {
-    fn check_schedule(&self, schedule: &str) -> Result<(), String> {
-        Schedule::parse(schedule).map(drop)
+    fn check_schedule(&self, schedule: &str) -> Result<(), SettingError> {
+        Schedule::parse(schedule).map(drop).map_err(SettingError::Schedule)
     }
 
-    fn check_s3_endpoint(&self, _endpoint: &str) -> Result<(), String> {
+    fn check_s3_endpoint(&self, _endpoint: &str) -> Result<(), SettingError> {
         Ok(())
     }
 

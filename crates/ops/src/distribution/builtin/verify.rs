@@ -21,7 +21,7 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 use tokio::time::timeout;
 
 use super::Builtin;
-use crate::distribution::verify::{Comparison, StoreClient, Verify, Workload};
+use crate::distribution::verify::{Comparison, StoreClient, StoreError, Verify, Workload};
 use crate::verify::{DrillState, Endpoints, MemberHashes};
 use crate::{bundle, cluster_state};
 
@@ -117,14 +117,14 @@ impl Workload for EtcdWorkload {
         _inventory: &Inventory,
         _connector: &InventoryConnector,
         view: &ClusterView,
-    ) -> Result<Comparison, String> {
+    ) -> Result<Comparison, Failure> {
         let mut members = MemberHashes::default();
         for (name, urls) in self.replicas(view) {
-            let client = EtcdClient::new(&urls, &self.tls).map_err(|failure| failure.message)?;
+            let client = EtcdClient::new(&urls, &self.tls)?;
             let (revision, hash) = match client.0.hash_at(members.revision).await {
                 Some(Ok(revision_and_hash)) => revision_and_hash,
-                Some(Err(status)) => return Err(format!("{name}: {}", status.message())),
-                None => return Err(format!("{name}: no answer to the hash request")),
+                Some(Err(status)) => return Err(StoreError::Etcd(status).on(&name)),
+                None => return Err(StoreError::Timeout.on(&name)),
             };
             members.revision = revision;
             members.hashes.push((name, hash));
@@ -161,7 +161,7 @@ impl StoreClient for EtcdClient {
         matches!(timeout(ATTEMPT_TIMEOUT, kv.put(request)).await, Ok(Ok(_)))
     }
 
-    async fn all(&self) -> Result<BTreeMap<String, String>, String> {
+    async fn all(&self) -> Result<BTreeMap<String, String>, StoreError> {
         let mut markers = BTreeMap::new();
         let mut start_key: Vec<u8> = PREFIX.into();
         loop {
@@ -186,7 +186,7 @@ impl StoreClient for EtcdClient {
         }
     }
 
-    async fn clear(&self) -> Result<(), String> {
+    async fn clear(&self) -> Result<(), StoreError> {
         let mut kv = self.0.kv.clone();
         let request = DeleteRangeRequest {
             key: PREFIX.into(),
@@ -215,10 +215,10 @@ async fn watch_leader(members: Vec<EtcdClient>, state: DrillState) {
 
 async fn call_with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-) -> Result<T, String> {
+) -> Result<T, StoreError> {
     match timeout(VERIFY_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err("no answer from etcd within the timeout".to_owned()),
+        Ok(Err(status)) => Err(StoreError::Etcd(status)),
+        Err(_) => Err(StoreError::Timeout),
     }
 }

@@ -3,19 +3,24 @@
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
+use k3sup_rs_cluster::protocol::CommandSpec;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_k3s::{k3s_supervisor, server_components};
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::K3s;
-use crate::Context;
+use crate::client::{ClientError, ErrorCause, HostClient};
 use crate::distribution::encryption::Encryption;
 use crate::secrets_encrypt::{EncryptionChange, EncryptionState};
 use crate::server::{self, ActiveServer};
+use crate::{Context, failures};
 
 /// The timeout for a server to report its encryption status, in milliseconds.
 const STATUS_TIMEOUT_MS: u64 = 60_000;
+
+const LOG_HINT: &str = "the server's log has the cause; if `k3sup-rs secrets-encrypt enable` was \
+    interrupted, run it again";
+const VERSION_HINT: &str = "`k3s secrets-encrypt` requires K3s 1.21.8 or later";
 
 #[async_trait(?Send)]
 impl Encryption for K3s {
@@ -56,18 +61,18 @@ fn without_etcd_only_servers(inventory: &Inventory) -> Inventory {
 /// Reads the encryption state from `server`.
 async fn read_encryption_state(server: ActiveServer<'_>) -> Result<EncryptionState, Failure> {
     let ActiveServer { host, layout, supervisor, mut session, .. } = server;
-    let status_error = |reason: String| {
-        let message =
-            format!("cannot read the Secrets encryption status from {}: {reason}", host.name);
-        // K3s answers with an error ID and logs the cause.
-        let hint = if reason.contains("error ID") {
-            "the server's log has the cause; if `k3sup-rs secrets-encrypt enable` was interrupted, run it again"
-        } else {
-            "`k3s secrets-encrypt` requires K3s 1.21.8 or later"
+    let summary = format!("cannot read the Secrets encryption status from {}", host.name);
+    let status_error = |error: ClientError| {
+        let hint = match &error.cause {
+            // K3s has one exit status for all errors. It logs the cause of one that has an ID.
+            ErrorCause::Command { stderr, .. } if stderr.contains("error ID") => Some(LOG_HINT),
+            ErrorCause::Command { .. } => Some(VERSION_HINT),
+            _ => None,
         };
-        Failure::new(ExitCode::HostFailed, message).hint(hint)
+        hint.into_iter().fold(failures::prefixed(&summary, error.into()), Failure::hint)
     };
-    let facts = server::facts(session.as_mut()).await.map_err(status_error)?;
+    let mut client = HostClient::borrowing(session.as_mut());
+    let facts = client.facts().await.map_err(status_error)?;
     let supervisor = k3s_supervisor(&Engine::new(), &host.vars, &facts).unwrap_or(supervisor);
     let (data_dir, server_flag) =
         (format!("--data-dir={}", layout.data_dir), format!("--server=https://{supervisor}"));
@@ -75,16 +80,8 @@ async fn read_encryption_state(server: ActiveServer<'_>) -> Result<EncryptionSta
     let argv = [binary, "secrets-encrypt", "status", "--output=json", &data_dir, &server_flag];
     let argv = argv.map(str::to_owned).to_vec();
     let command = CommandSpec { argv, timeout_ms: STATUS_TIMEOUT_MS, ..CommandSpec::default() };
-    let responses = session.read(vec![Read::Command(command)]).await;
-    let response = responses.map_err(|error| status_error(error.to_string()))?.pop();
-    match response {
-        Some(Ok(ReadResult::Output(output))) if output.status == 0 => {
-            serde_json::from_slice(&output.stdout).map_err(|error| status_error(error.to_string()))
-        }
-        Some(Ok(ReadResult::Output(output))) => {
-            Err(status_error(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
-        }
-        Some(Err(error)) => Err(status_error(error.to_string())),
-        _ => Err(status_error("unexpected reply to `k3s secrets-encrypt status`".to_owned())),
-    }
+    let output = client.command_output(command).await.map_err(status_error)?;
+    serde_json::from_slice(&output).map_err(|error| {
+        Failure::new(ExitCode::HostFailed, format!("{summary}: {error}")).hint(VERSION_HINT)
+    })
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, StoreEndpoint};
+use k3sup_rs_cluster::protocol::{MeasureRequest, StoreEndpoint};
 use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -28,7 +28,7 @@ impl Inspect for K3s {
 
     fn store_endpoint(&self, server: &ServerSession, retry_ms: u64) -> StoreEndpoint {
         // K3s's etcd always listens on loopback, which is `::1` in an IPv6-only cluster.
-        let addresses = match server.lab_root {
+        let addresses = match server.facts.lab_root {
             None => vec!["127.0.0.1".to_owned(), "[::1]".to_owned()],
             Some(_) => node_address(server),
         };
@@ -64,12 +64,8 @@ async fn newest_snapshots(
     let query = async {
         let mut server = ServerSession::open(inventory, connector, host).await.ok()?;
         let node = server.location.k3s.clone()?;
-        server.measure(MeasureRequest::K3sSnapshots(node)).await.ok()
+        server.client.k3s_snapshot_status(node).await.ok()?
     };
-    let MeasureResult::Snapshots(status) =
-        tokio::time::timeout(SNAPSHOTS_TIMEOUT, query).await.ok()??
-    else {
-        return None;
-    };
-    Some(ServerSnapshotStatus { node: host.name.clone(), ..*status? })
+    let status = tokio::time::timeout(SNAPSHOTS_TIMEOUT, query).await.ok()??;
+    Some(ServerSnapshotStatus { node: host.name.clone(), ..*status })
 }

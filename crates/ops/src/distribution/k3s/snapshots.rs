@@ -7,14 +7,15 @@ use k3sup_rs_runner::NodeLocation;
 
 use super::K3s;
 use crate::distribution::snapshots::Snapshots;
+use crate::snapshot::SettingError;
 
 impl Snapshots for K3s {
-    fn check_schedule(&self, schedule: &str) -> Result<(), String> {
-        check_k3s_schedule(schedule)
+    fn check_schedule(&self, schedule: &str) -> Result<(), SettingError> {
+        check_k3s_schedule(schedule).map_err(SettingError::Schedule)
     }
 
-    fn check_s3_endpoint(&self, endpoint: &str) -> Result<(), String> {
-        host_and_port(endpoint).map(drop)
+    fn check_s3_endpoint(&self, endpoint: &str) -> Result<(), SettingError> {
+        host_and_port(endpoint).map(drop).map_err(SettingError::S3)
     }
 
     fn snapshot_metadata_dir(&self, _location: &NodeLocation, root: &str) -> String {

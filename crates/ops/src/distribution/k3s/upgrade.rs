@@ -4,7 +4,7 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_ansible::template::{Engine, Var};
+use k3sup_rs_ansible::template::{Engine, TemplateError, Var};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -33,7 +33,7 @@ impl Upgrade for K3s {
     ) -> Result<UpgradeTarget, Failure> {
         let sources = ["k3s_version", "k3s_binary", "k3s_bin_dir"];
         let is_pinned =
-            sources.iter().any(|name| eval_server_var(inventory, name) != Ok(Json::Null));
+            sources.iter().any(|name| !matches!(eval_server_var(inventory, name), Ok(Json::Null)));
         if to.is_some() && has_stale_airgap_images(inventory) {
             context.warning(
                 "warning: --to selects only the binary, and the inventory's air-gap \
@@ -50,7 +50,7 @@ impl Upgrade for K3s {
     }
 
     fn datastore(&self, inventory: &Inventory) -> SkewDatastore {
-        if eval_server_var(inventory, "datastore_endpoint") == Ok(Json::Null) {
+        if matches!(eval_server_var(inventory, "datastore_endpoint"), Ok(Json::Null)) {
             SkewDatastore::Etcd
         } else {
             SkewDatastore::Other
@@ -85,14 +85,14 @@ fn has_stale_airgap_images(inventory: &Inventory) -> bool {
 }
 
 /// Evaluates the variable `name` for the first server. Extra variables take precedence.
-fn eval_server_var(inventory: &Inventory, name: &str) -> Result<Json, String> {
+fn eval_server_var(inventory: &Inventory, name: &str) -> Result<Json, TemplateError> {
     if let Some(Var::Plain(value)) = inventory.extra.get(name) {
         return Ok(value.clone());
     }
     let Some(host) = inventory.servers().next() else { return Ok(Json::Null) };
     let template = Json::from(format!("{{{{ {name} | default(none) }}}}"));
     let evaluated = Engine::new().evaluate(&template, &host.vars);
-    evaluated.map(|evaluated| evaluated.value).map_err(|error| error.to_string())
+    evaluated.map(|evaluated| evaluated.value)
 }
 
 /// Selects K3s from a file, a version, a channel or the inventory, and returns its version if
@@ -145,7 +145,7 @@ async fn resolve_inventory_version(inventory: &mut Inventory) -> Result<Option<S
     let lookup = |name: &str| match name {
         // The control node resolves the channel, regardless of who downloads.
         "k3s_download" => Ok(Json::Null),
-        _ => eval_server_var(inventory, name),
+        _ => eval_server_var(inventory, name).map_err(|error| error.to_string()),
     };
     // The hosts' architecture is not known yet; the binary for it has the same version.
     match pinned_k3s(lookup, std::env::consts::ARCH) {

@@ -60,9 +60,10 @@ impl<'a> Execution<'a> {
                     Action::Keep => continue,
                 };
                 self.renew_lock().await?;
-                let result = apply(client, step).await;
-                if step.action != Action::Finish || result != Ok(Vec::new()) {
-                    self.record(step, event, result)?;
+                match apply(client, step).await {
+                    Ok(notes) if step.action == Action::Finish && notes.is_empty() => {}
+                    Ok(notes) => self.record(step, event, &notes)?,
+                    Err(reason) => self.record_failure(step, reason),
                 }
             }
             self.check()?;
@@ -72,9 +73,10 @@ impl<'a> Execution<'a> {
         let mut discovery = Discovery::new(client);
         for step in plan.finishing_order() {
             self.renew_lock().await?;
-            let result = finish(client, &mut discovery, step).await;
-            if step.action == Action::Finish || result != Ok(Vec::new()) {
-                self.record(step, "finished", result)?;
+            match finish(client, &mut discovery, step).await {
+                Ok(notes) if step.action != Action::Finish && notes.is_empty() => {}
+                Ok(notes) => self.record(step, "finished", &notes)?,
+                Err(reason) => self.record_failure(step, reason),
             }
             self.check()?;
         }
@@ -93,7 +95,7 @@ impl<'a> Execution<'a> {
                             format!("it is not bound to {volume}; `kubectl describe` shows why")
                         },
                     );
-                    self.record(step, "rebound", Err(reason))?;
+                    self.record_failure(step, reason);
                     break;
                 }
                 self.renew_lock().await?;
@@ -111,24 +113,21 @@ impl<'a> Execution<'a> {
         Ok(())
     }
 
-    fn record(
-        &mut self,
-        step: &Step,
-        kind: &'static str,
-        result: Result<Vec<String>, String>,
-    ) -> Result<(), Failure> {
+    fn record(&mut self, step: &Step, kind: &'static str, notes: &[String]) -> Result<(), Failure> {
         let object = &step.object;
-        let outcome = result.map(|notes| Some(notes.join("; ")).filter(|notes| !notes.is_empty()));
-        self.operation.record_step(self.namespace, &format!("restore {object}"), outcome.clone());
-        let message = match outcome {
-            Ok(None) => format!("{kind} {object}"),
-            Ok(Some(notes)) => format!("{kind} {object}: {notes}"),
-            Err(reason) => {
-                self.failures.push(format!("{object}: {reason}"));
-                return Ok(());
-            }
+        let notes = Some(notes.join("; ")).filter(|notes| !notes.is_empty());
+        let message = match &notes {
+            None => format!("{kind} {object}"),
+            Some(notes) => format!("{kind} {object}: {notes}"),
         };
+        self.operation.record_step(self.namespace, &format!("restore {object}"), Ok(notes));
         self.context.observer().restore_event(&RestoreEvent::Notice { kind, message: &message })
+    }
+
+    fn record_failure(&mut self, step: &Step, reason: String) {
+        let object = &step.object;
+        self.failures.push(format!("{object}: {reason}"));
+        self.operation.record_failure(self.namespace, &format!("restore {object}"), reason);
     }
 
     fn check(&self) -> Result<(), Failure> {

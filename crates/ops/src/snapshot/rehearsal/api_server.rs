@@ -1,7 +1,7 @@
 //! The API server of a rehearsal.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use k3sup_rs_ansible::inventory::Inventory;
@@ -30,6 +30,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of log lines in the error of an API server that does not start.
 const LOG_LINES: usize = 5;
 
+/// The reason why a rehearsal has no API server.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ApiServerError {
+    #[error("the snapshot holds no Kubernetes objects")]
+    NoObjects,
+    #[error("there is no {PROGRAM}{release} in PATH; name one with --api-server")]
+    NotFound { release: String },
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("it is not a {PROGRAM}")]
+    WrongProgram,
+    #[error("it ended with {0}")]
+    Exited(ExitStatus),
+    /// These readiness checks still fail at the timeout.
+    #[error("{}", .0.join("; "))]
+    NotReady(Vec<String>),
+}
+
 /// A `kube-apiserver` on the control node.
 pub(super) struct Program {
     path: PathBuf,
@@ -37,12 +55,11 @@ pub(super) struct Program {
 }
 
 impl Program {
-    async fn inspect(path: &Path) -> Result<Self, String> {
-        let output = Command::new(path).arg("--version").stdin(Stdio::null()).output().await;
-        let output = output.map_err(|error| error.to_string())?;
+    async fn inspect(path: &Path) -> Result<Self, ApiServerError> {
+        let output = Command::new(path).arg("--version").stdin(Stdio::null()).output().await?;
         let text = String::from_utf8_lossy(&output.stdout);
         let version =
-            text.trim().strip_prefix("Kubernetes ").ok_or("it is not a kube-apiserver")?;
+            text.trim().strip_prefix("Kubernetes ").ok_or(ApiServerError::WrongProgram)?;
         Ok(Self { path: path.to_owned(), version: version.to_owned() })
     }
 
@@ -57,9 +74,9 @@ pub(super) async fn find(
     reader: &mut SnapshotReader<'_>,
     requested: Option<&Path>,
     contents: &Contents,
-) -> Result<Result<Program, String>, Failure> {
+) -> Result<Result<Program, ApiServerError>, Failure> {
     if contents.objects().is_empty() {
-        return Ok(Err("the snapshot holds no Kubernetes objects".to_owned()));
+        return Ok(Err(ApiServerError::NoObjects));
     }
     let wanted = contents.kubelet_version().map(Version::major_minor);
     let release = wanted.map_or_else(String::new, |(major, minor)| format!(" {major}.{minor}"));
@@ -84,7 +101,7 @@ pub(super) async fn find(
             return Ok(Ok(program));
         }
     }
-    Ok(Err(format!("there is no {PROGRAM}{release} in PATH; name one with --api-server")))
+    Ok(Err(ApiServerError::NotFound { release }))
 }
 
 /// Returns the directories on the control node from which `up` installs the cluster's release.
@@ -160,7 +177,7 @@ impl ApiServer {
         Ok(server)
     }
 
-    async fn wait_until_started(&mut self) -> Result<(), String> {
+    async fn wait_until_started(&mut self) -> Result<(), ApiServerError> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             // Informers never synchronize if an object is unreadable, which the lists then report.
@@ -168,11 +185,11 @@ impl ApiServer {
                 return Ok(());
             };
             if let Ok(Some(status)) = self.process.try_wait() {
-                return Err(format!("it ended with {status}"));
+                return Err(ApiServerError::Exited(status));
             }
             if Instant::now() > deadline {
                 let failed = error.message.lines().filter(|line| !line.starts_with("[+]"));
-                return Err(failed.collect::<Vec<_>>().join("; "));
+                return Err(ApiServerError::NotReady(failed.map(str::to_owned).collect()));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -6,7 +6,6 @@
 
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
-use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::view::Datastore;
 use k3sup_rs_core::error::Failure;
@@ -181,20 +180,16 @@ async fn file_problems(server: &mut RestoreServer) -> Result<Vec<String>, Failur
     // K3s waits forever for a missing token file (`pkg/util/file.go`, `ReadFile`).
     for setting in ["token-file", "agent-token-file"] {
         if let Some(path) = installed.setting(setting).filter(|_| !installed.is_own)
-            && !server.exists(path.to_owned()).await?
+            && !server.client.exists(path.to_owned()).await?
         {
             problems.push(format!("`{setting}` is {path}, which does not exist"));
         }
     }
     let pattern = format!("{}.d/*.y*ml", installed.config_file);
     let mut paths = vec![installed.config_file];
-    if let Some(ReadResult::Names(Some(drop_ins))) =
-        server.read(vec![Read::Glob { pattern }]).await?.pop()
-    {
-        paths.extend(drop_ins);
-    }
+    paths.extend(server.client.glob(pattern).await?);
     for path in paths {
-        let Some(text) = server.read_file(path.clone()).await? else { continue };
+        let Some(text) = server.client.read_file(path.clone()).await? else { continue };
         // The parser's message may quote a line with a token, so only the file is named.
         if yaml::parse(&path, &String::from_utf8_lossy(&text)).is_err() {
             problems.push(format!(
@@ -211,16 +206,14 @@ async fn directory_problems(server: &mut RestoreServer) -> Result<Vec<String>, F
     let mut problems = Vec::new();
     let layout = server.location.layout.clone();
     for path in [layout.config_dir, layout.unit_dir] {
-        if let Some(ReadResult::Space { writable: Err(reason), .. }) =
-            server.read(vec![Read::Space { path: path.clone() }]).await?.pop()
-        {
+        if let Some(reason) = server.client.space(path.clone()).await?.write_problem {
             problems.push(format!("cannot write to {path}: {reason}"));
         }
     }
     for (parent, entry) in [("server/db", "etcd"), ("server", "tls"), ("server", "cred")] {
         let path = server.data_path(&format!("{parent}/{entry}"));
-        if let Some(inner) = server.stat(path.clone()).await?
-            && let Some(outer) = server.stat(server.data_path(parent)).await?
+        if let Some(inner) = server.client.stat(path.clone()).await?
+            && let Some(outer) = server.client.stat(server.data_path(parent)).await?
             && inner.inode.device != outer.inode.device
         {
             problems.push(format!(

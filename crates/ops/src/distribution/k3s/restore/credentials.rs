@@ -10,12 +10,13 @@
 
 use bytes::Bytes;
 use k3sup_rs_cluster::k3s::installed::{K3sInstallation, without_flags};
-use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 
-use crate::restore::server::{RestoreServer, put_private_file};
+use crate::client::{put_file, put_private_file};
+use crate::restore::server::RestoreServer;
 
 /// The entries of the `server` directory that belong to the store's contents.
 const ENTRIES: [&str; 5] = ["tls", "cred", "token", "node-token", "agent-token"];
@@ -47,7 +48,7 @@ pub(super) fn backup_directory(stamp: &str) -> String {
 
 impl RestoreServer {
     async fn has_backup(&mut self, stamp: &str) -> Result<bool, Failure> {
-        self.exists(self.data_path(&backup_directory(stamp))).await
+        Ok(self.client.exists(self.data_path(&backup_directory(stamp))).await?)
     }
 
     /// Returns the path of the hard link that preserves the binary until the restore `stamp` ends.
@@ -63,8 +64,10 @@ impl RestoreServer {
         }
         let target = self.location.layout.binary.clone();
         // This fails only where there is no binary, or where a restore cannot replace it either.
-        let _ =
-            self.change(vec![Change::HardLink { path: self.binary_backup(stamp), target }]).await;
+        let _ = self
+            .client
+            .apply(vec![Change::HardLink { path: self.binary_backup(stamp), target }])
+            .await;
         let backup = self.data_path(&backup_directory(stamp));
         self.run_script(BACKUP_SCRIPT, &[&[backup.as_str()], &ENTRIES[..]].concat()).await
     }
@@ -76,8 +79,8 @@ impl RestoreServer {
             return Ok(false);
         }
         let (path, target) = (self.location.layout.binary.clone(), self.binary_backup(stamp));
-        if self.exists(target.clone()).await? {
-            self.change(vec![Change::HardLink { path, target }]).await?;
+        if self.client.exists(target.clone()).await? {
+            self.client.apply(vec![Change::HardLink { path, target }]).await?;
         }
         let backup = self.data_path(&backup_directory(stamp));
         self.remove_credentials().await?;
@@ -89,14 +92,15 @@ impl RestoreServer {
     /// Removes the credentials of a server that is going to join: it receives those of the cluster.
     pub(super) async fn remove_credentials(&mut self) -> Result<(), Failure> {
         let remove = |entry| Change::Remove { path: self.data_path(&format!("server/{entry}")) };
-        self.change(ENTRIES.map(remove).to_vec()).await.map(drop)
+        Ok(self.client.apply(ENTRIES.map(remove).to_vec()).await?)
     }
 
     /// Reads the keys that encrypt Secrets, by file name. There are none if encryption is off.
     pub(super) async fn encryption_files(&mut self) -> Result<Vec<(&'static str, Bytes)>, Failure> {
         let mut files = Vec::new();
         for name in ENCRYPTION_FILES {
-            let content = self.read_file(self.data_path(&format!("server/cred/{name}"))).await?;
+            let content =
+                self.client.read_file(self.data_path(&format!("server/cred/{name}"))).await?;
             files.extend(content.map(|content| (name, content)));
         }
         Ok(files)
@@ -124,7 +128,7 @@ impl RestoreServer {
                 Change::SetTimes { path, accessed: None, modified: Some(1) },
             ]);
         }
-        self.change(changes).await.map(drop)
+        Ok(self.client.apply(changes).await?)
     }
 
     /// Lets K3s start although its agent token differs from the store's. A reset writes the
@@ -132,8 +136,10 @@ impl RestoreServer {
     /// `Reset`). playbooks/k3s/passwd-file.yml covers the starts after the first.
     pub(super) async fn backdate_passwords(&mut self) -> Result<(), Failure> {
         let path = self.data_path("server/cred/passwd");
-        if self.exists(path.clone()).await? {
-            self.change(vec![Change::SetTimes { path, accessed: None, modified: Some(1) }]).await?;
+        if self.client.exists(path.clone()).await? {
+            self.client
+                .apply(vec![Change::SetTimes { path, accessed: None, modified: Some(1) }])
+                .await?;
         }
         Ok(())
     }
@@ -167,7 +173,7 @@ impl RestoreServer {
             put_private_file(path, FileContent::Bytes(write_text.into()))
         };
         let mut changes = Vec::new();
-        if !self.exists(drop_ins.clone()).await? {
+        if !self.client.exists(drop_ins.clone()).await? {
             let path = drop_ins.clone();
             changes.push(Change::MakeDirectory { path, mode: 0o755, owner: None, group: None });
         }
@@ -186,7 +192,7 @@ impl RestoreServer {
             changes.push(write_text(format!("{drop_ins}/bootstrap.yaml"), setting));
         }
         changes.extend(self.without_token_flags(&installed).await?);
-        self.change(changes).await.map(drop)
+        Ok(self.client.apply(changes).await?)
     }
 
     /// Returns the changes that remove token flags from the command line, where they would override the files.
@@ -196,18 +202,11 @@ impl RestoreServer {
     ) -> Result<Vec<Change>, Failure> {
         let (path, command) = &installed.command;
         let new_command = without_flags(command, &["token".to_owned(), "token-file".to_owned()]);
-        let (Some(file), true) = (self.stat(path.clone()).await?, new_command != *command) else {
+        let (Some(file), true) = (self.client.stat(path.clone()).await?, new_command != *command)
+        else {
             return Ok(Vec::new());
         };
-        let write = Change::PutFile {
-            path: path.clone(),
-            content: FileContent::Bytes(new_command.into()),
-            mode: file.mode,
-            owner: None,
-            group: None,
-            backup: false,
-            validate: Vec::new(),
-        };
+        let write = put_file(path.clone(), FileContent::Bytes(new_command.into()), file.mode);
         Ok(vec![write, Change::ReloadUnits])
     }
 
@@ -231,11 +230,7 @@ impl RestoreServer {
             // Without a configured token, K3s reads the one that it wrote (`pkg/util/token.go`).
             tokens.extend(self.read_token(self.data_path("server/token")).await?);
         }
-        let disk = Read::K3sDisk { data_dir: self.location.layout.data_dir.clone() };
-        let ca_hash = match self.read(vec![disk]).await?.pop() {
-            Some(ReadResult::Disk(Some(disk))) => disk.ca_hash,
-            _ => None,
-        };
+        let ca_hash = self.client.disk(&self.location).await?.and_then(|disk| disk.ca_hash);
         let is_valid = |token: &Token| {
             token.password == *password && (token.ca_hash.is_none() || token.ca_hash == ca_hash)
         };

@@ -4,10 +4,10 @@
 
 use bytes::Bytes;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceStage};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, FileContent};
+use k3sup_rs_cluster::protocol::{Change, FileContent, HostAction};
 use k3sup_rs_core::error::Failure;
 
-use super::shell::COMMAND_MS;
+use crate::client::put_file;
 use crate::restore::server::RestoreServer;
 
 impl RestoreServer {
@@ -36,18 +36,10 @@ impl RestoreServer {
                 owner: None,
                 group: None,
             },
-            Change::PutFile {
-                path: drop_in,
-                content: FileContent::Bytes(Bytes::from(text)),
-                mode: 0o644,
-                owner: None,
-                group: None,
-                backup: false,
-                validate: Vec::new(),
-            },
+            put_file(drop_in, FileContent::Bytes(Bytes::from(text)), 0o644),
             Change::ReloadUnits,
         ];
-        self.change(changes).await?;
+        self.client.apply(changes).await?;
         self.write_fence(fence, FENCE_PATH).await
     }
 
@@ -63,10 +55,8 @@ impl RestoreServer {
     async fn remove_drop_in(&mut self) -> Result<(), Failure> {
         let drop_in = self.fence_drop_in_path();
         let directory = drop_in.rsplit_once('/').map(|(directory, _)| directory.to_owned());
-        let argv = vec!["rmdir".to_owned(), directory.unwrap_or_default()];
-        let rmdir = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
-        let changes =
-            vec![Change::Remove { path: drop_in }, Change::Run(rmdir), Change::ReloadUnits];
-        self.change(changes).await.map(drop)
+        let rmdir = HostAction::RemoveEmptyDirectory { path: directory.unwrap_or_default() };
+        let changes = vec![Change::Remove { path: drop_in }, rmdir.into(), Change::ReloadUnits];
+        Ok(self.client.apply(changes).await?)
     }
 }

@@ -20,7 +20,7 @@ use k3sup_rs_cluster::fence::{Fence, FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::{Change, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, cluster_of_k3s};
 use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotView};
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::NodeLocation;
 use versions::version_variables;
 
@@ -46,18 +46,19 @@ impl RestoreChecks for K3s {
         check::check_first_server(servers.get(first)?, is_recovery)
     }
 
-    fn check_snapshot_format(&self, snapshot: &SnapshotView) -> Result<(), String> {
+    fn check_snapshot_format(&self, snapshot: &SnapshotView) -> Result<(), Failure> {
         let name = &snapshot.name;
-        match snapshot.format {
-            SnapshotFormat::Embedded => Err(format!(
-                "snapshot {name} was made by the built-in node, but this cluster runs K3s"
-            )),
-            SnapshotFormat::Etcd if snapshot.unhashed => Err(format!(
+        let message = match snapshot.format {
+            SnapshotFormat::Embedded => {
+                format!("snapshot {name} was made by the built-in node, but this cluster runs K3s")
+            }
+            SnapshotFormat::Etcd if snapshot.unhashed => format!(
                 "snapshot {name} cannot be used: it has no hash at its end, which K3s \
                      requires; use a snapshot made by `etcd-snapshot save`"
-            )),
-            SnapshotFormat::Etcd => Ok(()),
-        }
+            ),
+            SnapshotFormat::Etcd => return Ok(()),
+        };
+        Err(Failure::new(ExitCode::BadInput, message))
     }
 
     async fn check_snapshot_version(

@@ -13,8 +13,8 @@ impl RestoreServer {
         let first =
             [&node.binary, "kubectl", "--cache-dir=/dev/null", "--kubeconfig", &node.kubeconfig];
         let argv = first.iter().chain(arguments).map(|word| (*word).to_owned()).collect();
-        self.run_command(CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() })
-            .await
+        let command = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
+        Ok(self.client.run(command).await?)
     }
 
     /// Deletes a node that no longer exists, its password and its pods.

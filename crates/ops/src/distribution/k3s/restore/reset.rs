@@ -9,26 +9,24 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use k3sup_rs_cluster::fence::{FenceOperation, K3S_RESET_MARKER_PATH, K3sMark, backup_dir_name};
 use k3sup_rs_cluster::k3s::diagnose::{diagnose, log_excerpt};
-use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, CommandSpec, FileContent, Output, Read, ReadResult,
-};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, FileContent};
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_k3s::PinnedK3s;
 use k3sup_rs_k3s::reset::{ResetCommand, ResetToken};
 
-use super::shell::COMMAND_MS;
 use super::versions::{inventory_version, version_variables};
+use crate::client::put_private_file;
 use crate::journal::now_unix_s;
 use crate::restore::execution::{Execution, RESET_TIMEOUT_MS};
-use crate::restore::server::{RestoreServer, put_private_file};
+use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
 
 /// The message that all versions of K3s log when a reset is done (`pkg/etcd/etcd.go`, `Reset`).
 const RESET_DONE_MESSAGE: &str = "restart without --cluster-reset flag now";
 
 /// The number of bytes read from the end of a reset's log.
-const LOG_BYTES: &str = "60000";
+const LOG_BYTES: u32 = 60_000;
 
 /// The number of log lines shown when the reset fails.
 const LOG_LINES: usize = 8;
@@ -67,11 +65,14 @@ impl Execution<'_> {
         server: &mut RestoreServer,
     ) -> Result<String, Failure> {
         let to = self.staged_snapshot(server);
-        if !server.exists(to.clone()).await? {
+        if !server.client.exists(to.clone()).await? {
             let current = server.view.as_ref().map_or(0, |view| view.revision);
             let revision = restored_revision(self.fence.since_unix_s, current);
             let path = self.fence.path.clone();
-            server.change(vec![Change::BumpSnapshot { path, to: to.clone(), revision }]).await?;
+            server
+                .client
+                .apply(vec![Change::BumpSnapshot { path, to: to.clone(), revision }])
+                .await?;
         }
         Ok(to)
     }
@@ -96,10 +97,7 @@ impl Execution<'_> {
             return Ok(None);
         }
         let path = self.stage_snapshot(server).await?;
-        Ok(match server.read(vec![Read::Snapshot { path }]).await?.pop() {
-            Some(ReadResult::Snapshot(Some(view))) => view.k3s,
-            _ => None,
-        })
+        Ok(server.client.verify_snapshot(path).await?.and_then(|view| view.k3s))
     }
 
     /// Makes a K3s server the only member of a store with the snapshot's data or its own. All
@@ -137,7 +135,7 @@ impl Execution<'_> {
             server.data_path(K3S_RESET_MARKER_PATH),
             FileContent::Bytes(Bytes::from(marker)),
         );
-        server.change(vec![marker]).await.map(drop)
+        Ok(server.client.apply(vec![marker]).await?)
     }
 
     /// Returns whether the store on `server` is the one from before the restore.
@@ -152,7 +150,7 @@ impl Execution<'_> {
         // A restore creates an empty directory for K3s, which need not be kept.
         if server.list_data_dir("server/db/etcd").await?.is_empty() {
             let path = server.data_path("server/db/etcd");
-            return server.change(vec![Change::Remove { path }]).await.map(drop);
+            return Ok(server.client.apply(vec![Change::Remove { path }]).await?);
         }
         let name = format!("etcd-undone-{}-{}", self.fence.stamp(), now_unix_s());
         server.move_store(&name).await
@@ -182,7 +180,7 @@ impl Execution<'_> {
         // K3s renames the directory, and before 2023 fails if there is none.
         let path = server.data_path("server/db/etcd");
         let create_dir = Change::MakeDirectory { path, mode: 0o700, owner: None, group: None };
-        server.change(vec![create_dir]).await.map(drop)
+        Ok(server.client.apply(vec![create_dir]).await?)
     }
 
     /// Runs the reset with the settings of the service. Its output goes to a log on the host, as it may be long.
@@ -209,21 +207,13 @@ impl Execution<'_> {
         let password = token.map(|token| Bytes::from(format!("{}\n", token.password.expose())));
         let write_token =
             password.map(|text| put_private_file(token_file.clone(), FileContent::Bytes(text)));
-        let results =
-            server.change(write_token.into_iter().chain([Change::Run(reset)]).collect()).await?;
+        server.client.apply(Vec::from_iter(write_token)).await?;
+        let status = server.client.run_unchecked(reset).await?.status;
 
-        let argv = ["tail", "-c", LOG_BYTES, &log].map(str::to_owned).to_vec();
-        let tail = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
-        let output = match server.read(vec![Read::Command(tail)]).await?.pop() {
-            Some(ReadResult::Output(output)) => {
-                String::from_utf8_lossy(&output.stdout).into_owned()
-            }
-            _ => String::new(),
-        };
+        let output = server.client.read_tail(log.clone(), LOG_BYTES).await?.unwrap_or_default();
+        let output = String::from_utf8_lossy(&output);
         // K3s also exits with 0 when it is terminated.
-        if matches!(results.last(), Some(ChangeResult::Output(Output { status: 0, .. })))
-            && output.contains(RESET_DONE_MESSAGE)
-        {
+        if status == 0 && output.contains(RESET_DONE_MESSAGE) {
             return Ok(());
         }
         let lines = log_excerpt(&output, LOG_LINES);
@@ -257,7 +247,7 @@ impl Execution<'_> {
                 server.data_path(&format!("server/db/{backup_name}")),
                 server.data_path("server/db/etcd"),
             );
-            server.change(vec![Change::Move { from, to }]).await?;
+            server.client.apply(vec![Change::Move { from, to }]).await?;
         }
         if !server.restore_backup(stamp).await? && !had_store {
             // This server was added or replaced after the restore, and now joins the old cluster.
@@ -270,9 +260,7 @@ impl Execution<'_> {
 impl RestoreServer {
     /// Waits for a reset that an interrupted run may have left running.
     async fn wait_for_earlier_reset(&mut self) -> Result<(), Failure> {
-        if self.read(vec![Read::Idle { timeout_ms: RESET_TIMEOUT_MS }]).await?.pop()
-            == Some(ReadResult::Idle(true))
-        {
+        if self.client.wait_until_idle(RESET_TIMEOUT_MS).await? {
             return Ok(());
         }
         let message = format!("{}: the reset of an earlier run is still running", self.name);
@@ -288,7 +276,7 @@ impl RestoreServer {
         let remove =
             |name: &String| Change::Remove { path: self.data_path(&format!("server/db/{name}")) };
         let changes: Vec<Change> = markers.map(remove).collect();
-        if changes.is_empty() { Ok(()) } else { self.change(changes).await.map(drop) }
+        if changes.is_empty() { Ok(()) } else { Ok(self.client.apply(changes).await?) }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Runs the short commands of a restore on a K3s server.
 
-use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_cluster::protocol::CommandSpec;
+use k3sup_rs_core::error::Failure;
 
 use crate::restore::server::RestoreServer;
 
@@ -17,14 +17,7 @@ impl RestoreServer {
         &mut self,
         relative_path: &str,
     ) -> Result<Vec<String>, Failure> {
-        match self.read(vec![Read::Directory { path: self.data_path(relative_path) }]).await?.pop()
-        {
-            Some(ReadResult::Names(names)) => Ok(names.unwrap_or_default()),
-            _ => Err(Failure::new(
-                ExitCode::HostFailed,
-                format!("{}: unexpected reply to the listing of {relative_path}", self.name),
-            )),
-        }
+        Ok(self.client.list_dir(self.data_path(relative_path)).await?)
     }
 
     /// Runs a shell script in the `server` directory of the data directory. It stops at the first error.
@@ -36,7 +29,7 @@ impl RestoreServer {
         let words = ["sh", "-ec", script, "sh"].into_iter().chain(arguments.iter().copied());
         let argv = words.map(str::to_owned).collect();
         let cwd = Some(self.data_path("server"));
-        self.run_command(CommandSpec { argv, cwd, timeout_ms: COPY_MS, ..CommandSpec::default() })
-            .await
+        let command = CommandSpec { argv, cwd, timeout_ms: COPY_MS, ..CommandSpec::default() };
+        Ok(self.client.run(command).await?)
     }
 }

@@ -5,7 +5,7 @@
 //! that each server keeps.
 
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
+use k3sup_rs_cluster::protocol::CommandSpec;
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::rolling::skew::{Version, takeover_refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -125,11 +125,6 @@ impl RestoreServer {
     pub(super) async fn k3s_version(&mut self) -> Option<String> {
         let argv = vec![self.location.layout.binary.clone(), "--version".to_owned()];
         let spec = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
-        match self.read(vec![Read::Command(spec)]).await.ok()?.pop()? {
-            ReadResult::Output(output) => {
-                k3sup_rs_core::version::k3s_binary_version(&output.stdout)
-            }
-            _ => None,
-        }
+        k3sup_rs_core::version::k3s_binary_version(&self.client.command_output(spec).await.ok()?)
     }
 }

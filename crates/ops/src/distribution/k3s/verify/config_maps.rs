@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use http::Method;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::{Value as Json, json};
 
-use crate::distribution::verify::StoreClient;
-use crate::kube_api::{ATTEMPT_TIMEOUT, Api};
+use crate::distribution::verify::{StoreClient, StoreError};
+use crate::kube_api::{ATTEMPT_TIMEOUT, Api, RequestError};
 
 /// The namespace of the drills' objects.
 pub(super) const NAMESPACE: &str = "k3sup-verify";
@@ -56,14 +57,14 @@ impl StoreClient for ConfigMaps {
     }
 
     /// Returns all objects that drills created and their data, using quorum reads.
-    async fn all(&self) -> Result<BTreeMap<String, String>, String> {
+    async fn all(&self) -> Result<BTreeMap<String, String>, StoreError> {
         let mut markers = BTreeMap::new();
         let mut continue_query = String::new();
         loop {
             let path = format!("{}?limit={PAGE_SIZE}{continue_query}", config_maps_path());
             let page = match self.request_with_retry(Method::GET, &path).await? {
                 (200, page) => page,
-                (status, body) => return Err(error_message(status, &body)),
+                (status, body) => return Err(RequestError::status(status, &body).into()),
             };
             for item in page.get("items").and_then(Json::as_array).into_iter().flatten() {
                 let text = |path: &str| item.pointer(path).and_then(Json::as_str);
@@ -79,10 +80,10 @@ impl StoreClient for ConfigMaps {
     }
 
     /// Deletes the namespace. K3s then deletes its contents.
-    async fn clear(&self) -> Result<(), String> {
+    async fn clear(&self) -> Result<(), StoreError> {
         match self.request_with_retry(Method::DELETE, &namespace_path()).await? {
             (200 | 202 | 404 | 409, _) => Ok(()),
-            (status, body) => Err(error_message(status, &body)),
+            (status, body) => Err(RequestError::status(status, &body).into()),
         }
     }
 }
@@ -90,7 +91,7 @@ impl StoreClient for ConfigMaps {
 impl ConfigMaps {
     /// Creates the namespace, or reuses an existing one. Returns `false` if the existing one is
     /// being deleted.
-    async fn make_namespace(&self) -> Result<bool, String> {
+    async fn make_namespace(&self) -> Result<bool, RequestError> {
         let object =
             json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": NAMESPACE } });
         match self
@@ -100,22 +101,26 @@ impl ConfigMaps {
         {
             (201, _) => return Ok(true),
             (409, _) => {}
-            (status, body) => return Err(error_message(status, &body)),
+            (status, body) => return Err(RequestError::status(status, &body)),
         }
         match self.0.request(Method::GET, &namespace_path(), None, ATTEMPT_TIMEOUT).await? {
             (200, existing) => Ok(existing.pointer("/status/phase") == Some(&"Active".into())),
             (404, _) => Ok(false),
-            (status, body) => Err(error_message(status, &body)),
+            (status, body) => Err(RequestError::status(status, &body)),
         }
     }
 
     /// Like [`Api::request`], but retries on server errors, because the leader may just have failed.
-    async fn request_with_retry(&self, method: Method, path: &str) -> Result<(u16, Json), String> {
+    async fn request_with_retry(
+        &self,
+        method: Method,
+        path: &str,
+    ) -> Result<(u16, Json), RequestError> {
         let deadline = Instant::now() + VERIFY_TIMEOUT;
         loop {
             let reason = match self.0.request(method.clone(), path, None, VERIFY_TIMEOUT).await {
                 Ok((status, body)) if status < 500 && status != 429 => return Ok((status, body)),
-                Ok((status, body)) => error_message(status, &body),
+                Ok((status, body)) => RequestError::status(status, &body),
                 Err(reason) => reason,
             };
             if Instant::now() > deadline {
@@ -128,7 +133,13 @@ impl ConfigMaps {
 
 /// Creates the drill's namespace through any of `servers`. Reuses one that a killed drill left
 /// behind, and waits for one that is being deleted.
-pub(super) async fn prepare(servers: &[ConfigMaps]) -> Result<(), String> {
+pub(super) async fn prepare(servers: &[ConfigMaps]) -> Result<(), Failure> {
+    let failed = |reason: String| {
+        let message = format!("cannot write through the Kubernetes API\n{reason}");
+        Failure::new(ExitCode::Unreachable, message).hint(
+            "the control node must be able to reach the servers' API port; nothing was stopped",
+        )
+    };
     let deadline = Instant::now() + NAMESPACE_DELETION_TIMEOUT;
     loop {
         let (mut is_terminating, mut reasons) = (false, Vec::new());
@@ -140,13 +151,13 @@ pub(super) async fn prepare(servers: &[ConfigMaps]) -> Result<(), String> {
             }
         }
         if !is_terminating {
-            return Err(reasons.join("\n"));
+            return Err(failed(reasons.join("\n")));
         }
         if Instant::now() > deadline {
-            return Err(format!(
+            return Err(failed(format!(
                 "timed out waiting for the deletion of namespace {NAMESPACE} from an earlier \
                  drill"
-            ));
+            )));
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -158,9 +169,4 @@ fn namespace_path() -> String {
 
 fn config_maps_path() -> String {
     format!("{}/configmaps", namespace_path())
-}
-
-fn error_message(status: u16, body: &Json) -> String {
-    let message = body.get("message").and_then(Json::as_str).unwrap_or("no reason given");
-    format!("the API server responded with status {status}: {message}")
 }

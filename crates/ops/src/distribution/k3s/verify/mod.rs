@@ -51,8 +51,8 @@ struct ApiWorkload {
 impl ApiWorkload {
     fn new(inventory: &Inventory, view: &ClusterView, kubeconfig: &Json) -> Result<Self, Failure> {
         let engine = Engine::new();
-        let http =
-            kube_api::client(kubeconfig).map_err(|reason| Failure::new(ExitCode::Error, reason))?;
+        let http = kube_api::client(kubeconfig)
+            .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
         let server_urls = |host: &Host| {
             // Use the address that the API server's certificate is certain to contain.
             let node = view.nodes.iter().find(|node| node.name == host.name);
@@ -70,13 +70,7 @@ impl ApiWorkload {
     async fn create_namespace(&self) -> Result<(), Failure> {
         let urls = self.endpoints.servers.iter().flat_map(|(_, urls)| urls);
         let servers: Vec<_> = urls.map(|url| ConfigMaps(Api::new(&self.http, url))).collect();
-        config_maps::prepare(&servers).await.map_err(|reason| {
-            let message = format!("cannot write through the Kubernetes API\n{reason}");
-            Failure::new(ExitCode::Unreachable, message).hint(
-                "the control node must be able to reach the servers' API port; nothing \
-                     was stopped",
-            )
-        })
+        config_maps::prepare(&servers).await
     }
 }
 
@@ -105,8 +99,7 @@ impl Workload for ApiWorkload {
         connector: &InventoryConnector,
         state: DrillState,
     ) -> Result<BoxFuture<'static, ()>, Failure> {
-        let servers = members::connect(inventory, connector).await;
-        let servers = servers.map_err(|reason| Failure::new(ExitCode::Unreachable, reason))?;
+        let servers = members::connect(inventory, connector).await?;
         Ok(Box::pin(members::watch_leader(servers, state)))
     }
 
@@ -115,11 +108,11 @@ impl Workload for ApiWorkload {
         inventory: &Inventory,
         connector: &InventoryConnector,
         _view: &ClusterView,
-    ) -> Result<Comparison, String> {
+    ) -> Result<Comparison, Failure> {
         // Every API server has already returned all acknowledged writes, so a failure is no error.
         Ok(members::hashes(inventory, connector)
             .await
-            .map_or_else(Comparison::Skipped, Comparison::Done))
+            .map_or_else(|error| Comparison::Skipped(error.to_string()), Comparison::Done))
     }
 }
 

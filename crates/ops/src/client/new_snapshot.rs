@@ -3,6 +3,8 @@
 use k3sup_rs_cluster::protocol::ChangeResult;
 use k3sup_rs_cluster::snapshots::SnapshotName;
 
+use super::ErrorCause;
+
 /// A snapshot that a server has saved.
 pub(crate) struct NewSnapshot {
     /// The name of its file.
@@ -15,7 +17,7 @@ pub(crate) struct NewSnapshot {
 
 impl NewSnapshot {
     /// Parses the reply.
-    pub(crate) fn from_response(response: Option<ChangeResult>) -> Result<Self, String> {
+    pub(super) fn from_response(response: Option<ChangeResult>) -> Result<Self, ErrorCause> {
         match response {
             Some(ChangeResult::Snapshot(saved)) => {
                 let name = saved.path.rsplit('/').next().unwrap_or_default().to_owned();
@@ -26,11 +28,13 @@ impl NewSnapshot {
                 let stdout = String::from_utf8_lossy(&output.stdout);
                 let stderr = String::from_utf8_lossy(&output.stderr);
                 let name = stdout.lines().chain(stderr.lines()).find_map(parse_saved_name);
-                let name = name.ok_or_else(|| format!("nothing was saved: {}", stderr.trim()))?;
+                let name = name.ok_or_else(|| ErrorCause::SnapshotNotSaved {
+                    stderr: stderr.trim().to_owned(),
+                })?;
                 let warning = (output.status != 0).then(|| stderr.trim().replace("error: ", ""));
                 Ok(Self { name: name.to_owned(), path: None, warning })
             }
-            _ => Err("unexpected reply to the request for a snapshot".to_owned()),
+            _ => Err(ErrorCause::UnexpectedReply),
         }
     }
 }
