@@ -6,6 +6,7 @@
 //! - [`pki`]: certificates and tokens.
 //! - [`member`], [`quorum`]: Raft member IDs and quorum arithmetic.
 //! - [`address`]: hosts and ports in URLs.
+//! - [`duration`]: Go's syntax for durations.
 //! - [`fs`]: durable private files.
 //! - [`vault`]: `ansible-vault` encryption.
 //! - [`digest`]: SHA-256 for bulk data.
@@ -13,6 +14,7 @@
 pub mod address;
 mod compat;
 pub mod digest;
+pub mod duration;
 pub mod error;
 pub mod fs;
 pub mod limits;

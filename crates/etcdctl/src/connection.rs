@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use k3sup_rs_core::duration;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::tls::{ReloadableCert, TrustRoots};
 use k3sup_rs_core::pki::{KeyPairPem, PkiError, tls};
@@ -65,8 +66,8 @@ pub(super) struct Connection {
     password: Option<Secret>,
 
     /// Timeout for each request, such as 5s or 1m
-    #[arg(long, global = true, default_value = "5s", value_name = "TIME")]
-    command_timeout: humantime::Duration,
+    #[arg(long, global = true, default_value = "5s", value_name = "TIME", value_parser = duration::parse_lenient)]
+    command_timeout: Duration,
 }
 
 impl Connection {
@@ -135,7 +136,7 @@ impl Connection {
 
     /// Returns the request timeout.
     pub(super) fn timeout(&self) -> Duration {
-        self.command_timeout.into()
+        self.command_timeout
     }
 
     /// Creates a client for all endpoints.

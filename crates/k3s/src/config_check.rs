@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use k3sup_rs_core::duration;
 use k3sup_rs_core::yaml::{self, Entry, Node, SourceDiagnostic, Value};
 
 const BOOLEANS: &[&str] = &[
@@ -79,7 +80,9 @@ fn problem(entry: &Entry) -> Option<SourceDiagnostic> {
     let (expected, is_valid): (&str, fn(&str) -> bool) = match key {
         _ if BOOLEANS.contains(&key) => ("true or false", is_boolean),
         _ if INTEGERS.contains(&key) => ("a whole number", |text| text.parse::<i64>().is_ok()),
-        _ if DURATIONS.contains(&key) => ("a duration with a unit, such as 5m", is_duration),
+        _ if DURATIONS.contains(&key) => {
+            ("a duration with a unit, such as 5m", duration::is_valid_in_go)
+        }
         _ if ADDRESSES.contains(&key) => ("IP addresses", |text| text.split(',').all(is_address)),
         _ if NETWORKS.contains(&key) => {
             ("networks such as 10.42.0.0/16", |text| text.split(',').all(is_network))
@@ -112,17 +115,6 @@ fn is_boolean(text: &str) -> bool {
         .contains(&text)
 }
 
-/// Returns whether Go's `time.ParseDuration` accepts `text`.
-fn is_duration(text: &str) -> bool {
-    let text = text.strip_prefix(['-', '+']).unwrap_or(text);
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let is_unit = |unit: &str| ["", "ns", "us", "µs", "ms", "s", "m", "h"].contains(&unit);
-    text == "0"
-        || (text.starts_with(is_numeric)
-            && !text.ends_with(is_numeric)
-            && text.split(is_numeric).all(is_unit))
-}
-
 fn is_address(text: &str) -> bool {
     text.trim().parse::<IpAddr>().is_ok()
 }
@@ -145,6 +137,7 @@ mod tests {
             "debug: maybe",
             "v: high",
             "etcd-s3-timeout: 30",
+            "etcd-s3-timeout: 1.2.3s",
             "node-ip: eth1",
             "service-cidr: 10.43.0.0",
         ] {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use k3sup_rs_core::duration;
 use k3sup_rs_core::error::Failure;
 
 use crate::cli::observer::Terminal;
@@ -29,7 +30,7 @@ pub struct Args {
     #[arg(long, default_value_t = 25, value_name = "COUNT")]
     attempts: u32,
     /// Delay between attempts
-    #[arg(long, default_value = "2s", value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "2s", value_name = "TIME", value_parser = duration::parse_lenient)]
     pause: Duration,
     /// Print nothing except errors
     #[arg(long)]

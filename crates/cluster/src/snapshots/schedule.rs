@@ -12,6 +12,7 @@ use chrono::{DateTime, TimeDelta, TimeZone};
 use chrono_tz::Tz;
 use croner::Cron;
 use croner::parser::CronParser;
+use k3sup_rs_core::duration;
 
 /// The prefixes that select a time zone.
 const ZONES: [&str; 2] = ["CRON_TZ=", "TZ="];
@@ -88,13 +89,12 @@ impl fmt::Display for Schedule {
     }
 }
 
-/// Parses a Go-style duration (`5m0s`, `90s`), as K3s does.
+/// Parses an interval or a timeout with [`duration::parse_lenient`].
 ///
 /// # Errors
 /// Fails if the duration is invalid or zero.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let spaced = text.replace('h', "h ").replace('m', "m ").replace("m s", "ms");
-    let parsed = humantime::parse_duration(&spaced).ok().filter(|span| !span.is_zero());
+    let parsed = duration::parse_lenient(text).ok().filter(|span| !span.is_zero());
     parsed.ok_or_else(|| format!("`{text}` is not a duration such as 5m0s"))
 }
 
@@ -167,9 +167,17 @@ const FIELDS: [CronField; 5] = [
 
 /// Checks that robfig/cron's standard parser accepts a schedule.
 fn check_robfig_schedule(text: &str) -> Result<(), String> {
+    if let Some(span) = text.strip_prefix("@every ") {
+        if duration::is_valid_in_go(span) {
+            return Ok(());
+        }
+        let seconds = parse_duration(span)?.as_secs();
+        return Err(format!(
+            "an interval has the units h, m and s, and no spaces; write `@every {seconds}s`"
+        ));
+    }
     if text.starts_with('@') {
-        let is_supported = DESCRIPTORS.contains(&text) || text.starts_with("@every ");
-        return if is_supported {
+        return if DESCRIPTORS.contains(&text) {
             Ok(())
         } else {
             Err(format!("the supported descriptors are {}", DESCRIPTORS.join(", ")))
@@ -348,6 +356,8 @@ mod tests {
             assert_eq!(check_k3s_schedule(good), Ok(()), "{good}");
         }
         for (bad, corrected) in [
+            ("@every 1d", "@every 86400s"),
+            ("@every 1h 30m", "@every 5400s"),
             ("0 3 * * 7", "0 3 * * 0"),
             ("0 3 * * 1-7", "0 3 * * 0-6"),
             ("0 3 * * MON-SUN", "0 3 * * 0-6"),

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use k3sup_rs_core::duration;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
 use k3sup_rs_core::pki::policy::ServerPolicy;
 use k3sup_rs_store::rpc::{HttpAccess, Limits, LoginSettings};
 
+use super::restrictions;
 use super::source::FlagValues;
 use super::tokens::AuthToken;
 use super::urls::{MemberUrl, texts};
-use super::{duration, restrictions};
 #[doc(hidden)]
 pub use crate::compat::etcd_config::*;
 use crate::node::config::etcd::EtcdArgs;

@@ -16,7 +16,6 @@
 pub(crate) mod compactor;
 pub mod config;
 pub(crate) mod data;
-mod duration;
 pub mod flags;
 pub(crate) mod ids;
 pub mod log;

@@ -7,11 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k3sup_rs_core::duration;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_store::rpc::TokenProvider;
 use k3sup_rs_store::rpc::jwt::{Jwt, JwtOptions, Method};
-
-use super::duration;
 
 /// The default lifetime of a JWT (etcd's `DefaultTTL`).
 const TTL_DEFAULT: Duration = Duration::from_secs(5 * 60);
@@ -89,7 +88,9 @@ fn jwt(options: &BTreeMap<&str, &str>) -> Result<AuthToken, String> {
             format!("auth: invalid auth signature method: `{name}` is not one of {}", names())
         })?,
     };
-    let ttl = option("ttl").map_or(Ok(TTL_DEFAULT), duration::parse)?;
+    let ttl = option("ttl")
+        .map_or(Ok(TTL_DEFAULT), duration::parse)
+        .map_err(|error| error.to_string())?;
     if ttl.is_zero() {
         return Err(
             "the JWT option ttl must be above 0: every token would expire immediately".to_owned()

@@ -35,7 +35,6 @@ pub use schema::{SchemaSubject, json_schema};
 pub(super) use stages::normalize_inventory;
 pub use stages::{Completion, complete};
 pub use syntax::check_duration;
-pub(crate) use syntax::seconds_in;
 pub(super) use usage::warn_about_unused;
 
 #[cfg(test)]

@@ -3,12 +3,13 @@
 //! Normalizing a result again does not change it. An invalid value is returned as it is.
 
 use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_core::duration;
 use k3sup_rs_core::yaml::{self, SourceDiagnostic, did_you_mean};
 use serde_json::{Map, Value as Json};
 
 use super::description::{Form, NodeKind, alternatives};
 use super::input::{Input, is_template, scalar_text};
-use super::syntax::{Syntax, is_digits, seconds_in};
+use super::syntax::{Syntax, is_digits};
 
 /// The strings that K3s accepts for a boolean setting (Go's `strconv.ParseBool`).
 const GO_BOOLEANS: [&str; 12] =
@@ -122,7 +123,8 @@ impl Normalizer<'_> {
 
     fn seconds(&mut self, input: &Input<'_>) -> Json {
         let text = input.text().unwrap_or_default();
-        let seconds = text.parse::<f64>().ok().or_else(|| seconds_in(&text));
+        let seconds =
+            text.parse::<f64>().ok().or_else(|| Some(duration::parse(&text).ok()?.as_secs_f64()));
         match seconds.and_then(|seconds| seconds.ceil().to_string().parse::<u32>().ok()) {
             Some(seconds) => seconds.into(),
             None => self.reject(input, "is not a number of seconds or a duration such as `5m`"),

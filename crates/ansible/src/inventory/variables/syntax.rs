@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::snapshots::schedule::{Schedule, check_k3s_schedule};
+use k3sup_rs_core::duration;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 
 use super::super::names::is_variable_name;
@@ -132,7 +133,7 @@ impl Syntax {
             Self::Argument => unchanged(is_argument(text)),
             Self::FileMode => file_mode(text),
             Self::Duration if text != "0" && is_digits(text) => Some(format!("{text}s")),
-            Self::Duration => unchanged(text == "0" || seconds_in(text).is_some()),
+            Self::Duration => unchanged(duration::parse(text).is_ok()),
             Self::BalancerTime => unchanged(is_balancer_time(text)),
             Self::Schedule => {
                 let checked =
@@ -201,25 +202,8 @@ fn quantities(text: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Checks the value of an option that overrides a duration in the inventory, and returns it.
 pub fn check_duration(text: &str) -> Result<String, String> {
-    let is_valid = is_digits(text) || seconds_in(text).is_some();
+    let is_valid = is_digits(text) || duration::parse(text).is_ok();
     is_valid.then(|| text.to_owned()).ok_or_else(|| format!("expected {}", Syntax::Duration.noun()))
-}
-
-/// Returns the length of a duration in the syntax of Go's `time.ParseDuration`.
-pub(crate) fn seconds_in(text: &str) -> Option<f64> {
-    let seconds = |(number, unit): (&str, &str)| {
-        let factor = match unit {
-            "ns" => 1e-9,
-            "us" | "µs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return None,
-        };
-        Some(number.parse::<f64>().ok()? * factor)
-    };
-    quantities(text).map(seconds).sum::<Option<f64>>().filter(|_| !text.is_empty())
 }
 
 /// Checks a time for HAProxy or nginx. Only nginx takes several units.

@@ -6,10 +6,10 @@
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiQuery, DrainOptions, Maintenance, MaintenancePlan,
 };
+use k3sup_rs_core::duration;
 use serde::Deserialize;
 
 use super::kube_api::Api;
-use crate::inventory::variables::seconds_in;
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
@@ -71,9 +71,10 @@ impl Args {
 
     fn drain_options(&self) -> Result<DrainOptions, PlanError> {
         let timeout = self.timeout.as_deref().unwrap_or(TIMEOUT_DEFAULT);
-        let seconds = timeout.parse().ok().or_else(|| seconds_in(timeout));
+        let seconds = timeout.parse().ok();
         let duration = seconds
             .and_then(|seconds| std::time::Duration::try_from_secs_f64(seconds).ok())
+            .or_else(|| duration::parse(timeout).ok())
             .ok_or_else(|| {
                 PlanError::failed(format!("`{timeout}` is not a duration such as `5m`"))
             })?;
