@@ -2,27 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::k3s::flags;
+use k3sup_rs_cluster::k3s::flags::{self, K3sFlag, K3sFlagType};
 use k3sup_rs_cluster::k3s::installed::{K3sInstallation, as_config};
 use k3sup_rs_cluster::layout::Role;
 use serde_json::{Map, Value as Json, json};
-
-/// Settings that belong to an individual node rather than to its role.
-const PER_NODE_SETTINGS: [&str; 10] = [
-    "disable-apiserver",
-    "disable-controller-manager",
-    "disable-etcd",
-    "disable-scheduler",
-    "node-external-dns",
-    "node-external-ip",
-    "node-internal-dns",
-    "node-ip",
-    "node-label",
-    "node-taint",
-];
-
-/// Settings that name one of the node's own addresses, unless they are a wildcard.
-const ADDRESSES: [&str; 3] = ["advertise-address", "apiserver-bind-address", "bind-address"];
 
 /// Settings that the inventory expresses through other variables, or that each run decides.
 const EXPRESSED_ELSEWHERE: [&str; 13] = [
@@ -232,9 +215,11 @@ fn config(
             secrets.insert(name.clone());
             return false;
         }
-        let is_own_address =
-            ADDRESSES.contains(&name.as_str()) && !matches!(value.as_str(), Some("0.0.0.0" | "::"));
-        is_allowed && !PER_NODE_SETTINGS.contains(&name.as_str()) && !is_own_address
+        let is_wildcard = matches!(value.as_str(), Some("0.0.0.0" | "::"));
+        let is_per_node = |flag: &K3sFlag| {
+            flag.is_per_node || (flag.value_type == K3sFlagType::Address && !is_wildcard)
+        };
+        is_allowed && !flags::find(name).is_some_and(is_per_node)
     });
     shared
 }

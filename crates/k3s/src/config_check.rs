@@ -1,66 +1,12 @@
 //! Finds values in K3s's configuration files on which K3s would exit when it starts.
 //!
-//! K3s turns each entry into `--key=value` (k3s `pkg/configfilearg/parser.go`). The lists name the
-//! flags that are not strings (`pkg/cli/cmds`).
+//! K3s turns each entry into `--key=value` (k3s `pkg/configfilearg/parser.go`).
 
 use std::net::IpAddr;
 
+use k3sup_rs_cluster::k3s::flags::{self, K3sFlagType};
 use k3sup_rs_core::duration;
 use k3sup_rs_core::yaml::{self, Entry, Node, SourceDiagnostic, Value};
-
-const BOOLEANS: &[&str] = &[
-    "alsologtostderr",
-    "debug",
-    "disable-agent",
-    "disable-apiserver",
-    "disable-apiserver-lb",
-    "disable-cloud-controller",
-    "disable-controller-manager",
-    "disable-default-registry-endpoint",
-    "disable-etcd",
-    "disable-helm-controller",
-    "disable-kube-proxy",
-    "disable-network-policy",
-    "disable-scheduler",
-    "docker",
-    "embedded-registry",
-    "enable-pprof",
-    "etcd-disable-snapshots",
-    "etcd-expose-metrics",
-    "etcd-s3",
-    "etcd-s3-insecure",
-    "etcd-s3-skip-ssl-verify",
-    "etcd-snapshot-compress",
-    "flannel-external-ip",
-    "flannel-ipv6-masq",
-    "kine-tls",
-    "nonroot-devices",
-    "prefer-bundled-bin",
-    "protect-kernel-defaults",
-    "rootless",
-    "secrets-encryption",
-    "selinux",
-    "supervisor-metrics",
-    "tls-san-security",
-    "with-node-id",
-];
-
-const INTEGERS: &[&str] = &[
-    "advertise-port",
-    "apiserver-port",
-    "etcd-s3-retention",
-    "etcd-snapshot-retention",
-    "https-listen-port",
-    "lb-server-port",
-    "supervisor-port",
-    "v",
-];
-
-const DURATIONS: &[&str] = &["etcd-s3-timeout", "etcd-snapshot-reconcile-interval"];
-
-const ADDRESSES: &[&str] = &["cluster-dns", "node-external-ip", "node-ip"];
-
-const NETWORKS: &[&str] = &["cluster-cidr", "service-cidr"];
 
 /// Checks `config.yaml` and its drop-ins, given as path and content.
 pub(crate) fn check(files: &[(&str, &str)]) -> Result<(), String> {
@@ -77,14 +23,14 @@ pub(crate) fn check(files: &[(&str, &str)]) -> Result<(), String> {
 
 fn problem(entry: &Entry) -> Option<SourceDiagnostic> {
     let key = entry.key.trim_end_matches('+');
-    let (expected, is_valid): (&str, fn(&str) -> bool) = match key {
-        _ if BOOLEANS.contains(&key) => ("true or false", is_boolean),
-        _ if INTEGERS.contains(&key) => ("a whole number", |text| text.parse::<i64>().is_ok()),
-        _ if DURATIONS.contains(&key) => {
-            ("a duration with a unit, such as 5m", duration::is_valid_in_go)
+    let (expected, is_valid): (&str, fn(&str) -> bool) = match flags::find(key)?.value_type {
+        K3sFlagType::Switch => ("true or false", is_boolean),
+        K3sFlagType::Integer | K3sFlagType::Port => {
+            ("a whole number", |text| text.parse::<i64>().is_ok())
         }
-        _ if ADDRESSES.contains(&key) => ("IP addresses", |text| text.split(',').all(is_address)),
-        _ if NETWORKS.contains(&key) => {
+        K3sFlagType::Duration => ("a duration with a unit, such as 5m", duration::is_valid_in_go),
+        K3sFlagType::Addresses => ("IP addresses", |text| text.split(',').all(is_address)),
+        K3sFlagType::Networks => {
             ("networks such as 10.42.0.0/16", |text| text.split(',').all(is_network))
         }
         _ => return None,

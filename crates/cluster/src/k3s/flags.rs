@@ -4,193 +4,30 @@
 //! changed. An unlisted setting may belong to a newer K3s, so it is not an error: it is checked
 //! against the K3s binary on the host (`playbooks/k3s/check-settings.yml`).
 
-use std::collections::BTreeMap;
+mod table;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value as Json};
 
+pub(crate) use self::table::FLAGS;
+use self::table::FlagStatus;
+pub use self::table::{K3sFlag, K3sFlagType};
 use crate::layout::{Role, ServerComponents};
-
-/// Settings of servers and agents (k3s `pkg/cli/cmds/agent.go`).
-const NODE: &[&str] = &[
-    "debug",
-    "v",
-    "vmodule",
-    "alsologtostderr",
-    "bind-address",
-    "node-label",
-    "node-taint",
-    "node-ip",
-    "node-external-ip",
-    "node-internal-dns",
-    "node-external-dns",
-    "resolv-conf",
-    "flannel-iface",
-    "flannel-conf",
-    "flannel-cni-conf",
-    "kubelet-arg",
-    "kube-proxy-arg",
-    "protect-kernel-defaults",
-    "selinux",
-    "lb-server-port",
-    "private-registry",
-    "airgap-extra-registry",
-    "pause-image",
-    "snapshotter",
-    "container-runtime-endpoint",
-    "docker",
-    "default-runtime",
-    "image-service-endpoint",
-    "disable-default-registry-endpoint",
-    "nonroot-devices",
-    "vpn-auth",
-    "vpn-auth-file",
-    "image-credential-provider-bin-dir",
-    "image-credential-provider-config",
-    "prefer-bundled-bin",
-    "rootless",
-    "enable-pprof",
-];
-
-/// Agent-only settings.
-const AGENT: &[&str] = &["disable-apiserver-lb"];
-
-/// Server-only settings (k3s `pkg/cli/cmds/server.go`).
-const SERVER: &[&str] = &[
-    "https-listen-port",
-    "supervisor-port",
-    "apiserver-port",
-    "apiserver-bind-address",
-    "advertise-address",
-    "advertise-port",
-    "tls-san",
-    "tls-san-security",
-    "cluster-cidr",
-    "service-cidr",
-    "service-node-port-range",
-    "cluster-dns",
-    "cluster-domain",
-    "flannel-backend",
-    "flannel-ipv6-masq",
-    "flannel-external-ip",
-    "egress-selector-mode",
-    "servicelb-namespace",
-    "write-kubeconfig-mode",
-    "write-kubeconfig-group",
-    "helm-job-image",
-    "kube-apiserver-arg",
-    "etcd-arg",
-    "kube-controller-manager-arg",
-    "kube-controller-arg",
-    "kube-scheduler-arg",
-    "kube-cloud-controller-manager-arg",
-    "kube-cloud-controller-arg",
-    "helm-controller-arg",
-    "kine-tls",
-    "etcd-expose-metrics",
-    "etcd-disable-snapshots",
-    "etcd-snapshot-name",
-    "etcd-snapshot-schedule-cron",
-    "etcd-snapshot-reconcile-interval",
-    "etcd-snapshot-restrictions",
-    "etcd-snapshot-retention",
-    "etcd-snapshot-dir",
-    "etcd-snapshot-compress",
-    "etcd-s3",
-    "etcd-s3-endpoint",
-    "etcd-s3-endpoint-ca",
-    "etcd-s3-skip-ssl-verify",
-    "etcd-s3-insecure",
-    "etcd-s3-access-key",
-    "etcd-s3-secret-key",
-    "etcd-s3-session-token",
-    "etcd-s3-bucket",
-    "etcd-s3-bucket-lookup-type",
-    "etcd-s3-region",
-    "etcd-s3-folder",
-    "etcd-s3-retention",
-    "etcd-s3-proxy",
-    "etcd-s3-config-secret",
-    "etcd-s3-timeout",
-    "default-local-storage-path",
-    "disable",
-    "disable-scheduler",
-    "disable-cloud-controller",
-    "disable-kube-proxy",
-    "disable-network-policy",
-    "disable-helm-controller",
-    "disable-apiserver",
-    "disable-controller-manager",
-    "disable-etcd",
-    "disable-agent",
-    "embedded-registry",
-    "supervisor-metrics",
-    "secrets-encryption",
-    "secrets-encryption-provider",
-    "system-default-registry",
-];
-
-/// Settings that k3sup-rs manages itself, each with a hint on what to do instead.
-const MANAGED_SETTINGS: &[(&str, &str)] = &[
-    ("node-name", "a node is named after its host in the inventory"),
-    (
-        "with-node-id",
-        "a node is named after its host in the inventory, where names are already unique",
-    ),
-    ("token", "set the variable `token`"),
-    ("token-file", "set the variable `token`"),
-    ("agent-token", "set the variable `agent_token`"),
-    ("agent-token-file", "set the variable `agent_token`"),
-    ("server", "it is derived from the state of the servers; `api_endpoint` names a load balancer"),
-    (
-        "cluster-init",
-        "it is derived from the state of the servers, so that no second cluster is created",
-    ),
-    ("cluster-reset", "a cluster reset is a one-time operation, not a setting"),
-    ("cluster-reset-restore-path", "a restore is a one-time operation, not a setting"),
-    ("datastore-endpoint", "set the variable `datastore_endpoint`"),
-    ("datastore-cafile", "set the variable `datastore_cafile` to a file on the control node"),
-    ("datastore-certfile", "set the variable `datastore_certfile` to a file on the control node"),
-    ("datastore-keyfile", "set the variable `datastore_keyfile` to a file on the control node"),
-    ("data-dir", "the data is in /var/lib/rancher/k3s; mount a file system there"),
-    (
-        "write-kubeconfig",
-        "the kubeconfig is in /etc/rancher/k3s/k3s.yaml; `k3sup-rs kubeconfig` fetches it",
-    ),
-    ("write-kubeconfig-name", "use `k3sup-rs kubeconfig --context` to name the context"),
-    (
-        "log",
-        "with a log file, K3s reports that it is ready at once, so a successful start proves \
-         nothing",
-    ),
-    ("config", "k3sup-rs writes the configuration file itself"),
-];
-
-/// Settings that must be equal on all servers: those that K3s compares on join
-/// (`CriticalControlArgs` in k3s `pkg/daemons/config/types.go`), and those that it does not compare
-/// but that break a cluster if they differ.
-const COMMON: &[&str] = &[
-    "cluster-cidr",
-    "cluster-dns",
-    "cluster-domain",
-    "disable-cloud-controller",
-    "disable-helm-controller",
-    "disable-kube-proxy",
-    "disable-network-policy",
-    "egress-selector-mode",
-    "embedded-registry",
-    "flannel-backend",
-    "flannel-external-ip",
-    "flannel-ipv6-masq",
-    "https-listen-port",
-    "secrets-encryption",
-    "secrets-encryption-provider",
-    "service-cidr",
-    "supervisor-metrics",
-];
 
 /// The only packaged component that `disable` must list on all servers or on none. K3s compares
 /// this entry (`disable-service-lb`) and no other in the list.
 const COMMON_COMPONENT: &str = "servicelb";
+
+/// Returns the flag called `name`, even if `config` must not contain it.
+pub fn find(name: &str) -> Option<&'static K3sFlag> {
+    FLAGS.iter().find(|flag| flag.name == name)
+}
+
+/// Returns the flag called `name` if `config` may contain it.
+pub fn find_setting(name: &str) -> Option<&'static K3sFlag> {
+    find(name).filter(|flag| flag.status == FlagStatus::Setting)
+}
 
 /// Returns the settings that implement a `server_role` (K3s: "Managing Server Roles"), or `None`
 /// for an unknown role.
@@ -219,25 +56,23 @@ pub fn check(role: Role, config: &Map<String, Json>) -> Vec<String> {
 
 fn check_key(role: Role, key: &str) -> Option<String> {
     let name = key.strip_suffix('+').unwrap_or(key);
-    if let Some((_, hint)) = MANAGED_SETTINGS.iter().find(|(managed, _)| *managed == name) {
+    let flag = find(name)?;
+    if let FlagStatus::Managed(hint) = flag.status {
         return Some(format!("`{name}` cannot be set in `config`: {hint}"));
     }
     // Server settings are omitted from an agent's file, so that one `config` works for all hosts.
-    let misplaced = role == Role::Server && AGENT.contains(&name);
+    let misplaced = role == Role::Server && flag.role == Some(Role::Agent);
     misplaced.then(|| format!("`{name}` is an agent setting"))
 }
 
 /// Returns the names of the known settings that `config` may contain.
 pub fn setting_names() -> impl Iterator<Item = &'static str> {
-    NODE.iter().chain(SERVER).chain(AGENT).copied()
+    FLAGS.iter().filter(|flag| flag.status == FlagStatus::Setting).map(|flag| flag.name)
 }
 
 /// Returns a warning if `name` is not a K3s setting that this program knows, with the closest known name.
 pub fn unknown_setting_warning(name: &str) -> Option<String> {
-    if setting_names()
-        .chain(MANAGED_SETTINGS.iter().map(|(managed, _)| *managed))
-        .any(|known| known == name)
-    {
+    if find(name).is_some_and(|flag| flag.status != FlagStatus::Removed) {
         return None;
     }
     let suggestion = k3sup_rs_core::yaml::did_you_mean(name, setting_names())
@@ -249,9 +84,9 @@ pub fn unknown_setting_warning(name: &str) -> Option<String> {
 /// Returns the settings of `config` that apply to a node with `role`. An agent fails to start with
 /// a server setting.
 pub fn settings_for_role(role: Role, config: &Map<String, Json>) -> Map<String, Json> {
-    let excluded: &[&str] = if role == Role::Agent { SERVER } else { AGENT };
+    let only_role = |key: &str| find_setting(key.strip_suffix('+').unwrap_or(key))?.role;
     let applicable =
-        config.iter().filter(|(key, _)| !excluded.contains(&key.strip_suffix('+').unwrap_or(key)));
+        config.iter().filter(|(key, _)| only_role(key).is_none_or(|only| only == role));
     applicable.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
@@ -278,7 +113,9 @@ pub fn differences(servers: &[(&str, &Map<String, Json>)]) -> Vec<String> {
         let word = if is_off { "set" } else { "not set" };
         word.to_owned()
     });
-    let common = COMMON
+    let names: BTreeSet<&str> =
+        FLAGS.iter().filter(|flag| flag.is_cluster_wide).map(|flag| flag.name).collect();
+    let common = names
         .iter()
         .filter_map(|key| differs(key, &|config| canonical(setting_value(config, key))));
     common.chain(component).collect()
@@ -415,13 +252,9 @@ mod tests {
     }
 
     #[test]
-    fn no_setting_is_listed_twice() {
-        let mut all: Vec<&str> = NODE.iter().chain(SERVER).chain(AGENT).copied().collect();
-        all.extend(MANAGED_SETTINGS.iter().map(|(name, _)| *name));
-        let count = all.len();
-        all.sort_unstable();
-        all.dedup();
-        assert_eq!(all.len(), count);
-        assert!(COMMON.iter().all(|name| SERVER.contains(name)));
+    fn each_flag_is_listed_once() {
+        let names: BTreeSet<&str> = FLAGS.iter().map(|flag| flag.name).collect();
+        assert_eq!(names.len(), FLAGS.len());
+        assert!(FLAGS.iter().all(|flag| !flag.is_cluster_wide || flag.role == Some(Role::Server)));
     }
 }

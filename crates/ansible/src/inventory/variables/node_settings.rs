@@ -1,6 +1,7 @@
 //! Normalizes a node's own settings: `config`, and its counterparts in k3s-ansible inventories.
 
-use k3sup_rs_cluster::k3s::{flags, installed};
+use k3sup_rs_cluster::k3s::flags::{self, K3sFlagType};
+use k3sup_rs_cluster::k3s::installed;
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::yaml::{SourcePosition, did_you_mean};
 use serde_json::{Map, Value as Json};
@@ -20,55 +21,18 @@ pub(super) const DATASTORE_SETTING: &str = "datastore-endpoint";
 const COMPONENTS: [&str; 6] =
     ["coredns", "local-storage", "metrics-server", "runtimes", "servicelb", "traefik"];
 
-/// The boolean settings whose names do not start with `disable-`.
-const SWITCHES: [&str; 22] = [
-    "alsologtostderr",
-    "debug",
-    "docker",
-    "embedded-registry",
-    "enable-pprof",
-    "etcd-disable-snapshots",
-    "etcd-expose-metrics",
-    "etcd-s3",
-    "etcd-s3-insecure",
-    "etcd-s3-skip-ssl-verify",
-    "etcd-snapshot-compress",
-    "flannel-external-ip",
-    "flannel-ipv6-masq",
-    "kine-tls",
-    "nonroot-devices",
-    "prefer-bundled-bin",
-    "protect-kernel-defaults",
-    "rootless",
-    "secrets-encryption",
-    "selinux",
-    "supervisor-metrics",
-    "tls-san-security",
-];
-
-/// Returns the form of a setting (k3s `pkg/cli/cmds`).
+/// Returns the form of a setting: its own syntax if it has one, and otherwise that of its type.
 pub(super) fn setting_form(name: &str) -> Form {
-    let is_known = flags::setting_names().any(|known| known == name);
     match name {
         "node-label" => Form::Pairs(&Form::Joined(Syntax::Label)),
         "node-taint" => Form::Pairs(&Form::Joined(Syntax::Taint)),
         "tls-san" => Form::List(&Form::Joined(Syntax::CertificateName)),
-        "cluster-cidr" | "service-cidr" => Form::List(&Form::Joined(Syntax::Cidr)),
-        "cluster-dns" | "node-ip" | "node-external-ip" => {
-            Form::List(&Form::Joined(Syntax::IpAddress))
-        }
-        "disable" => Form::List(&Form::Joined(Syntax::Word)),
-        "advertise-address" | "apiserver-bind-address" | "bind-address" => {
-            Form::Text(Syntax::IpAddress)
-        }
         "cluster-domain" => Form::Text(Syntax::Host),
         "flannel-iface" => Form::Text(Syntax::Word),
         "service-node-port-range" => Form::Text(Syntax::PortRange),
         "write-kubeconfig-mode" => Form::Text(Syntax::FileMode),
-        "etcd-s3-timeout" | "etcd-snapshot-reconcile-interval" => Form::Text(Syntax::Duration),
         "etcd-s3-endpoint-ca" => Form::Text(Syntax::Any),
         "etcd-snapshot-schedule-cron" => Form::Text(Syntax::Schedule),
-        "etcd-s3-retention" | "etcd-snapshot-retention" | "v" => Form::Integer(0, u32::MAX),
         "egress-selector-mode" => Form::Choice(&["agent", "cluster", "disabled", "pod"]),
         // The last two were removed in K3s 1.27 and 1.26.
         "flannel-backend" => Form::Choice(&[
@@ -81,10 +45,20 @@ pub(super) fn setting_form(name: &str) -> Form {
             "wireguard",
         ]),
         _ if name.ends_with("-arg") => Form::Pairs(&Form::Text(Syntax::Argument)),
-        _ if is_known && name.ends_with("-port") => Form::Integer(0, 65535),
-        _ if SWITCHES.contains(&name) || (is_known && name.starts_with("disable-")) => {
-            Form::Boolean
-        }
+        _ => flags::find_setting(name).map_or(Form::Scalars, |flag| type_form(flag.value_type)),
+    }
+}
+
+fn type_form(value_type: K3sFlagType) -> Form {
+    match value_type {
+        K3sFlagType::Switch => Form::Boolean,
+        K3sFlagType::Integer => Form::Integer(0, u32::MAX),
+        K3sFlagType::Port => Form::Integer(0, 65535),
+        K3sFlagType::Duration => Form::Text(Syntax::Duration),
+        K3sFlagType::Address => Form::Text(Syntax::IpAddress),
+        K3sFlagType::Words => Form::List(&Form::Joined(Syntax::Word)),
+        K3sFlagType::Addresses => Form::List(&Form::Joined(Syntax::IpAddress)),
+        K3sFlagType::Networks => Form::List(&Form::Joined(Syntax::Cidr)),
         _ => Form::Scalars,
     }
 }

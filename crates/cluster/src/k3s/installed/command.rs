@@ -2,60 +2,7 @@
 
 use std::ops::Range;
 
-/// Flags that take no value (k3s `pkg/cli/cmds/server.go`, `agent.go`).
-const SWITCHES: &[&str] = &[
-    "alsologtostderr",
-    "cluster-init",
-    "cluster-reset",
-    "debug",
-    "disable-agent",
-    "disable-apiserver",
-    "disable-apiserver-lb",
-    "disable-cloud-controller",
-    "disable-controller-manager",
-    "disable-default-registry-endpoint",
-    "disable-etcd",
-    "disable-helm-controller",
-    "disable-kube-proxy",
-    "disable-network-policy",
-    "disable-scheduler",
-    "disable-selinux",
-    "docker",
-    "embedded-registry",
-    "enable-pprof",
-    "etcd-disable-snapshots",
-    "etcd-expose-metrics",
-    "etcd-s3",
-    "etcd-s3-insecure",
-    "etcd-s3-skip-ssl-verify",
-    "etcd-snapshot-compress",
-    "flannel-external-ip",
-    "flannel-ipv6-masq",
-    "kine-tls",
-    "no-flannel",
-    "nonroot-devices",
-    "prefer-bundled-bin",
-    "protect-kernel-defaults",
-    "rootless",
-    "secrets-encryption",
-    "selinux",
-    "supervisor-metrics",
-    "tls-san-security",
-    "with-node-id",
-];
-
-/// Short and old flag names, mapped to their current names.
-const ALIASES: &[(&str, &str)] = &[
-    ("c", "config"),
-    ("d", "data-dir"),
-    ("i", "node-ip"),
-    ("l", "log"),
-    ("o", "write-kubeconfig"),
-    ("s", "server"),
-    ("t", "token"),
-    ("kube-cloud-controller-arg", "kube-cloud-controller-manager-arg"),
-    ("kube-controller-arg", "kube-controller-manager-arg"),
-];
+use crate::k3s::flags::{FLAGS, K3sFlagType, find};
 
 /// An unquoted word and its byte range in the source text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,7 +105,8 @@ impl<'a> CommandLine<'a> {
             let name = name.strip_prefix('-').unwrap_or(name);
             let (name, inline_value) =
                 name.split_once('=').map_or((name, None), |(a, b)| (a, Some(b)));
-            let name = ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new);
+            let name =
+                FLAGS.iter().find(|flag| flag.alias == Some(name)).map_or(name, |flag| flag.name);
             let value = match (inline_value, self.words.get(index)) {
                 (Some(value), _) => value.to_owned(),
                 (None, Some(next)) if takes_value(name, &next.text) => {
@@ -192,10 +140,11 @@ impl<'a> CommandLine<'a> {
 }
 
 /// Returns whether `next` is the value of the flag `name`. A newer K3s may have switches that are
-/// not listed here, so a long flag counts as a value only after a pass-through flag such as
+/// not in the table, so a long flag counts as a value only after a pass-through flag such as
 /// `--kubelet-arg`.
 fn takes_value(name: &str, next: &str) -> bool {
-    !SWITCHES.contains(&name) && (!next.starts_with("--") || name.ends_with("-arg"))
+    find(name).is_none_or(|flag| flag.value_type != K3sFlagType::Switch)
+        && (!next.starts_with("--") || name.ends_with("-arg"))
 }
 
 /// Returns the words in `arguments` that are neither a flag nor a flag's value.

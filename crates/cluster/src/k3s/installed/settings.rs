@@ -7,81 +7,14 @@ use std::collections::BTreeMap;
 use k3sup_rs_core::yaml;
 use serde_json::{Map, Value as Json};
 
-use super::super::flags::unknown_setting_warning;
+use super::super::flags::{FLAGS, find, unknown_setting_warning};
 use super::command::{CommandLine, Flag};
 
 /// The values of each setting: several for a list, otherwise one.
 pub type Settings = BTreeMap<String, Vec<String>>;
 
-/// Settings that may be repeated, and whose values accumulate.
-const LISTS: &[&str] = &[
-    "airgap-extra-registry",
-    "cluster-cidr",
-    "cluster-dns",
-    "disable",
-    "etcd-arg",
-    "helm-controller-arg",
-    "kube-apiserver-arg",
-    "kube-cloud-controller-manager-arg",
-    "kube-controller-manager-arg",
-    "kube-proxy-arg",
-    "kube-scheduler-arg",
-    "kubelet-arg",
-    "no-deploy",
-    "node-external-dns",
-    "node-external-ip",
-    "node-internal-dns",
-    "node-ip",
-    "node-label",
-    "node-taint",
-    "service-cidr",
-    "tls-san",
-];
-
-/// List settings whose values may be comma-separated.
-const COMMA_SEPARATED: &[&str] = &[
-    "cluster-cidr",
-    "cluster-dns",
-    "disable",
-    "node-external-ip",
-    "node-ip",
-    "service-cidr",
-    "tls-san",
-];
-
 /// The setting for the names and addresses in a server's certificate. Extra entries are harmless.
 const TLS_SAN: &str = "tls-san";
-
-/// Environment variables and the settings that they correspond to.
-const ENVIRONMENT: &[(&str, &str)] = &[
-    ("AWS_ACCESS_KEY_ID", "etcd-s3-access-key"),
-    ("AWS_SECRET_ACCESS_KEY", "etcd-s3-secret-key"),
-    ("AWS_SESSION_TOKEN", "etcd-s3-session-token"),
-    ("K3S_AGENT_TOKEN", "agent-token"),
-    ("K3S_AGENT_TOKEN_FILE", "agent-token-file"),
-    ("K3S_CLUSTER_INIT", "cluster-init"),
-    ("K3S_CLUSTER_RESET", "cluster-reset"),
-    ("K3S_DATASTORE_CAFILE", "datastore-cafile"),
-    ("K3S_DATASTORE_CERTFILE", "datastore-certfile"),
-    ("K3S_DATASTORE_ENDPOINT", "datastore-endpoint"),
-    ("K3S_DATASTORE_KEYFILE", "datastore-keyfile"),
-    ("K3S_DATA_DIR", "data-dir"),
-    ("K3S_DEBUG", "debug"),
-    ("K3S_KUBECONFIG_GROUP", "write-kubeconfig-group"),
-    ("K3S_KUBECONFIG_MODE", "write-kubeconfig-mode"),
-    ("K3S_KUBECONFIG_NAME", "write-kubeconfig-name"),
-    ("K3S_KUBECONFIG_OUTPUT", "write-kubeconfig"),
-    ("K3S_LB_SERVER_PORT", "lb-server-port"),
-    ("K3S_NODE_NAME", "node-name"),
-    ("K3S_RESOLV_CONF", "resolv-conf"),
-    ("K3S_SELINUX", "selinux"),
-    ("K3S_SYSTEM_DEFAULT_REGISTRY", "system-default-registry"),
-    ("K3S_TOKEN", "token"),
-    ("K3S_TOKEN_FILE", "token-file"),
-    ("K3S_URL", "server"),
-    ("K3S_VPN_AUTH", "vpn-auth"),
-    ("K3S_VPN_AUTH_FILE", "vpn-auth-file"),
-];
 
 /// Reads the settings of configuration files, in K3s's order. A file that is not a YAML mapping is
 /// skipped, because K3s would not run with it.
@@ -107,7 +40,7 @@ pub(super) fn add_flags(settings: &mut Settings, flags: &[Flag]) {
         // A repeated flag of a newer K3s is treated as a list, so that no value is lost.
         let is_repeated = flags.iter().take(index).any(|earlier| earlier.name == flag.name);
         let is_new_list = is_repeated && unknown_setting_warning(&flag.name).is_some();
-        if !LISTS.contains(&flag.name.as_str()) && !is_new_list {
+        if !is_list(&flag.name) && !is_new_list {
             values.clear();
         }
         values.push(flag.value.clone());
@@ -116,16 +49,17 @@ pub(super) fn add_flags(settings: &mut Settings, flags: &[Flag]) {
 
 /// Adds the settings that are given only in the environment.
 pub(super) fn add_environment(settings: &mut Settings, environment: &BTreeMap<String, String>) {
-    for (name, setting) in ENVIRONMENT {
-        if let Some(value) = environment.get(*name).filter(|value| !value.is_empty()) {
-            settings.entry((*setting).to_owned()).or_insert_with(|| vec![value.clone()]);
+    for flag in FLAGS {
+        let value = flag.env.and_then(|name| environment.get(name));
+        if let Some(value) = value.filter(|value| !value.is_empty()) {
+            settings.entry(flag.name.to_owned()).or_insert_with(|| vec![value.clone()]);
         }
     }
 }
 
 /// Returns whether the values of the setting `name` accumulate.
 pub fn is_list(name: &str) -> bool {
-    LISTS.contains(&name)
+    find(name).is_some_and(|flag| flag.value_type.is_list())
 }
 
 /// Parses user-typed arguments into the form of `config`.
@@ -139,7 +73,7 @@ pub fn config_from_arguments(arguments: &str) -> Map<String, Json> {
 pub fn as_config(settings: &Settings) -> Map<String, Json> {
     let value = |(name, values): (&String, &Vec<String>)| {
         let value = match values.as_slice() {
-            [one] if !LISTS.contains(&name.as_str()) => match one.as_str() {
+            [one] if !is_list(name) => match one.as_str() {
                 "true" => Json::Bool(true),
                 "false" => Json::Bool(false),
                 text => text.into(),
@@ -170,14 +104,16 @@ pub fn changes(wanted: &Map<String, Json>, settings: &Settings) -> Map<String, J
 
 /// Normalizes values so that equivalent ones compare equal.
 fn canonical(name: &str, values: &[String]) -> Vec<String> {
-    let is_comma_separated = COMMA_SEPARATED.contains(&name);
+    let flag = find(name);
+    let is_comma_separated = flag.is_some_and(|flag| flag.value_type.is_comma_separated());
     let mut items: Vec<&str> = if is_comma_separated {
         values.iter().flat_map(|value| value.split(',')).map(str::trim).collect()
     } else {
         values.iter().map(String::as_str).collect()
     };
-    // A switch at its default equals an unset one. Only `tls-san-security` is on by default.
-    let default_value = if name == "tls-san-security" { "true" } else { "false" };
+    // A switch at its default equals an unset one.
+    let default_value =
+        if flag.is_some_and(|flag| flag.is_on_by_default) { "true" } else { "false" };
     items.retain(|item| !item.is_empty() && *item != default_value);
     if name == "write-kubeconfig-mode" {
         items = items.iter().map(|item| item.trim_start_matches('0')).collect();
@@ -262,5 +198,12 @@ mod tests {
         );
         let expected = json!({ "disable": ["traefik", "servicelb"], "flannel-iface": "eth1", "selinux": true });
         assert_eq!(config, map(expected));
+    }
+
+    #[test]
+    fn ports_are_read_from_the_environment() {
+        let mut settings = Settings::new();
+        add_environment(&mut settings, &[("K3S_SUPERVISOR_PORT".into(), "9345".into())].into());
+        assert_eq!(as_config(&settings), map(json!({ "supervisor-port": "9345" })));
     }
 }

@@ -200,3 +200,14 @@ fn the_list_of_k3s_flags_is_sorted_and_apart_from_ours() {
         schema::FLAGS.iter().filter(|flag| schema::K3S_ONLY.contains(&flag.name)).collect();
     assert!(doubled.is_empty(), "{doubled:?}");
 }
+
+#[test]
+fn every_k3s_setting_is_implemented_or_refused_by_name() {
+    use k3sup_rs_cluster::k3s::flags;
+
+    let is_ours = |name: &str| schema::FLAGS.iter().any(|flag| flag.name == name);
+    let is_missing = |name: &&str| !is_ours(name) && !schema::K3S_ONLY.contains(name);
+    let missing: Vec<_> = flags::setting_names().filter(is_missing).collect();
+    assert!(missing.is_empty(), "{missing:?}");
+    assert!(schema::K3S_ONLY.iter().all(|name| flags::find(name).is_some()));
+}
