@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 
 use super::condition::is_truthy;
 use super::environment::BASE;
-use super::error::TemplateError;
+use super::error::{RenderError, TemplateError};
 use super::evaluate::{
     evaluate_expression, evaluate_json, evaluate_single_expression, has_template, render_text,
 };
@@ -167,6 +167,15 @@ impl Engine {
         value: &Json,
         vars: &Vars,
     ) -> Result<(EvaluatedValue, Trust), TemplateError> {
+        Ok(self.evaluate_with_cause(value, vars)?)
+    }
+
+    /// Like [`Engine::evaluate_with_trust`], for a caller that acts on the cause of an error.
+    pub(crate) fn evaluate_with_cause(
+        &self,
+        value: &Json,
+        vars: &Vars,
+    ) -> Result<(EvaluatedValue, Trust), RenderError> {
         let scope = self.scope(vars);
         let value = evaluate_json(&scope, value)?;
         Ok((evaluated(&scope, &value)?, scope.state.trust()))
@@ -180,7 +189,7 @@ impl Engine {
         vars: &Vars,
     ) -> Result<EvaluatedValue, TemplateError> {
         let scope = self.scope(vars);
-        evaluated(&scope, &interpolate::evaluate(&scope, text)?)
+        Ok(evaluated(&scope, &interpolate::evaluate(&scope, text)?)?)
     }
 
     /// Returns whether `expression` is true, as in `when:`. It is normally written without braces.
@@ -206,7 +215,7 @@ impl Engine {
         let (overrides, text) = Overrides::from_header(text, Syntax::default())?;
         let syntax = overrides.config(self.env.syntax())?;
         let checked = guard_template(text, &syntax, true).map(drop);
-        checked.map_err(|error| TemplateError::from_jinja(&error, false))
+        checked.map_err(|error| RenderError::from_jinja(&error, false).into())
     }
 
     /// Checks the syntax of the condition `expression`, without evaluating it.
@@ -216,7 +225,7 @@ impl Engine {
         }
         let checked = guard_expression(expression)
             .and_then(|guarded| self.env.compile_expression(&guarded).map(drop));
-        checked.map_err(|error| TemplateError::from_jinja(&error, false))
+        checked.map_err(|error| RenderError::from_jinja(&error, false).into())
     }
 
     fn scope(&self, vars: &Vars) -> TemplateScope {
@@ -246,12 +255,12 @@ pub fn is_safe_name(name: &str) -> bool {
 }
 
 /// Converts `value` to JSON and records whether evaluating it read a secret.
-fn evaluated(scope: &TemplateScope, value: &Value) -> Result<EvaluatedValue, TemplateError> {
+fn evaluated(scope: &TemplateScope, value: &Value) -> Result<EvaluatedValue, RenderError> {
     let value = to_json(value).map_err(|error| scope.state.explain(&error))?;
     finish(scope, EvaluatedValue { value, secret: scope.state.is_secret() })
 }
 
 /// Returns `result`, unless a failure occurred that the template tried to suppress.
-fn finish<T>(scope: &TemplateScope, result: T) -> Result<T, TemplateError> {
-    scope.state.failure().map_or(Ok(result), Err)
+fn finish<T, E: From<RenderError>>(scope: &TemplateScope, result: T) -> Result<T, E> {
+    scope.state.failure().map_or(Ok(result), |failure| Err(failure.into()))
 }

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 
 use super::engine::OMIT;
 use super::environment::{LimitedOutput, PRINTED_VALUES};
-use super::error::{ErrorKind, TemplateError};
+use super::error::{Cause, ErrorKind, RenderError};
 use super::filters::{self, is_time};
 use super::guards::{guard_expression, guard_template};
 use super::header::{HEADER, Overrides, Syntax};
@@ -52,7 +52,7 @@ pub(super) fn has_template(text: &str) -> bool {
 }
 
 /// Evaluates the templates in `json`. An undefined part is an error.
-pub(super) fn evaluate_json(scope: &TemplateScope, json: &Json) -> Result<Value, TemplateError> {
+pub(super) fn evaluate_json(scope: &TemplateScope, json: &Json) -> Result<Value, RenderError> {
     match json {
         Json::String(text) if has_template(text) => evaluate_text(scope, text),
         Json::Array(items) => {
@@ -90,7 +90,7 @@ pub(super) fn evaluate_json(scope: &TemplateScope, json: &Json) -> Result<Value,
 }
 
 /// Evaluates a string of a playbook or inventory.
-fn evaluate_text(scope: &TemplateScope, text: &str) -> Result<Value, TemplateError> {
+fn evaluate_text(scope: &TemplateScope, text: &str) -> Result<Value, RenderError> {
     if text.starts_with(HEADER) {
         let (overrides, body) = Overrides::from_header(text, Syntax::default())?;
         let scope = overrides.apply(scope.clone())?;
@@ -113,7 +113,7 @@ fn evaluate_text(scope: &TemplateScope, text: &str) -> Result<Value, TemplateErr
 }
 
 /// Copies the result of a template into plain data, and counts it towards the render's total.
-fn plain_value(scope: &TemplateScope, value: &Value) -> Result<Value, TemplateError> {
+fn plain_value(scope: &TemplateScope, value: &Value) -> Result<Value, RenderError> {
     if is_time(value) {
         return Ok(value.clone());
     }
@@ -128,7 +128,7 @@ fn plain_value(scope: &TemplateScope, value: &Value) -> Result<Value, TemplateEr
 pub(super) fn evaluate_single_expression(
     scope: &TemplateScope,
     text: &str,
-) -> Option<Result<Value, TemplateError>> {
+) -> Option<Result<Value, RenderError>> {
     let text = text.strip_suffix('\n').unwrap_or(text);
     let inner = text.strip_prefix("{{")?.strip_suffix("}}")?;
     let inner = inner.strip_prefix('-').unwrap_or(inner);
@@ -143,15 +143,15 @@ pub(super) fn evaluate_single_expression(
 pub(super) fn evaluate_expression(
     scope: &TemplateScope,
     expression: &str,
-) -> Result<Value, TemplateError> {
+) -> Result<Value, RenderError> {
     let value = retry_with_rewrites(scope, expression, true, |scope, text| {
         evaluate_once(scope, text, Value::from_object(scope.clone()))
     })?;
     if value.kind() == ValueKind::Undefined {
         // Printing the value makes the engine report which part of the expression is undefined.
         render_text(scope, &format!("{{{{ {expression} }}}}"))?;
-        return Err(TemplateError::new(
-            ErrorKind::Undefined,
+        return Err(RenderError::undefined(
+            Some(expression),
             format!("`{expression}` is undefined"),
         ));
     }
@@ -164,7 +164,7 @@ pub(super) fn evaluate_or_undefined(
     scope: &TemplateScope,
     expression: &str,
     names: &Value,
-) -> Result<Value, TemplateError> {
+) -> Result<Value, RenderError> {
     let result = retry_with_rewrites(scope, expression, true, |scope, text| {
         evaluate_once(scope, text, scope.with_names(names))
     });
@@ -184,8 +184,8 @@ fn retry_with_rewrites<T>(
     scope: &TemplateScope,
     text: &str,
     is_expression: bool,
-    operation: impl Fn(&TemplateScope, &str) -> Result<T, TemplateError>,
-) -> Result<T, TemplateError> {
+    operation: impl Fn(&TemplateScope, &str) -> Result<T, RenderError>,
+) -> Result<T, RenderError> {
     let mut scope = Cow::Borrowed(scope);
     let mut undefined_error = None;
     let mut rewritten: Option<(NeededRewrites, String)> = None;
@@ -198,19 +198,19 @@ fn retry_with_rewrites<T>(
             scope.to_mut().env = Arc::new(env);
             continue;
         }
-        let mentions = |phrase: &str| error.message.contains(phrase);
         let previous_rewrites = rewritten.map(|(rewrites, _)| rewrites);
         let mut rewrites = previous_rewrites.unwrap_or_default();
-        rewrites.mutation |= mentions(super::methods::IMMUTABLE_ERROR_MARKER);
+        rewrites.mutation |= matches!(error.cause, Some(Cause::Mutation));
         let is_undefined = error.kind == ErrorKind::Undefined;
         rewrites.passed_undefined |= is_undefined && previous_rewrites.is_some();
         if previous_rewrites == Some(rewrites)
             || (!is_undefined && rewrites == NeededRewrites::default())
         {
             // A propagated undefined value has lost its name, so prefer the earlier error.
-            return Err(undefined_error
-                .filter(|_| is_undefined && !mentions("`"))
-                .unwrap_or(error));
+            let is_unnamed = error
+                .undefined_value()
+                .is_some_and(|value| value.names.is_empty() && value.variable.is_none());
+            return Err(undefined_error.filter(|_| is_undefined && is_unnamed).unwrap_or(error));
         }
         let new_text =
             rewrite_lenient(text, is_expression, rewrites, scope.env.syntax()).or_else(|| {
@@ -237,7 +237,7 @@ fn evaluate_once(
     scope: &TemplateScope,
     expression: &str,
     context: Value,
-) -> Result<Value, TemplateError> {
+) -> Result<Value, RenderError> {
     let expression = &*normalize_newlines(expression);
     let explain = |error: &Error| scope.state.explain(error);
     let guarded = guard_expression(expression).map_err(|error| explain(&error))?;
@@ -248,13 +248,13 @@ fn evaluate_once(
     scope.state.failure().map_or(Ok(value), Err)
 }
 
-pub(super) fn render_text(scope: &TemplateScope, text: &str) -> Result<String, TemplateError> {
+pub(super) fn render_text(scope: &TemplateScope, text: &str) -> Result<String, RenderError> {
     retry_with_rewrites(scope, text, false, render_once)
 }
 
 /// Renders `text` to a value. If the output is a single value, it keeps its type:
 /// `{% if a %}{{ list }}{% endif %}`.
-fn render_value(scope: &TemplateScope, text: &str) -> Result<Value, TemplateError> {
+fn render_value(scope: &TemplateScope, text: &str) -> Result<Value, RenderError> {
     let outer = PRINTED_VALUES.take();
     let rendered = render_once(scope, strip_final_newline(text));
     let printed = PRINTED_VALUES.replace(outer);
@@ -283,7 +283,7 @@ pub fn restore_trailing_newlines(text: &str, mut rendered: String) -> String {
     rendered
 }
 
-fn render_once(scope: &TemplateScope, text: &str) -> Result<String, TemplateError> {
+fn render_once(scope: &TemplateScope, text: &str) -> Result<String, RenderError> {
     let text = &*normalize_newlines(text);
     let explain = |error: &Error| scope.state.explain(error);
     let syntax = scope.env.syntax();
@@ -296,10 +296,10 @@ fn render_once(scope: &TemplateScope, text: &str) -> Result<String, TemplateErro
     if let Err(error) = result {
         if output.is_full() {
             let message = format!("the output is longer than {OUTPUT_BYTES_MAX} bytes");
-            return Err(TemplateError::new(ErrorKind::Other, message));
+            return Err(RenderError::new(ErrorKind::Other, message));
         }
         return Err(explain(&error));
     }
     String::from_utf8(output.0)
-        .map_err(|_| TemplateError::new(ErrorKind::Other, "the output is not UTF-8"))
+        .map_err(|_| RenderError::new(ErrorKind::Other, "the output is not UTF-8"))
 }

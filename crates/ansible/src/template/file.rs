@@ -8,7 +8,7 @@ use std::sync::Arc;
 use minijinja::Environment;
 
 use super::engine::rewrite_for_include;
-use super::error::TemplateError;
+use super::error::RenderError;
 use super::evaluate::{normalize_newlines, strip_final_newline};
 use super::filters::dirname;
 use super::header::{Overrides, Syntax};
@@ -32,7 +32,7 @@ pub(super) fn render(
     scope: TemplateScope,
     file: TemplateFile<'_>,
     syntax: Syntax,
-) -> Result<String, TemplateError> {
+) -> Result<String, RenderError> {
     let (overrides, body) = Overrides::from_header(file.text, syntax)?;
     let mut scope = overrides.apply(scope)?;
     let template_vars = [("template_path", file.name), ("template_fullpath", file.path)];

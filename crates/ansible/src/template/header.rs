@@ -6,7 +6,7 @@ use std::sync::Arc;
 use minijinja::Environment;
 use minijinja::syntax::SyntaxConfig;
 
-use super::error::{ErrorKind, TemplateError};
+use super::error::{ErrorKind, RenderError, TemplateError};
 use super::evaluate::{render_text, restore_trailing_newlines, strip_final_newline};
 use super::scope::TemplateScope;
 
@@ -120,11 +120,7 @@ impl Overrides {
     }
 
     /// Renders `body` in a scope from [`Self::apply`], with Ansible's handling of final newlines.
-    pub(super) fn render(
-        &self,
-        scope: &TemplateScope,
-        body: &str,
-    ) -> Result<String, TemplateError> {
+    pub(super) fn render(&self, scope: &TemplateScope, body: &str) -> Result<String, RenderError> {
         let source = if self.keep_trailing_newline { body } else { strip_final_newline(body) };
         Ok(self.convert_newlines(restore_trailing_newlines(body, render_text(scope, source)?)))
     }
@@ -167,6 +163,6 @@ impl Overrides {
             .trim_blocks(self.syntax.trim_blocks.unwrap_or_else(|| defaults.trim_blocks()))
             .lstrip_blocks(self.syntax.lstrip_blocks.unwrap_or_else(|| defaults.lstrip_blocks()))
             .build();
-        built.map_err(|error| TemplateError::from_jinja(&error, false))
+        built.map_err(|error| RenderError::from_jinja(&error, false).into())
     }
 }

@@ -9,7 +9,7 @@ use minijinja::machinery::Token;
 use minijinja::value::{Value, ValueKind};
 use serde_json::Value as Json;
 
-use super::error::{ErrorKind, TemplateError};
+use super::error::{ErrorKind, RenderError};
 use super::evaluate::{evaluate_expression, render_text};
 use super::json::to_json;
 use super::scope::TemplateScope;
@@ -22,7 +22,7 @@ use super::vars::Var;
 const MARKER: char = '\u{f8ff}';
 
 /// Evaluates the expression that the template `text` produces.
-pub(super) fn evaluate(scope: &TemplateScope, text: &str) -> Result<Value, TemplateError> {
+pub(super) fn evaluate(scope: &TemplateScope, text: &str) -> Result<Value, RenderError> {
     let mut expression = ExpressionBuilder { scope: scope.clone(), source: String::new() };
     if let Some((skeleton, operands)) = extract_operands(scope, text) {
         // `{% if %}` only selects among text that the author wrote, whatever its condition reads.
@@ -76,7 +76,7 @@ struct ExpressionBuilder {
 
 impl ExpressionBuilder {
     /// Appends `value`, the result of the template `origin`.
-    fn push(&mut self, value: &Value, trust: Trust, origin: &str) -> Result<(), TemplateError> {
+    fn push(&mut self, value: &Value, trust: Trust, origin: &str) -> Result<(), RenderError> {
         let text = if value.is_none() { String::new() } else { value.to_string() };
         if trust == Trust::Trusted {
             self.source.push_str(&text);
@@ -102,13 +102,13 @@ impl ExpressionBuilder {
     }
 }
 
-fn untrusted_text_error(origin: &str) -> TemplateError {
+fn untrusted_text_error(origin: &str) -> RenderError {
     let message = format!(
         "`{origin}` produces untrusted text, such as a host's output, which is never \
              evaluated as an expression; use the variable without braces, as in `result.stdout \
              | int > 5`"
     );
-    TemplateError::new(ErrorKind::Other, message)
+    RenderError::new(ErrorKind::Other, message)
 }
 
 /// Returns whether `source` ends inside a string literal.

@@ -3,6 +3,7 @@
 use minijinja::value::{Kwargs, Rest, Value, ValueKind, from_args};
 use minijinja::{Error, ErrorKind, State};
 
+use super::error::RenderError;
 use super::filters::{
     FilterArgs, center, defined, invalid, items_of, join_texts, pairs_of, replace, split,
     split_lines, string_of, text_of, tuple,
@@ -11,10 +12,6 @@ use super::limits;
 use super::mutation_rewrite::MUTATING_METHODS;
 use super::operators::{SLICE, slice};
 use super::printf::str_format;
-
-/// The part of an error message by which the engine recognizes an attempt to mutate a value.
-/// `MiniJinja` has no error kind for it.
-pub(super) const IMMUTABLE_ERROR_MARKER: &str = "cannot be mutated here";
 
 /// Calls `method` on one of the engine's built-in values.
 pub(super) fn call(
@@ -202,7 +199,8 @@ fn call_mapping_method(value: &Value, method: &str, args: &[Value]) -> Result<Va
     match method {
         "copy" => Ok(Value::from_pairs(pairs_of(value)?)),
         _ if MUTATING_METHODS.contains(&method) => {
-            Err(invalid(format!("a mapping {IMMUTABLE_ERROR_MARKER}; use `| combine(…)`")))
+            let message = "a mapping cannot be mutated here; use `| combine(…)`".to_owned();
+            Err(RenderError::mutation(message).into_jinja())
         }
         "has_key" => {
             let (key,): (&Value,) = from_args(args)?;
@@ -226,9 +224,12 @@ fn call_list_method(value: &Value, method: &str, args: &[Value]) -> Result<Value
             Ok(Value::from(items_of(value)?.iter().filter(|element| *element == item).count()))
         }
         "copy" => items_of(value).map(Value::from),
-        _ if MUTATING_METHODS.contains(&method) => Err(invalid(format!(
-            "a list {IMMUTABLE_ERROR_MARKER} with `.{method}()`; use `+ […]` or a filter"
-        ))),
+        _ if MUTATING_METHODS.contains(&method) => {
+            let message = format!(
+                "a list cannot be mutated here with `.{method}()`; use `+ […]` or a filter"
+            );
+            Err(RenderError::mutation(message).into_jinja())
+        }
         _ => Err(Error::from(ErrorKind::UnknownMethod)),
     }
 }

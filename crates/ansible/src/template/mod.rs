@@ -46,6 +46,7 @@ mod version;
 
 pub use encoding::Encoding;
 pub use engine::{Engine, EvaluatedValue, OMIT, RenderedText, is_safe_name};
+pub(crate) use error::UndefinedValue;
 pub use error::{ErrorKind, TemplateError};
 pub use evaluate::{restore_trailing_newlines, strip_final_newline};
 pub use file::TemplateFile;

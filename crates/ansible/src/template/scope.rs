@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::Value as Json;
 
 use super::engine::OMIT;
-use super::error::{ErrorKind, TemplateError};
+use super::error::{ErrorKind, RenderError};
 use super::evaluate::{evaluate_json, is_template};
 use super::json::from_json;
 use super::lookup_context::LookupContext;
@@ -39,8 +39,8 @@ pub(super) struct RenderState {
     bytes: AtomicUsize,
     rendered: Mutex<HashMap<HostVarKey, Value>>,
     active: Mutex<Vec<HostVarKey>>,
-    failure: Mutex<Option<TemplateError>>,
-    undefined_cause: Mutex<Option<String>>,
+    failure: Mutex<Option<RenderError>>,
+    undefined_cause: Mutex<Option<RenderError>>,
 }
 
 thread_local! {
@@ -85,7 +85,7 @@ impl RenderState {
     }
 
     /// Records why a value is undefined, for the error that its use causes.
-    pub(super) fn add_undefined_cause(&self, cause: String) {
+    pub(super) fn add_undefined_cause(&self, cause: RenderError) {
         self.undefined_cause.lock().get_or_insert(cause);
     }
 
@@ -116,27 +116,24 @@ impl RenderState {
 
     /// Converts `error`, preferring a recorded failure and adding the reason that a variable was
     /// undefined.
-    pub(super) fn explain(&self, error: &Error) -> TemplateError {
+    pub(super) fn explain(&self, error: &Error) -> RenderError {
         if let Some(failure) = self.failure.lock().clone() {
             return failure;
         }
-        let mut explained = TemplateError::from_jinja(error, self.is_secret());
-        // Filters report an undefined input in their own message.
-        if (explained.kind == ErrorKind::Undefined || explained.message.contains("undefined"))
-            && let Some(cause) = self.undefined_cause.lock().as_ref()
-        {
-            explained.message = format!("{} ({cause})", explained.message);
+        let mut explained = RenderError::from_jinja(error, self.is_secret());
+        if let Some(cause) = self.undefined_cause.lock().as_ref() {
+            explained.add_origin(cause);
         }
         explained
     }
 
     /// Returns the recorded failure, which templates cannot suppress.
-    pub(super) fn failure(&self) -> Option<TemplateError> {
+    pub(super) fn failure(&self) -> Option<RenderError> {
         self.failure.lock().clone()
     }
 
     /// Records the first failure and returns a value that propagates it through the engine.
-    pub(super) fn fail(&self, error: TemplateError) -> Value {
+    pub(super) fn fail(&self, error: RenderError) -> Value {
         let value =
             Value::from(Error::new(minijinja::ErrorKind::InvalidOperation, error.message.clone()));
         self.failure.lock().get_or_insert(error);
@@ -172,8 +169,8 @@ impl TemplateScope {
     /// Runs `operation` with separate render state, to determine the trust of its result alone.
     pub(super) fn with_trust_tracking<T>(
         &self,
-        operation: impl FnOnce(&Self) -> Result<T, TemplateError>,
-    ) -> Result<(T, Trust), TemplateError> {
+        operation: impl FnOnce(&Self) -> Result<T, RenderError>,
+    ) -> Result<(T, Trust), RenderError> {
         let scope = Self { state: Arc::default(), ..self.clone() };
         let result = operation(&scope);
         if scope.state.is_secret() {
@@ -201,14 +198,14 @@ impl TemplateScope {
     }
 
     /// Decrypts an `ansible-vault` value and marks the result as secret.
-    pub(super) fn open_vault(&self, encrypted: &str) -> Result<String, TemplateError> {
+    pub(super) fn open_vault(&self, encrypted: &str) -> Result<String, RenderError> {
         self.state.mark_secret();
         let decrypted = match self.vars.outside() {
             Some(context) => context.open_vault(encrypted),
             None => Err(k3sup_rs_core::vault::VaultError::NoPassword.to_string()),
         };
         let decrypt_error = |reason| {
-            TemplateError::new(ErrorKind::Other, format!("cannot decrypt a value: {reason}"))
+            RenderError::new(ErrorKind::Other, format!("cannot decrypt a value: {reason}"))
         };
         decrypted.map(|secret| secret.expose().to_owned()).map_err(decrypt_error)
     }
@@ -232,7 +229,7 @@ impl TemplateScope {
                 _,
             ) => Some(from_json(json)),
             (Some(Var::Secret(secret)), _) => Some(Value::from(secret.expose())),
-            (Some(Var::Unknown), _) => Some(self.state.fail(TemplateError::new(
+            (Some(Var::Unknown), _) => Some(self.state.fail(RenderError::new(
                 ErrorKind::NotYetKnown,
                 format!("`{name}` is not known yet"),
             ))),
@@ -265,18 +262,15 @@ impl TemplateScope {
                 Some(value)
             }
             Err(error) if error.kind == ErrorKind::Undefined => {
-                let message = format!("in variable `{name}`: {error}");
-                self.state.add_undefined_cause(message.clone());
+                let error = error.in_variable(name);
+                self.state.add_undefined_cause(error.clone());
                 match json {
                     Json::Array(items) => Some(self.render_by_item(name, items)),
-                    _ => self.render_by_key(name, json, &TemplateError { message, ..error }),
+                    _ => self.render_by_key(name, json, &error),
                 }
             }
             Err(error) if self.state.failure().is_some() => Some(self.state.fail(error)),
-            Err(error) => Some(self.state.fail(TemplateError {
-                message: format!("in variable `{name}`: {error}"),
-                ..error
-            })),
+            Err(error) => Some(self.state.fail(error.in_variable(name))),
         }
     }
 
@@ -290,7 +284,7 @@ impl TemplateScope {
 
     /// Returns the mapping `name` for rendering key by key, because `error` prevents rendering it
     /// as a whole.
-    fn render_by_key(&self, name: &str, json: &Json, error: &TemplateError) -> Option<Value> {
+    fn render_by_key(&self, name: &str, json: &Json, error: &RenderError) -> Option<Value> {
         let map = json
             .as_object()
             .filter(|map| !map.contains_key(k3sup_rs_core::yaml::VAULT_KEY))?
@@ -307,20 +301,20 @@ impl TemplateScope {
         }))
     }
 
-    fn enter(&self, key: &HostVarKey) -> Option<TemplateError> {
+    fn enter(&self, key: &HostVarKey) -> Option<RenderError> {
         let mut active = self.state.active.lock();
         if let Some(start) = active.iter().position(|other| other == key) {
             let mut names: Vec<_> =
                 active.iter().skip(start).map(|(_, name)| name.as_str()).collect();
             names.push(&key.1);
             let cycle = names.join(" → ");
-            return Some(TemplateError::new(
+            return Some(RenderError::new(
                 ErrorKind::Other,
                 format!("variable `{}` refers to itself: {cycle}", key.1),
             ));
         }
         if active.len() >= NESTING_MAX {
-            return Some(TemplateError::new(
+            return Some(RenderError::new(
                 ErrorKind::Other,
                 format!("variable `{}` is nested more than {NESTING_MAX} variables deep", key.1),
             ));
@@ -336,7 +330,7 @@ struct LazyMapping {
     name: String,
     map: serde_json::Map<String, Json>,
     /// The error from rendering the whole mapping.
-    error: TemplateError,
+    error: RenderError,
     env: Arc<Environment<'static>>,
     vars: Vars,
     /// A weak reference, because the render state caches values.

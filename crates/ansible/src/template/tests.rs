@@ -297,3 +297,26 @@ proptest! {
         prop_assert_eq!(value, json!(text));
     }
 }
+
+#[test]
+fn errors_carry_the_undefined_name() {
+    for (text, name, variable) in [
+        ("{{ nowhere }}", Some("nowhere"), None),
+        ("{{ nowhere + 1 }}", Some("nowhere"), None),
+        ("a{{ result.out | upper }}", Some("result.out"), None),
+        ("{{ hole }}", Some("nowhere"), Some("hole")),
+        ("{{ lookup('vars', 'nowhere') }}", Some("nowhere"), None),
+        ("{{ token }}{{ nowhere }}", None, None),
+    ] {
+        let error = Engine::new().evaluate_with_cause(&json!(text), &vars()).unwrap_err();
+        let undefined = error.undefined_value().expect(text);
+        assert_eq!(undefined.names.last().map(String::as_str), name, "{text}");
+        assert_eq!(undefined.variable.as_ref().map(|(name, _)| name.as_str()), variable, "{text}");
+    }
+}
+
+#[test]
+fn a_list_can_be_changed_after_a_secret_was_read() {
+    let text = "{% set items = [] %}{% set _ = items.append(token) %}{{ items }}";
+    assert_eq!(evaluate(text), Ok(json!(["hunter2"])));
+}

@@ -12,7 +12,7 @@ use super::node_settings::{CONFIG, DATASTORE_SETTING, merge};
 use super::normalize::{Normalizer, Problems};
 use super::references::{is_known_later, references};
 use super::syntax::Syntax;
-use crate::template::{Engine, ErrorKind, Trust, Var, Vars};
+use crate::template::{Engine, ErrorKind, Trust, UndefinedValue, Var, Vars};
 
 /// The variables that are merged into `config`, from the lowest precedence to the highest.
 const SETTINGS: [&str; 5] =
@@ -241,23 +241,27 @@ impl HostChecker<'_> {
             }
             return;
         }
-        let Err(error) = self.engine.evaluate(input.value, self.vars) else { return };
+        let Err(error) = self.engine.evaluate_with_cause(input.value, self.vars) else { return };
         let finding = |reason: &str| input.mark.finding(format!("`{}`: {reason}", input.path));
         if error.kind == ErrorKind::Syntax {
             problems.invalid.push(finding(&error.message));
         }
-        if error.kind != ErrorKind::Undefined && !error.message.contains("undefined") {
-            return;
-        }
+        let Some(undefined) = error.undefined_value() else { return };
+        let is_named = !undefined.names.is_empty();
         let names = references(input.value, self.vars);
         let (later, missing): (Vec<&str>, Vec<&str>) = names
             .iter()
             .map(String::as_str)
             .filter(|name| self.vars.get(name).is_none())
             .partition(|name| is_known_later(name));
-        let is_blamed = |name: &&str| error.message.contains(&format!("`{name}"));
+        let is_blamed = |name: &&str| {
+            undefined
+                .names
+                .iter()
+                .any(|path| path.split(['.', '[', '(', '|', ' ']).next() == Some(*name))
+        };
         let culprit = match missing.as_slice() {
-            [only] if later.is_empty() && !error.message.contains('`') => Some(*only),
+            [only] if later.is_empty() && !is_named => Some(*only),
             _ => missing.iter().copied().find(is_blamed),
         };
         if let Some(name) = culprit {
@@ -271,10 +275,9 @@ impl HostChecker<'_> {
             let candidates =
                 later.iter().chain(&missing).copied().filter(|name| *name != "hostvars");
             let candidates = alternatives(candidates);
-            let is_named = error.message.contains('`') || candidates.is_empty();
-            let reason = match self.nested_cause(&error.message) {
+            let reason = match self.nested_cause(undefined) {
                 Some(cause) => cause,
-                None if is_named => error.message,
+                None if is_named || candidates.is_empty() => error.message,
                 None => format!("{candidates} is undefined"),
             };
             let host = self.vars.host().unwrap_or_default();
@@ -287,13 +290,13 @@ impl HostChecker<'_> {
         }
     }
 
-    /// Returns the cause in the engine's `message`, if it lies in the template of another variable.
-    fn nested_cause(&self, message: &str) -> Option<String> {
-        let (_, nested) = message.rsplit_once("in variable `")?;
-        let (name, cause) = nested.trim_end_matches(')').split_once("`: ")?;
+    /// Returns the cause of an undefined value, if it lies in the template of another variable.
+    fn nested_cause(&self, undefined: &UndefinedValue) -> Option<String> {
+        let (name, cause) = undefined.variable.as_ref()?;
+        // The engine abbreviates a computed key, as in `ansible_facts[interface]`.
+        let is_abbreviated = undefined.names.last().is_some_and(|path| path.contains("..."));
         Some(match self.vars.get(name) {
-            // The engine abbreviates a computed key, as in `ansible_facts[interface]`.
-            Some(Var::Template(Json::String(template))) if cause.contains("...") => {
+            Some(Var::Template(Json::String(template))) if is_abbreviated => {
                 format!("`{name}` cannot be evaluated: `{}` is undefined", template.trim())
             }
             _ => format!("`{name}` cannot be evaluated: {cause}"),

@@ -151,6 +151,7 @@ fn invalid_values_are_refused_at_their_position() {
             "config: {node-ip: '{{ ansible_eth1.a }}', v: '{{ x }}'}",
             "7:50: `config.v`: `x` is undefined",
         ),
+        ("api_endpoint: '{{ api | default(1) }}{{ api_name }}'", "`api_name` is undefined"),
     ];
     for (variables, expected) in cases {
         let errors = error_report(&k3s(variables));

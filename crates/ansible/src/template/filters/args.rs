@@ -5,6 +5,7 @@ use minijinja::{Error, ErrorKind};
 
 use super::invalid;
 use crate::template::encoding::Encoding;
+use crate::template::error::RenderError;
 
 /// The arguments of a filter, other than its input.
 pub(in crate::template) struct FilterArgs {
@@ -36,7 +37,7 @@ impl FilterArgs {
         match self.next_or_undefined(name)? {
             Some(value) if value.is_undefined() => {
                 let message = format!("the argument `{name}` is undefined");
-                Err(Error::new(ErrorKind::UndefinedError, message))
+                Err(RenderError::undefined(Some(name), message).into_jinja())
             }
             value => Ok(value),
         }

@@ -42,7 +42,7 @@ pub(super) use text::{center, replace, split, split_lines, to_string, type_name}
 pub(super) use time::{compare_times, is_time, time_arithmetic, time_as_text};
 pub(super) use urls::UrlParts;
 
-use super::error::TemplateError;
+use super::error::{Cause, RenderError};
 use super::evaluate::evaluate_or_undefined;
 use super::json::{from_json, to_json};
 use super::lenient::{ATTEMPT, TO_MUTABLE};
@@ -90,6 +90,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let hint = args.text("hint")?;
         args.finish()?;
         Ok::<_, Error>(undefined_because(
+            None,
             hint.unwrap_or_else(|| "it must be overridden".to_owned()),
         ))
     });
@@ -100,16 +101,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
 /// template's access to the control node.
 pub(super) fn with_missing_plugin(
     scope: &TemplateScope,
-    error: &TemplateError,
+    error: &RenderError,
 ) -> Option<Environment<'static>> {
-    let name = |start: &str| {
-        let (_, rest) = error.message.split_once(start)?;
-        rest.strip_suffix(" is unknown").map(str::to_owned)
-    };
-    let (kind, name) = match name("unknown filter: filter ") {
-        Some(name) => (PluginKind::Filter, name),
-        None => (PluginKind::Test, name("unknown test: test ")?),
-    };
+    let Some(Cause::UnknownPlugin(kind, name)) = error.cause.clone() else { return None };
     let context = Arc::clone(scope.vars.outside()?);
     if !context.has_plugin(kind, &name) {
         return None;
@@ -193,9 +187,10 @@ pub(super) fn defined(value: &Value) -> Result<&Value, Error> {
     Ok(value)
 }
 
-/// Returns an undefined value, and records `cause` for the error that its use leads to.
-pub(super) fn undefined_because(cause: String) -> Value {
-    with_current_state(|state| state.add_undefined_cause(cause));
+/// Returns an undefined value, and records its `name` and the `reason` for the error that its use
+/// leads to.
+pub(super) fn undefined_because(name: Option<&str>, reason: String) -> Value {
+    with_current_state(|state| state.add_undefined_cause(RenderError::undefined(name, reason)));
     Value::UNDEFINED
 }
 
@@ -245,6 +240,7 @@ pub(super) fn attribute_of(value: &Value, path: &str) -> Value {
 /// Like [`attribute_of`], but a missing attribute is an error.
 fn required_attribute(value: &Value, path: &str) -> Result<Value, Error> {
     Some(attribute_of(value, path)).filter(|found| !found.is_undefined()).ok_or_else(|| {
-        Error::new(ErrorKind::UndefinedError, format!("an item has no attribute `{path}`"))
+        RenderError::undefined(Some(path), format!("an item has no attribute `{path}`"))
+            .into_jinja()
     })
 }

@@ -23,9 +23,10 @@ pub(super) fn env(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
         };
         Ok(match (context.environment(name), call.options.raw("default")) {
             (Some(text), _) => Value::from(text),
-            (None, Some(default)) if default.is_undefined() => {
-                undefined_because(format!("the environment variable `{name}` is not set"))
-            }
+            (None, Some(default)) if default.is_undefined() => undefined_because(
+                Some(name),
+                format!("the environment variable `{name}` is not set"),
+            ),
             (None, default) => default.cloned().unwrap_or_else(|| Value::from("")),
         })
     };
@@ -55,8 +56,9 @@ pub(super) fn vars(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
     let value = |term: &Value| {
         let name = string_of(term)?;
         let value = call.scope.look_up(name).or_else(|| default.cloned());
-        Ok(value
-            .unwrap_or_else(|| undefined_because(format!("the variable `{name}` is not defined"))))
+        Ok(value.unwrap_or_else(|| {
+            undefined_because(Some(name), format!("the variable `{name}` is not defined"))
+        }))
     };
     call.terms.iter().map(value).collect()
 }

@@ -10,7 +10,7 @@ use minijinja::value::Value;
 
 use super::{LookupCall, invalid, items_of, lookup_context};
 use crate::template::encoding::Encoding;
-use crate::template::error::TemplateError;
+use crate::template::error::RenderError;
 use crate::template::file::{TemplateFile, render};
 use crate::template::filters::{dirname, expand_home, join, normalize, text_of};
 use crate::template::header::Syntax;
@@ -146,8 +146,8 @@ pub(super) fn template(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
         let mut scope = call.scope.clone();
         scope.vars.push(template_vars.clone());
         let text = render(scope, file, syntax.clone());
-        let located = |error: TemplateError| {
-            TemplateError { message: format!("{name}: {}", error.message), ..error }.into_jinja()
+        let located = |error: RenderError| {
+            RenderError { message: format!("{name}: {}", error.message), ..error }.into_jinja()
         };
         results.push(Value::from(text.map_err(located)?));
     }

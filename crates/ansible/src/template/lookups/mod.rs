@@ -18,7 +18,7 @@ use options::LookupOptions;
 use serde_json::{Map, Value as Json};
 
 use super::engine::OMIT;
-use super::error::{ErrorKind, TemplateError};
+use super::error::{ErrorKind, RenderError};
 use super::evaluate::{evaluate_json, render_text};
 use super::filters::{FilterArgs, defined, invalid, is_list, items_of, join_texts, text_of};
 use super::json::{from_json, mapping, to_json};
@@ -175,7 +175,7 @@ fn call_lookup(
 fn render_literal_term(scope: &TemplateScope, term: Value) -> Result<Value, Error> {
     match defined(&term)?.as_str() {
         Some(text) if text.contains("{{") && TemplateScope::is_literal_in_source(text) => {
-            let rendered = render_text(scope, text).map_err(TemplateError::into_jinja)?;
+            let rendered = render_text(scope, text).map_err(RenderError::into_jinja)?;
             Ok(Value::from(rendered))
         }
         _ => Ok(term),
@@ -246,7 +246,7 @@ pub(super) fn loop_items(
     name: &str,
     terms: &Json,
     module: &str,
-) -> Result<Vec<Json>, TemplateError> {
+) -> Result<Vec<Json>, RenderError> {
     let terms = if name.ends_with("first_found") {
         evaluate_candidates(scope, terms, true)?
     } else {
@@ -271,7 +271,7 @@ fn evaluate_candidates(
     scope: &TemplateScope,
     terms: &Json,
     is_whole: bool,
-) -> Result<Value, TemplateError> {
+) -> Result<Value, RenderError> {
     let part = |part| evaluate_candidates(scope, part, false);
     match (terms, terms.as_object().filter(|map| map.contains_key("files"))) {
         (Json::Array(items), _) => items.iter().map(part).collect(),

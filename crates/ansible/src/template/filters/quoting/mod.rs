@@ -14,7 +14,7 @@ mod yaml;
 use minijinja::value::{Value, ValueKind};
 use minijinja::{Environment, Error};
 
-use super::super::error::{ErrorKind, TemplateError};
+use super::super::error::{ErrorKind, RenderError};
 use super::super::json::to_json;
 use super::super::scope::current_scope;
 use super::{FilterArgs, add_filter, invalid, items_of, text_of};
@@ -77,7 +77,7 @@ fn quote(value: &Value, args: &mut FilterArgs, format: fn(&str) -> Quoted) -> Re
 /// Fails the template with `message`, which must not contain a value. Unlike the message of an
 /// ordinary error, it is shown even if the template has read a secret.
 fn refuse(message: String) -> Result<Value, Error> {
-    current_scope()?.state.fail(TemplateError::new(ErrorKind::Other, message.clone()));
+    current_scope()?.state.fail(RenderError::new(ErrorKind::Other, message.clone()));
     Err(invalid(message))
 }
 
