@@ -4,33 +4,58 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::ignore_not_found;
 
-/// Unlike device numbers, this table also shows bind mounts of the same file system.
+/// Unlike device numbers, this table also shows bind mounts of the same file system. Only Linux
+/// has it.
 const MOUNT_TABLE: &str = "/proc/self/mounts";
 
 /// Removes a directory and its contents if it exists. The targets of symbolic links stay.
 ///
 /// # Errors
-/// Fails, and removes nothing, if something is mounted on `path` or below it, or if the mount
-/// table cannot be read.
+/// Fails, and removes nothing, if something is mounted on `path` or below it, or if that cannot
+/// be determined.
 pub fn remove_dir_all(path: &Path) -> io::Result<()> {
-    ignore_not_found(remove_unless_mounted(path, Path::new(MOUNT_TABLE)))
+    let table = cfg!(target_os = "linux").then_some(Path::new(MOUNT_TABLE));
+    ignore_not_found(remove_unless_mounted(path, table))
 }
 
-fn remove_unless_mounted(path: &Path, table: &Path) -> io::Result<()> {
+fn remove_unless_mounted(path: &Path, table: Option<&Path>) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() {
         // The paths in the table contain no links.
         let resolved = fs::canonicalize(path)?;
-        if let Some(point) = mount_points(table)?.iter().find(|it| it.starts_with(&resolved)) {
+        let point = match table {
+            Some(table) => mount_points(table)?.into_iter().find(|it| it.starts_with(&resolved)),
+            None => mount_point_by_device(&resolved)?,
+        };
+        if let Some(point) = point {
             let message = format!("{} is a mount point; unmount it first", point.display());
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
         }
     }
     fs::remove_dir_all(path)
+}
+
+/// Returns a directory at or below `root` that is on another device than the parent of `root`.
+fn mount_point_by_device(root: &Path) -> io::Result<Option<PathBuf>> {
+    let device = fs::metadata(root.join(".."))?.dev();
+    let mut pending = vec![root.to_owned()];
+    while let Some(directory) = pending.pop() {
+        if fs::symlink_metadata(&directory)?.dev() != device {
+            return Ok(Some(directory));
+        }
+        for entry in fs::read_dir(&directory)? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                pending.push(entry.path());
+            }
+        }
+    }
+    Ok(None)
 }
 
 fn mount_points(table: &Path) -> io::Result<Vec<PathBuf>> {
@@ -67,7 +92,7 @@ mod tests {
         fs::create_dir_all(&volume).unwrap();
         fs::create_dir(home.join("data/a")).unwrap();
         std::os::unix::fs::symlink("data", home.join("link")).unwrap();
-        let remove = |path: &str| remove_unless_mounted(&home.join(path), &table);
+        let remove = |path: &str| remove_unless_mounted(&home.join(path), Some(&table));
 
         assert_eq!(remove("data").unwrap_err().kind(), io::ErrorKind::Other);
         fs::write(&table, "").unwrap();
@@ -81,5 +106,16 @@ mod tests {
         remove("link/a").unwrap();
         remove("link").unwrap();
         assert!(volume.exists() && !home.join("data/a").exists() && !home.join("link").exists());
+    }
+
+    #[test]
+    fn a_system_without_a_mount_table_compares_devices() {
+        let home = tempfile::tempdir().unwrap();
+        let tree = home.path().join("tree");
+        fs::create_dir_all(tree.join("a/b")).unwrap();
+        std::os::unix::fs::symlink(home.path(), tree.join("a/link")).unwrap();
+        remove_unless_mounted(&tree, None).unwrap();
+        assert!(home.path().exists() && !tree.exists());
+        assert_eq!(mount_point_by_device(Path::new("/dev")).unwrap(), Some("/dev".into()));
     }
 }
