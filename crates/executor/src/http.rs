@@ -35,6 +35,10 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// The maximum length of a server's greeting to read, in bytes.
 const GREETING_BYTES_MAX: usize = 64 * 1024;
 
+/// The size up to which a body that is saved to a file is also returned, in bytes. It keeps large
+/// downloads from being copied to the control node.
+const SAVED_BODY_BYTES_MAX: u64 = 1024 * 1024;
+
 /// Sends `request`. If no response arrives, the result has status -1 instead of being an error.
 pub(crate) async fn send(request: &HttpRequest) -> HostResult<HostHttpResponse> {
     let started_at = Instant::now();
@@ -310,6 +314,7 @@ async fn download(
         Some((algorithm, hash)) => Some((Digester::for_algorithm(algorithm)?, hash)),
         None => None,
     };
+    let mut body = Vec::new();
     while let Some(chunk) = response
         .chunk()
         .await
@@ -322,6 +327,11 @@ async fn download(
             digester.update(&chunk);
         }
         host_response.size += chunk.len() as u64;
+        if host_response.size <= SAVED_BODY_BYTES_MAX {
+            body.extend_from_slice(&chunk);
+        } else {
+            body.clear();
+        }
         file.write_all(&chunk).await.map_err(write_error)?;
     }
     file.flush().await.map_err(write_error)?;
@@ -336,6 +346,7 @@ async fn download(
             return Err(HostError::other(message));
         }
     }
+    host_response.body = body.into();
     host_response.md5 = Some(md5.finish());
     host_response.sha1 = Some(hex::encode(sha1.finalize()));
     let sha256 = hex::encode(sha256.finalize());

@@ -68,7 +68,7 @@ pub struct HostHttpResponse {
     pub url: String,
     /// The headers, with names in lower case.
     pub headers: Vec<(String, String)>,
-    /// The body, unless it was saved to a file.
+    /// The body, unless it was saved to a file and is larger than 1 MiB.
     pub body: Bytes,
     /// The file that the body was saved to.
     pub path: Option<String>,

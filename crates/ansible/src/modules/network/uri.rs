@@ -191,7 +191,13 @@ fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, change_results:
     {
         result.insert("json".to_owned(), json);
     }
-    if args.return_content {
+    if args.return_content && response.body.is_empty() && response.size > 0 {
+        let warning = format!(
+            "the response ({} bytes) is too large to return as `content`; read `dest` with `slurp`",
+            response.size
+        );
+        add_warning(result, warning);
+    } else if args.return_content {
         result.insert("content".to_owned(), text.as_ref().into());
     }
     if let Some(path) = &response.path {
@@ -206,11 +212,7 @@ fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, change_results:
                 "{dest} is unchanged: the response ({}) has no new content for it",
                 response.status
             );
-            if let Json::Array(warnings) =
-                result.entry("warnings").or_insert(Json::Array(Vec::new()))
-            {
-                warnings.push(warning.into());
-            }
+            add_warning(result, warning);
         }
     }
     if let Ok(http_args) = input.decode::<HttpArgs>()
@@ -228,6 +230,12 @@ fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, change_results:
         let message = format!("Status code was {} and not [{expected}]: {reason}", response.status);
         result.insert("msg".to_owned(), message.into());
         result.insert("failed".to_owned(), true.into());
+    }
+}
+
+fn add_warning(result: &mut Map<String, Json>, warning: String) {
+    if let Json::Array(warnings) = result.entry("warnings").or_insert(Json::Array(Vec::new())) {
+        warnings.push(warning.into());
     }
 }
 
@@ -297,5 +305,20 @@ mod tests {
         let failed = result_of(args, 404, "text/html", "no");
         assert_eq!(failed["msg"], "Status code was 404 and not [200, 201]: HTTP Error 404: OK");
         assert_eq!((&failed["content"], &failed["redirected"]), (&"no".into(), &true.into()));
+    }
+
+    #[test]
+    fn content_that_is_too_large_to_return_is_reported() {
+        let args = json!({"url": "http://a/", "dest": "/a", "return_content": true});
+        let saved = HostHttpResponse {
+            status: 200,
+            path: Some("/a".into()),
+            size: 2_000_000,
+            ..HostHttpResponse::default()
+        };
+        let mut result = Map::new();
+        conclude(&crate::modules::tests::input(args), &mut result, &[ChangeResult::Http(saved)]);
+        assert!(!result.contains_key("content"));
+        assert!(result["warnings"][0].as_str().unwrap().contains("too large"));
     }
 }
