@@ -21,7 +21,8 @@ use crate::hosts::host::HostRun;
 const PART_BYTES: u32 = 4 * 1024 * 1024;
 
 /// Copies `file` to the control node and returns the task's result fields, or the reason for the
-/// failure. Links below `mirror_root` are not followed.
+/// failure. Links below `mirror_root` are not followed. Without one, the user has named the
+/// file itself, and a link there is followed, as in Ansible.
 pub(crate) async fn fetch(
     context: &RunContext<'_>,
     host: &mut HostRun,
@@ -103,9 +104,24 @@ pub(crate) async fn fetch(
     }
     // Another host may have written to the same directory in the meantime.
     let written = remove_links()
-        .and_then(|()| write_atomically(&destination, &bytes))
+        .and_then(
+            |()| if root.is_some() { Ok(destination.clone()) } else { link_target(&destination) },
+        )
+        .and_then(|path| write_atomically(&path, &bytes))
         .and_then(|()| set_mode(&destination, file.mode));
     Ok(written.map(|_| result_fields(true, &bytes)).map_err(write_error))
+}
+
+/// Follows the links at `path`. The file that they lead to need not exist.
+fn link_target(path: &Path) -> std::io::Result<PathBuf> {
+    match fs::metadata(path) {
+        // Renaming would replace a device, such as `/dev/null`.
+        Ok(target) if !target.is_file() => Err(std::io::Error::other("it is not a regular file")),
+        // This includes a loop of links.
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+        _ if path.is_symlink() => link_target(&path.with_file_name(fs::read_link(path)?)),
+        _ => Ok(path.to_owned()),
+    }
 }
 
 /// Ensures that writing `path` follows no link below `root`. A link in a parent directory is an
@@ -189,5 +205,17 @@ mod tests {
         assert!(root.is_symlink() && root.join("link").is_symlink());
         clear_links(&root, &root.join("link/."), false).unwrap();
         assert!(!root.join("link").is_symlink());
+    }
+
+    #[test]
+    fn links_are_followed_only_to_regular_files() {
+        let home = tempfile::tempdir().unwrap();
+        let path = |name: &str| home.path().join(name);
+        std::os::unix::net::UnixListener::bind(path("socket")).unwrap();
+        for (link, target) in [("a", "b"), ("b", "new"), ("loop", "loop"), ("special", "socket")] {
+            ensure_symlink(&path(link), target).unwrap();
+        }
+        assert_eq!(link_target(&path("a")).unwrap(), path("new"));
+        assert!(link_target(&path("loop")).is_err() && link_target(&path("special")).is_err());
     }
 }

@@ -57,6 +57,10 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
                 Some(false) => FetchItemKind::UnverifiedFile(sha256),
                 _ => FetchItemKind::File(sha256),
             };
+            // The host may choose a name below `dest`, so a link of that name is not followed.
+            if to != args.dest {
+                plan.mirror_root = to.rsplit_once('/').map(|(parent, _)| format!("{parent}/"));
+            }
             plan.fetched.push(FetchItem { from, to, mode: None, what });
             return Ok(plan);
         }
@@ -124,6 +128,7 @@ mod tests {
             let observe_file = |_: &_| ReadResult::Path(Some(file_facts("aa", 0o600)));
             let plan = plan_with("fetch", &input, observe_file).unwrap();
             assert_eq!(plan.fetched[0].to, to);
+            assert_eq!(plan.mirror_root.as_deref(), to.strip_suffix('a'));
         }
         let missing = input(json!({"src": "/a", "dest": "b", "fail_on_missing": false}));
         assert!(
