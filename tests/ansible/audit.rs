@@ -4,6 +4,7 @@
 //! `ansible.cfg` key as `SUBJECTS NAME STATUS [TEST]`. These tests compare the lists with Ansible's
 //! documentation and with the product. `--nocapture` prints the counts per status.
 
+mod case_arguments;
 mod documentation;
 mod lists;
 

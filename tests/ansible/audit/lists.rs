@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
+use super::case_arguments::{self, PassedArguments};
 use super::documentation::Documented;
 
 /// The names under which Ansible documents an argument that has no name.
@@ -14,6 +15,9 @@ pub(super) const FREE_FORM_NAMES: [&str; 3] = ["free_form", "free-form", "key_va
 
 /// The text of the case folders and of the Rust test functions, by name.
 static TESTS: LazyLock<BTreeMap<String, String>> = LazyLock::new(read_tests);
+
+/// The arguments that each case passes.
+static CASES: LazyLock<BTreeMap<String, PassedArguments>> = LazyLock::new(read_cases);
 
 /// What the product does with a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,7 +115,7 @@ impl<'a> Audit<'a> {
         Ok(())
     }
 
-    /// Checks that the name of `line` exists, and that its test mentions it.
+    /// Checks that the name of `line` exists, and that its test passes or mentions it.
     fn check(&self, subject: &str, name: &str, line: &Line) -> Result<(), String> {
         let aliases = self.documented.get(subject).and_then(|names| names.get(name));
         match (line.status, aliases, &line.test) {
@@ -122,8 +126,14 @@ impl<'a> Audit<'a> {
         }
         let Some(test) = &line.test else { return Ok(()) };
         let text = TESTS.get(test).ok_or_else(|| format!("there is no test `{test}`"))?;
-        let name = if FREE_FORM_NAMES.contains(&name) { subject } else { name };
-        let spellings = aliases.into_iter().flatten().map(String::as_str).chain([name]);
+        let mut spellings = aliases.into_iter().flatten().map(String::as_str).chain([name]);
+        if self.kind == "arguments" {
+            // `modules::argument_audit` in the `ansible` crate checks the lines that name a unit test.
+            let is_passed = CASES.get(test).is_none_or(|passed| {
+                spellings.any(|name| passed.contains(&(subject.to_owned(), name.to_owned())))
+            });
+            return is_passed.then_some(()).ok_or_else(|| format!("`{test}` does not pass it"));
+        }
         let pattern = format!(r"(?-u:\b)({})(?-u:\b)", spellings.collect::<Vec<_>>().join("|"));
         // In a Rust string, a name may follow the escape for a line break.
         let is_mentioned = Regex::new(&pattern).unwrap().is_match(&text.replace("\\n", " "));
@@ -194,6 +204,18 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
         }
     }
     files
+}
+
+fn read_cases() -> BTreeMap<String, PassedArguments> {
+    let mut cases = BTreeMap::new();
+    for case in fs::read_dir(root().join("tests/cases")).unwrap().map(Result::unwrap) {
+        let mut files = files_below(&case.path());
+        files.retain(|file| file.extension().is_some_and(|ending| ending == "yml"));
+        let texts = files.iter().filter_map(|file| fs::read_to_string(file).ok());
+        let passed = texts.flat_map(|text| case_arguments::in_file(&text)).collect();
+        cases.insert(case.file_name().to_string_lossy().into_owned(), passed);
+    }
+    cases
 }
 
 fn read_tests() -> BTreeMap<String, String> {

@@ -9,3 +9,7 @@
     - assemble: {src: secrets, dest: "{{ out }}/assembled", remote_src: false, decrypt: true}
     - unarchive: {src: keys.tar.gz, dest: "{{ out }}", decrypt: true}
     - script: write.sh {{ out }}/written
+    # The script must not be decrypted and run. Ansible documents this argument, but refuses it.
+    - script: {cmd: "write.sh {{ out }}/not-decrypted", decrypt: false}
+      ignore_errors: true
+      changed_when: false

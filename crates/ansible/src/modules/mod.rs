@@ -141,6 +141,8 @@ pub fn names() -> impl Iterator<Item = &'static str> + Clone {
 }
 
 #[cfg(test)]
+pub(crate) mod argument_audit;
+#[cfg(test)]
 mod test_host;
 #[cfg(test)]
 mod tests;

@@ -19,6 +19,25 @@ pub(super) fn plan_with(
     input: &ModuleInput,
     answer: impl Fn(&Read) -> ReadResult,
 ) -> Result<ModulePlan, String> {
+    resolve_plan(name, input, &answer, |spec, input, host_state| (spec.plan)(input, host_state))
+}
+
+/// Like [`plan_with`], but also applies the arguments that all file modules share, such as labels.
+pub(super) fn complete_plan_with(
+    name: &str,
+    input: &ModuleInput,
+    answer: impl Fn(&Read) -> ReadResult,
+) -> Result<ModulePlan, String> {
+    resolve_plan(name, input, &answer, plan)
+}
+
+fn resolve_plan(
+    name: &str,
+    input: &ModuleInput,
+    answer: &dyn Fn(&Read) -> ReadResult,
+    planner: fn(&ModuleSpec, &ModuleInput, &HostState) -> Result<ModulePlan, PlanError>,
+) -> Result<ModulePlan, String> {
+    argument_audit::record(name, &input.args);
     let spec = find(name).unwrap();
     let mut host_state = HostState::default();
     for read in (spec.observe)(&input.args) {
@@ -26,7 +45,7 @@ pub(super) fn plan_with(
         host_state.insert(read, Ok(observed));
     }
     loop {
-        match (spec.plan)(input, &host_state) {
+        match planner(spec, input, &host_state) {
             Ok(plan) => return Ok(plan),
             Err(PlanError::Failed(why)) => return Err(why),
             Err(PlanError::Missing(reads)) => {

@@ -74,3 +74,14 @@ fn the_options_of_fact_gathering_go_to_setup() {
 fn user_is_the_old_name_of_remote_user() {
     assert_eq!(read_play("user: deploy").unwrap().inherited.remote_user.unwrap().text, "deploy");
 }
+
+#[test]
+fn meta_takes_its_action_by_name() {
+    let read = |action: &str| {
+        let args = serde_json::json!({ "action": action });
+        crate::modules::argument_audit::record("meta", args.as_object().unwrap());
+        read_play(&format!("tasks: [{{meta: {args}}}]"))
+    };
+    read("noop").unwrap();
+    assert!(read("end_role").unwrap_err().contains("outside of a role"));
+}

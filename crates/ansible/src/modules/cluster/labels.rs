@@ -147,45 +147,35 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::modules::tests::{file_facts, input};
+    use crate::modules::tests::{complete_plan_with, file_facts, input};
     use crate::modules::types::path_read;
 
     fn planned(args: serde_json::Value) -> Vec<String> {
-        let (input, mut host_state) = (input(args), HostState::default());
-        loop {
-            let reads = match plan(crate::modules::find("file").unwrap(), &input, &host_state) {
-                Ok(plan) => {
-                    let line = |change: &Change| match change {
-                        Change::Run(spec) => spec.argv.join(" "),
-                        other => format!("{other:?}"),
-                    };
-                    return plan.changes.iter().map(line).collect();
-                }
-                Err(PlanError::Missing(reads)) => reads,
-                Err(PlanError::Failed(why)) => panic!("{why}"),
+        let plan = complete_plan_with("file", &input(args), |read| {
+            let output = |text: &'static [u8]| {
+                ReadResult::Output(Output { stdout: text.into(), ..Output::default() })
             };
-            for read in reads {
-                let output = |text: &'static [u8]| {
-                    ReadResult::Output(Output { stdout: text.into(), ..Output::default() })
-                };
-                let seen = match &read {
-                    Read::Facts => {
-                        let selinux = "enforcing".to_owned();
-                        ReadResult::Facts(Box::new(Facts { selinux, ..Facts::default() }))
-                    }
-                    Read::Tree { .. } => ReadResult::Tree(None),
-                    Read::Command(spec) if spec.argv.contains(&"stat".to_owned()) => {
-                        output(b"system_u:object_r:etc_t:s0\n")
-                    }
-                    Read::Command(_) => output(b"----i---------e------- /etc/x\n"),
-                    _ => {
-                        let kind = PathKind::Directory;
-                        ReadResult::Path(Some(PathFacts { kind, ..file_facts("aa", 0o644) }))
-                    }
-                };
-                host_state.insert(read, Ok(seen));
+            match read {
+                Read::Facts => {
+                    let selinux = "enforcing".to_owned();
+                    ReadResult::Facts(Box::new(Facts { selinux, ..Facts::default() }))
+                }
+                Read::Tree { .. } => ReadResult::Tree(None),
+                Read::Command(spec) if spec.argv.contains(&"stat".to_owned()) => {
+                    output(b"system_u:object_r:etc_t:s0\n")
+                }
+                Read::Command(_) => output(b"----i---------e------- /etc/x\n"),
+                _ => {
+                    let kind = PathKind::Directory;
+                    ReadResult::Path(Some(PathFacts { kind, ..file_facts("aa", 0o644) }))
+                }
             }
-        }
+        });
+        let line = |change: &Change| match change {
+            Change::Run(spec) => spec.argv.join(" "),
+            other => format!("{other:?}"),
+        };
+        plan.unwrap().changes.iter().map(line).collect()
     }
 
     #[test]
@@ -221,6 +211,7 @@ mod tests {
         host_state.insert(path_read("/opt", false), Ok(ReadResult::Path(Some(directory))));
         for key in ["seuser", "serole", "setype", "selevel", "attributes"] {
             let input = input(json!({ "src": "/a.tar", "dest": "/opt", "copy": false, key: "x" }));
+            crate::modules::argument_audit::record("unarchive", &input.args);
             let result = plan(crate::modules::find("unarchive").unwrap(), &input, &host_state);
             assert!(matches!(result, Err(PlanError::Failed(why)) if why.contains("`recurse`")));
         }

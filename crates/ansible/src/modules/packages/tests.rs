@@ -2,6 +2,7 @@ use k3sup_rs_cluster::protocol::Change;
 use serde_json::{Value as Json, json};
 
 use crate::modules::test_host::{TestHost, assert_fields, outline};
+use crate::modules::tests::{complete_plan_with, input};
 
 fn debian() -> TestHost {
     let mut host = TestHost { package_manager: Some("apt"), ..TestHost::default() };
@@ -134,20 +135,43 @@ fn dnf_arguments_and_results() {
     let host = TestHost::default()
         .with_command("--root /mnt", "no package provides curl\n")
         .with_command("rpm", "curl-7-1.x86_64\nno package provides vim\n");
-    host.assert_plans("dnf", &[
-        (json!({"name": "vim", "disablerepo": "*", "enablerepo": "epel", "exclude": "a,b"}), "--disablerepo=* --enablerepo=epel --exclude=a --exclude=b install vim"),
-        (json!({"name": "curl", "conf_file": "/c", "releasever": 9, "installroot": "/mnt", "disable_excludes": "all"}), "--config=/c --releasever=9 --installroot=/mnt --disableexcludes=all install curl"),
-        (json!({"name": "vim", "disable_gpg_check": true, "install_weak_deps": false, "allowerasing": true, "nobest": true}), "--nogpgcheck --setopt=install_weak_deps=False --allowerasing --nobest"),
-        (json!({"name": "vim", "best": true, "skip_broken": true, "security": true, "bugfix": true}), "--best --skip-broken --security --bugfix"),
-        (json!({"name": "vim", "download_only": true, "cacheonly": true, "sslverify": false}), "--downloadonly --cacheonly --setopt=sslverify=False"),
-        (json!({"name": "https://a/a.rpm", "validate_certs": false}), "--setopt=sslverify=False install"),
-        (json!({"name": "vim", "validate_certs": false, "use_backend": "dnf5"}), " dnf5 --assumeyes install vim"),
+    let table = [
+        (
+            json!({"name": "vim", "disablerepo": "*", "enablerepo": "epel", "exclude": "a,b"}),
+            "--disablerepo=* --enablerepo=epel --exclude=a --exclude=b install vim",
+        ),
+        (
+            json!({"name": "curl", "conf_file": "/c", "releasever": 9, "installroot": "/mnt", "disable_excludes": "all"}),
+            "--config=/c --releasever=9 --installroot=/mnt --disableexcludes=all install curl",
+        ),
+        (
+            json!({"name": "vim", "disable_gpg_check": true, "install_weak_deps": false, "allowerasing": true, "nobest": true}),
+            "--nogpgcheck --setopt=install_weak_deps=False --allowerasing --nobest",
+        ),
+        (
+            json!({"name": "vim", "best": true, "skip_broken": true, "security": true, "bugfix": true}),
+            "--best --skip-broken --security --bugfix",
+        ),
+        (
+            json!({"name": "vim", "download_only": true, "cacheonly": true, "sslverify": false}),
+            "--downloadonly --cacheonly --setopt=sslverify=False",
+        ),
+        (
+            json!({"name": "https://a/a.rpm", "validate_certs": false}),
+            "--setopt=sslverify=False install",
+        ),
+        (
+            json!({"name": "vim", "validate_certs": false, "use_backend": "dnf5"}),
+            " dnf5 --assumeyes install vim",
+        ),
         (json!({"name": "curl", "state": "latest", "update_cache": true}), "clean expire-cache; "),
         (json!({"name": "vim", "state": "latest", "update_only": true}), ""),
         (json!({"autoremove": true}), " autoremove"),
         (json!({"name": "curl-7.1", "allow_downgrade": false}), "error: `allow_downgrade: false`"),
         (json!({"name": "curl", "lock_timeout": 5}), "`lock_timeout` has no effect"),
-    ]);
+    ];
+    host.assert_plans("dnf", &table);
+    host.assert_plans("dnf5", &table);
     let output = "Installing:\n vim x86_64 9.0-1 appstream 2 M\n\nTransaction Summary\nComplete!\n";
     assert_fields(
         &host.result("dnf5", &json!({"name": "vim"}), &[output]),
@@ -262,6 +286,9 @@ fn yum_repository_arguments_and_results() {
             (absent.clone(), "Remove { path: \"/repos/all.repo\" }"),
         ],
     );
+    let in_place = input(with("unsafe_writes", "yes"));
+    let plan = complete_plan_with("yum_repository", &in_place, |read| host.answer(read)).unwrap();
+    assert!(matches!(plan.changes.last(), Some(Change::PutFileOrOverwrite(_))));
     let changes = host.plan("yum_repository", &with("group", "ops")).changes;
     assert!(
         matches!(changes.last(), Some(Change::PutFile { group: Some(group), .. }) if group == "ops")

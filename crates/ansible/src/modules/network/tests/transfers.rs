@@ -1,9 +1,9 @@
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, HostHttpResponse, HttpRequest};
 use serde_json::{Value as Json, json};
 
+use crate::modules::LocalTree;
 use crate::modules::test_host::{TestHost, assert_fields, outline};
-use crate::modules::tests::{file_facts, input};
-use crate::modules::{HostState, PlanError, find, plan};
+use crate::modules::tests::{complete_plan_with, file_facts, input};
 
 fn host() -> TestHost {
     TestHost::default().with_file("/srv/old", "old").with_file(
@@ -152,14 +152,24 @@ fn get_url_arguments_and_results() {
 
 #[test]
 fn written_files_are_labelled() {
-    let mut host = host();
+    let path = "/etc/yum.repos.d/a.repo";
+    let mut host = host().with_file(path, "[old]\n");
     host.facts.selinux = "enforcing".to_owned();
-    let download = json!({"url": "https://a/", "dest": "/etc/yum.repos.d/a.repo"});
-    let repository = json!({"name": "a", "description": "A", "baseurl": "https://a/"});
-    for (module, args) in
-        [("uri", &download), ("get_url", &download), ("yum_repository", &repository)]
-    {
-        let mut input = input(args.clone());
+    for (module, args) in [
+        ("uri", json!({"url": "https://a/", "dest": path})),
+        ("get_url", json!({"url": "https://a/", "dest": path})),
+        ("yum_repository", json!({"name": "a", "description": "A", "baseurl": "https://a/"})),
+        ("assemble", json!({"src": "parts", "dest": path, "remote_src": false})),
+        ("copy", json!({"src": "a", "dest": path})),
+        ("template", json!({"src": "a.j2", "dest": path})),
+        ("blockinfile", json!({"path": path, "block": "a"})),
+        ("ini_file", json!({"path": path, "section": "a", "option": "b", "value": "c"})),
+        ("lineinfile", json!({"path": path, "line": "a"})),
+        ("replace", json!({"path": path, "regexp": "old", "replace": "a"})),
+    ] {
+        let mut input = input(args);
+        input.content = Some("new".into());
+        input.tree = (module == "assemble").then(LocalTree::default);
         let labels = [
             ("seuser", "u"),
             ("serole", "r"),
@@ -168,22 +178,12 @@ fn written_files_are_labelled() {
             ("attributes", "+i"),
         ];
         input.args.extend(labels.map(|(key, value)| (key.to_owned(), value.into())));
-        let mut host_state = HostState::default();
-        let plan = loop {
-            match plan(find(module).unwrap(), &input, &host_state) {
-                Err(PlanError::Missing(reads)) => {
-                    for read in reads {
-                        host_state.insert(read.clone(), Ok(host.answer(&read)));
-                    }
-                }
-                result => break outline(&result.unwrap()),
-            }
-        };
+        let plan = outline(&complete_plan_with(module, &input, |read| host.answer(read)).unwrap());
         assert!(
             plan.contains(
                 "chcon --user=u --role=r --type=t --range=s0 -- /etc/yum.repos.d/a.repo; chattr +i"
             ),
-            "{plan}"
+            "{module}: {plan}"
         );
     }
 }

@@ -8,30 +8,32 @@ use crate::modules::tests::{input, plan_with};
 fn setup_and_ping_arguments() {
     let host =
         TestHost::default().with_command("/srv/facts", "app\0{\"v\": 1}\0db\0[main]\nport=5\0");
-    let has = |args: Json| {
-        let facts = host.plan("setup", &args).facts;
-        ["env", "kernel", "mounts", "default_ipv4"]
-            .map(|name| facts.contains_key(&format!("ansible_{name}")))
-    };
-    assert_eq!(has(json!({})), [true; 4]);
-    assert_eq!(has(json!({"gather_subset": "!all"})), [true, true, false, false]);
-    assert_eq!(has(json!({"gather_subset": "all,!hardware"})), [true, true, false, true]);
-    assert_eq!(
-        has(json!({"gather_subset": ["!all", "!min", "default_ipv4"]})),
-        [false, true, false, true]
-    );
-    assert_eq!(has(json!({"filter": "*nv"})), [true, false, false, false]);
-    let facts = host.plan("setup", &json!({"fact_path": "/srv/facts"})).facts;
-    assert_eq!(facts["ansible_local"], json!({"app": {"v": 1}, "db": {"main": {"port": "5"}}}));
-    host.assert_plans(
-        "setup",
-        &[
-            (json!({"gather_subset": "hardwar"}), "error: Bad subset 'hardwar'"),
-            (json!({"gather_subset": "ohai"}), "`ohai` are not available"),
-            (json!({"gather_timeout": 5}), "`gather_timeout` has no effect"),
-            (json!({"parallel": true}), "`parallel` has no effect"),
-        ],
-    );
+    for module in ["setup", "gather_facts"] {
+        let has = |args: Json| {
+            let facts = host.plan(module, &args).facts;
+            ["env", "kernel", "mounts", "default_ipv4"]
+                .map(|name| facts.contains_key(&format!("ansible_{name}")))
+        };
+        assert_eq!(has(json!({})), [true; 4]);
+        assert_eq!(has(json!({"gather_subset": "!all"})), [true, true, false, false]);
+        assert_eq!(has(json!({"gather_subset": "all,!hardware"})), [true, true, false, true]);
+        assert_eq!(
+            has(json!({"gather_subset": ["!all", "!min", "default_ipv4"]})),
+            [false, true, false, true]
+        );
+        assert_eq!(has(json!({"filter": "*nv"})), [true, false, false, false]);
+        let facts = host.plan(module, &json!({"fact_path": "/srv/facts"})).facts;
+        assert_eq!(facts["ansible_local"], json!({"app": {"v": 1}, "db": {"main": {"port": "5"}}}));
+        host.assert_plans(
+            module,
+            &[
+                (json!({"gather_subset": "hardwar"}), "error: Bad subset 'hardwar'"),
+                (json!({"gather_subset": "ohai"}), "`ohai` are not available"),
+                (json!({"gather_timeout": 5}), "`gather_timeout` has no effect"),
+                (json!({"parallel": true}), "`parallel` has no effect"),
+            ],
+        );
+    }
     assert_eq!(host.result("ping", &json!({"data": "hi"}), &[])["ping"], "hi");
     host.assert_plans("ping", &[(json!({"data": "crash"}), "error: boom")]);
 }

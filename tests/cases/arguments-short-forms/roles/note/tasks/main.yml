@@ -1,0 +1,1 @@
+- shell: echo note >> {{ out }}/log
