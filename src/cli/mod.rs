@@ -325,10 +325,9 @@ fn run(command: Command) -> Result<(), Failure> {
 }
 
 /// Runs a command's future on a new runtime.
-fn block_on<F>(future: F) -> Result<(), Failure>
-where
-    F: Future<Output = Result<(), Failure>>,
-{
+fn block_on(future: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    // Without the type erasure, the runtime would be compiled again for each command.
+    let future: futures::future::LocalBoxFuture<'_, _> = Box::pin(future);
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .on_thread_park(k3sup_rs_allocator::release_when_idle)

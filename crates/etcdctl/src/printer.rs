@@ -59,7 +59,7 @@ impl ResponsePrinter {
     /// Prints `response` unless the format is simple. Returns whether it was printed.
     pub(super) fn print_structured(
         self,
-        response: &impl PrintableResponse,
+        response: &dyn PrintableResponse,
     ) -> Result<bool, Failure> {
         match self.format {
             EtcdctlFormat::Simple => return Ok(false),
@@ -83,7 +83,7 @@ impl ResponsePrinter {
     }
 
     /// Prints `response`, or one line per table row in the simple format.
-    pub(super) fn print_rows(self, response: &impl PrintableResponse) -> Result<(), Failure> {
+    pub(super) fn print_rows(self, response: &dyn PrintableResponse) -> Result<(), Failure> {
         if self.print_structured(response)? {
             return Ok(());
         }
@@ -94,7 +94,7 @@ impl ResponsePrinter {
     /// Prints `response`, or `text` in the simple format.
     pub(super) fn print_or_message(
         self,
-        response: &impl PrintableResponse,
+        response: &dyn PrintableResponse,
         text: &str,
     ) -> Result<(), Failure> {
         if self.print_structured(response)? { Ok(()) } else { output::line(text) }
@@ -103,7 +103,7 @@ impl ResponsePrinter {
     /// Prints `response`, or one line per name in the simple format.
     pub(super) fn print_names(
         self,
-        response: &impl PrintableResponse,
+        response: &dyn PrintableResponse,
         names: &[String],
     ) -> Result<(), Failure> {
         if self.print_structured(response)? {

@@ -2,21 +2,18 @@
 //! playbooks are converted to the requested type: `"yes"` to a boolean, `"5"` to a number, `a, b`
 //! to a list.
 
-use serde::de::value::{Error, MapDeserializer, SeqDeserializer, StringDeserializer};
+use serde::de::value::StringDeserializer;
 use serde::de::{Error as _, IntoDeserializer, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 use serde_json::Value as Json;
 
+pub(super) use self::nested::Error;
+use self::nested::{Entries, Items};
+
+mod nested;
+
 /// A JSON value that is coerced to the requested type when deserialized.
 pub(super) struct CoercingDeserializer(pub(super) Json);
-
-impl IntoDeserializer<'_, Error> for CoercingDeserializer {
-    type Deserializer = Self;
-
-    fn into_deserializer(self) -> Self {
-        self
-    }
-}
 
 impl CoercingDeserializer {
     fn into_string(self) -> Result<String, Error> {
@@ -28,6 +25,26 @@ impl CoercingDeserializer {
             Json::Null => Ok(String::new()),
             Json::Array(_) | Json::Object(_) => Err(Error::custom("must be a string")),
         }
+    }
+
+    fn into_items(self) -> Result<Items, Error> {
+        Ok(Items::new(match self.0 {
+            Json::Array(items) => items,
+            Json::String(text) if text.trim().is_empty() => Vec::new(),
+            Json::String(text) => text.split(',').map(|word| word.trim().into()).collect(),
+            Json::Null => Vec::new(),
+            Json::Object(_) => return Err(Error::custom("must be a list")),
+            single => vec![single],
+        }))
+    }
+
+    fn into_entries(self) -> Result<Entries, Error> {
+        let map = match self.0 {
+            Json::Object(map) => Some(map),
+            Json::String(text) => serde_json::from_str(&text).ok(),
+            _ => None,
+        };
+        map.map(Entries::new).ok_or_else(|| Error::custom("must be a mapping"))
     }
 
     fn as_bool(&self) -> Option<bool> {
@@ -92,13 +109,8 @@ impl<'de> Deserializer<'de> for CoercingDeserializer {
                 }
             }
             Json::String(text) => visitor.visit_string(text),
-            Json::Array(items) => {
-                visitor.visit_seq(SeqDeserializer::new(items.into_iter().map(CoercingDeserializer)))
-            }
-            Json::Object(map) => {
-                let entries = map.into_iter().map(|(key, value)| (key, Self(value)));
-                visitor.visit_map(MapDeserializer::new(entries))
-            }
+            Json::Array(items) => visitor.visit_seq(Items::new(items)),
+            Json::Object(map) => visitor.visit_map(Entries::new(map)),
         }
     }
 
@@ -154,26 +166,11 @@ impl<'de> Deserializer<'de> for CoercingDeserializer {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let items = match self.0 {
-            Json::Array(items) => items,
-            Json::String(text) if text.trim().is_empty() => Vec::new(),
-            Json::String(text) => text.split(',').map(|word| word.trim().into()).collect(),
-            Json::Null => Vec::new(),
-            Json::Object(_) => return Err(Error::custom("must be a list")),
-            single => vec![single],
-        };
-        visitor.visit_seq(SeqDeserializer::new(items.into_iter().map(CoercingDeserializer)))
+        visitor.visit_seq(self.into_items()?)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let map = match self.0 {
-            Json::Object(map) => map,
-            Json::String(text) => {
-                serde_json::from_str(&text).map_err(|_| Error::custom("must be a mapping"))?
-            }
-            _ => return Err(Error::custom("must be a mapping")),
-        };
-        Self(Json::Object(map)).deserialize_any(visitor)
+        visitor.visit_map(self.into_entries()?)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -221,6 +218,20 @@ mod tests {
     #[serde(rename_all = "lowercase")]
     enum State {
         Present,
+    }
+
+    #[test]
+    fn an_error_has_the_path_of_its_value() {
+        let path = |args| {
+            let error = std::collections::BTreeMap::<String, Vec<Args>>::deserialize(
+                CoercingDeserializer(args),
+            );
+            error.unwrap_err().path().map(str::to_owned)
+        };
+        assert_eq!(path(json!(1)), None);
+        assert_eq!(path(json!({ "a": {} })).unwrap(), "a");
+        assert_eq!(path(json!({ "a": [{}] })).unwrap(), "a[0]");
+        assert_eq!(path(json!({ "a": [{ "names": ["b", []] }] })).unwrap(), "a[0].names[1]");
     }
 
     #[test]

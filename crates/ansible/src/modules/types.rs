@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 
-use super::coerce::CoercingDeserializer;
+use super::coerce::{self, CoercingDeserializer};
 use super::diff::Diff;
 pub use super::host_state::HostState;
 pub(super) use super::host_state::{digest_read, path_read, unexpected_response};
@@ -190,12 +190,19 @@ impl ModuleInput {
     /// Deserializes the arguments into a typed value.
     pub(super) fn decode<T: DeserializeOwned>(&self) -> Result<T, PlanError> {
         let value = CoercingDeserializer(Json::Object(self.args.clone()));
-        serde_path_to_error::deserialize(value).map_err(|error| {
-            let path = error.path().to_string();
-            // serde repeats the value in its message, and the value may be secret.
-            let text = error.inner().to_string();
-            let text = if self.secrets.is_empty() { text } else { "has the wrong type".to_owned() };
-            PlanError::Failed(if path == "." { text } else { format!("argument `{path}`: {text}") })
+        T::deserialize(value).map_err(|error| self.invalid_argument(&error))
+    }
+
+    fn invalid_argument(&self, error: &coerce::Error) -> PlanError {
+        // serde repeats the value in its message, and the value may be secret.
+        let text = if self.secrets.is_empty() {
+            error.to_string()
+        } else {
+            "has the wrong type".to_owned()
+        };
+        PlanError::Failed(match error.path() {
+            Some(path) => format!("argument `{path}`: {text}"),
+            None => text,
         })
     }
 

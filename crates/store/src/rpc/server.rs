@@ -191,24 +191,23 @@ impl ClientAcceptor {
     }
 }
 
+/// A client's connection, with or without TLS. It is boxed, so that HTTP is compiled only once.
+trait ClientStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> ClientStream for S {}
+
 /// Wraps a stream to count the plaintext bytes sent and received.
-fn metered<S: AsyncRead + AsyncWrite + Unpin>(
-    stream: S,
-    metrics: &Metrics,
-) -> impl AsyncRead + AsyncWrite + Unpin + use<S> {
+fn metered(stream: impl ClientStream, metrics: &Metrics) -> Box<dyn ClientStream> {
     let count = |counter: &IntCounter| {
         let counter = counter.clone();
         move |bytes: &[u8]| counter.inc_by(bytes.len() as u64)
     };
     let stream = InspectWriter::new(stream, count(&metrics.client_sent));
-    InspectReader::new(stream, count(&metrics.client_received))
+    Box::new(InspectReader::new(stream, count(&metrics.client_received)))
 }
 
 /// Serves one connection until it ends or the shutdown grace period expires.
-async fn serve_connection<S>(stream: S, api: Api, shutdown: CancellationToken)
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+async fn serve_connection(stream: Box<dyn ClientStream>, api: Api, shutdown: CancellationToken) {
     let limits = api.limits;
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new());

@@ -1,9 +1,8 @@
 //! Converts between JSON bodies and messages, builds error responses, and maps request headers to
 //! gRPC metadata.
 
-use std::future::Future;
-
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use serde::Serialize;
@@ -27,42 +26,62 @@ impl BodyLimit {
 /// The prefix with which etcd's gateway marks headers that carry gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
-/// Handles a unary call.
-pub(super) async fn unary<Q, A, F>(
+/// Handles a unary call. This is compiled for each RPC, so it does only what needs their types.
+pub(super) fn unary<'a, Q: DeserializeOwned, A: Serialize + 'a>(
     request: Request<Body>,
-    call: impl FnOnce(tonic::Request<Q>) -> F,
-) -> Response<Body>
-where
-    Q: DeserializeOwned + Default,
-    A: Serialize,
-    F: Future<Output = Result<tonic::Response<A>, Status>>,
-{
-    let response = async {
-        let message = read_single_message(request).await?;
-        let response = call(message).await?.into_inner();
-        serde_json::to_vec(&response).map_err(|error| Status::internal(error.to_string()))
-    };
+    call: impl FnOnce(tonic::Request<Q>) -> Call<'a, tonic::Response<A>> + Send + 'a,
+) -> BoxFuture<'a, Response<Body>> {
+    let untyped: UntypedCall<'a> = Box::new(|request| {
+        let response = call(decode_request(request)?);
+        Ok(Box::pin(async move {
+            serde_json::to_vec(response.await?.get_ref())
+                .map_err(|error| Status::internal(error.to_string()))
+        }))
+    });
+    Box::pin(serve_unary(request, untyped))
+}
+
+/// A call in progress.
+type Call<'a, T> = BoxFuture<'a, Result<T, Status>>;
+
+/// Decodes a request and starts the call, which yields the encoded response.
+type UntypedCall<'a> =
+    Box<dyn FnOnce(tonic::Request<Value>) -> Result<Call<'a, Vec<u8>>, Status> + Send + 'a>;
+
+async fn serve_unary(request: Request<Body>, call: UntypedCall<'_>) -> Response<Body> {
+    let response = async { call(read_single_value(request).await?)?.await };
     match response.await {
         Ok(body) => ok_response(Body::new(http_body_util::Full::new(Bytes::from(body)))),
         Err(status) => error_response(&status),
     }
 }
 
-/// Parses the whole body as one message, passing `true` to the decoder because no more input
-/// follows. An empty body yields the default message.
-pub(super) async fn read_single_message<Q>(
+/// Parses the whole body as one message.
+pub(super) async fn read_single_message<Q: DeserializeOwned>(
     request: Request<Body>,
-) -> Result<tonic::Request<Q>, Status>
-where
-    Q: DeserializeOwned + Default,
-{
+) -> Result<tonic::Request<Q>, Status> {
+    decode_request(read_single_value(request).await?)
+}
+
+/// Parses the whole body as one JSON object. An empty body counts as an empty object.
+async fn read_single_value(request: Request<Body>) -> Result<tonic::Request<Value>, Status> {
     let (head, body) = split(request)?;
     let body = Limited::new(body, BodyLimit::from_request(&head)).collect().await;
     let body = body.map_err(|error| invalid_argument_status(&error))?.to_bytes();
-    let mut messages = JsonDecoder::default();
-    messages.push(&body);
-    let message: Option<Q> = messages.next(true)?;
-    Ok(head.map(|()| message.unwrap_or_default()))
+    let mut values = JsonDecoder::default();
+    values.push(&body);
+    let value = values.next(true)?.unwrap_or_else(|| json!({}));
+    Ok(head.map(|()| value))
+}
+
+fn decode_request<Q: DeserializeOwned>(
+    request: tonic::Request<Value>,
+) -> Result<tonic::Request<Q>, Status> {
+    let (metadata, extensions, value) = request.into_parts();
+    match serde_json::from_value(value) {
+        Ok(message) => Ok(tonic::Request::from_parts(metadata, extensions, message)),
+        Err(error) => Err(invalid_argument_status(&error)),
+    }
 }
 
 /// Splits an HTTP request into the gRPC request head and the body.
