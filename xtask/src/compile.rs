@@ -59,24 +59,13 @@ impl Compilation {
     /// Returns the compiled library of a package. There are several if build scripts or macros use
     /// the package with other features, and none if it has no library.
     pub(crate) fn libraries(&self, package_id: &JsonValue) -> Vec<Library<'_>> {
-        self.messages_about(package_id, "compiler-artifact")
+        self.messages
+            .iter()
+            .filter(|message| message["reason"] == "compiler-artifact")
+            .filter(|artifact| artifact["package_id"] == *package_id)
             .filter(|artifact| artifact["profile"]["test"] == false)
             .filter_map(Library::from_artifact)
             .collect()
-    }
-
-    /// Returns the output of a package's build script, if it has one.
-    pub(crate) fn build_script(&self, package_id: &JsonValue) -> Option<&JsonValue> {
-        self.messages_about(package_id, "build-script-executed").next()
-    }
-
-    fn messages_about(
-        &self,
-        package_id: &JsonValue,
-        reason: &str,
-    ) -> impl Iterator<Item = &JsonValue> + use<'_> {
-        let (package_id, reason) = (package_id.clone(), JsonValue::from(reason));
-        self.messages.iter().filter(move |m| m["reason"] == reason && m["package_id"] == package_id)
     }
 }
 

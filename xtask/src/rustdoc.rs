@@ -23,7 +23,7 @@ pub(crate) fn document(sh: &Shell, compilation: &Compilation) -> Result<Vec<Json
         let Some(library) = compilation.libraries(&package["id"]).pop() else { continue };
         let name = library.name();
         eprintln!("Documenting {name}");
-        let rustdoc = command(sh, package, &library, compilation.build_script(&package["id"]))?
+        let rustdoc = command(sh, package, &library)?
             .args(extern_flags(sh, &metadata.dependencies(package), &library, compilation)?)
             .arg("--out-dir")
             .arg(&out_dir);
@@ -40,12 +40,7 @@ pub(crate) fn document(sh: &Shell, compilation: &Compilation) -> Result<Vec<Json
 }
 
 /// Returns the rustdoc command for one library, with the flags and variables that Cargo would set.
-fn command<'a>(
-    sh: &'a Shell,
-    package: &JsonValue,
-    library: &Library<'_>,
-    build_script: Option<&JsonValue>,
-) -> Result<Cmd<'a>> {
+fn command<'a>(sh: &'a Shell, package: &JsonValue, library: &Library<'_>) -> Result<Cmd<'a>> {
     let target = &library.artifact["target"];
     let deps_dir = library.path.parent().context("a library has no directory")?;
     let mut rustdoc = cmd!(sh, "rustdoc --crate-type lib -L dependency={deps_dir}")
@@ -62,12 +57,6 @@ fn command<'a>(
     }
     for feature in library.artifact["features"].members() {
         rustdoc = rustdoc.arg(format!("--cfg=feature=\"{feature}\""));
-    }
-    if let Some(output) = build_script {
-        rustdoc = rustdoc
-            .env("OUT_DIR", text(&output["out_dir"]))
-            .envs(output["env"].members().map(|pair| (text(&pair[0]), text(&pair[1]))))
-            .args(output["cfgs"].members().map(|cfg| format!("--cfg={cfg}")));
     }
     Ok(rustdoc)
 }

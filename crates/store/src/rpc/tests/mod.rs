@@ -6,6 +6,7 @@ mod cluster;
 mod concurrency;
 mod fake_consensus;
 mod gateway;
+mod generated_code;
 mod http;
 mod kv;
 mod lease;
