@@ -44,12 +44,15 @@ const MASKED_UNITS: [&str; 6] = [
     "console-getty.service",
 ];
 
+/// The name of the image from which the others are copied.
+const DEFAULT: &str = "hosts";
+
 /// The directory name of an image until it is complete.
 const INCOMPLETE: &str = "rootfs.part";
 
 /// Returns the image of the host tests, which is in `target/hosts`.
 pub(crate) fn install_default(sh: &Shell) -> Result<PathBuf> {
-    install(sh, "hosts", &[])
+    install(sh, DEFAULT, &[])
 }
 
 /// Returns an image with `extra` packages in `target/<name>`, building it if necessary.
@@ -76,7 +79,11 @@ pub(crate) fn install(sh: &Shell, name: &str, extra: &[String]) -> Result<PathBu
     }
     ensure!(process::is_root(sh)?, "building the image of the test hosts needs root");
     let incomplete = workspace::empty_target_dir(sh, name)?.join(INCOMPLETE);
-    build(sh, &incomplete, &packages.join(","))?;
+    if name == DEFAULT {
+        build(sh, &incomplete, &packages.join(","))?;
+    } else {
+        extend_default(sh, &incomplete, extra)?;
+    }
     let image = incomplete.with_extension("");
     std::fs::rename(incomplete, &image)?;
     Ok(image)
@@ -89,6 +96,21 @@ pub(crate) fn cache_packages(sh: &Shell, image: &Path, packages: &[&str]) -> Res
     cmd!(sh, "chroot {image} apt-get --quiet --yes install --download-only --no-install-recommends")
         .args(packages)
         .run_to_stderr()
+}
+
+/// Copies the default image to `root` and installs `packages`, which is faster than a new build.
+fn extend_default(sh: &Shell, root: &Path, packages: &[String]) -> Result<()> {
+    let default = install_default(sh)?;
+    cmd!(sh, "cp --archive {default} {root}").run_to_stderr()?;
+    // Without this policy, a package could start its service on this machine.
+    let policy = root.join("usr/sbin/policy-rc.d");
+    sh.write_file(&policy, "#!/bin/sh\nexit 101\n")?;
+    cmd!(sh, "chmod +x {policy}").run_to_stderr()?;
+    cmd!(sh, "chroot {root} apt-get --quiet update").run_to_stderr()?;
+    cmd!(sh, "chroot {root} apt-get --quiet --yes install --no-install-recommends {packages...}")
+        .env("DEBIAN_FRONTEND", "noninteractive")
+        .run_to_stderr()?;
+    Ok(sh.remove_path(policy)?)
 }
 
 fn build(sh: &Shell, root: &Path, packages: &str) -> Result<()> {
