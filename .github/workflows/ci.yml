@@ -60,3 +60,15 @@ jobs:
           apt-get update -qq
           apt-get install -qq --yes python3-venv qemu-user-static
       - run: cargo xtask dist --quick aarch64
+
+  # The `rust-version` of Cargo.toml.
+  oldest-rust:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    container:
+      image: rust:1.90-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: cargo check --locked
