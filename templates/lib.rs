@@ -1,5 +1,7 @@
 //! The templates that are compiled into k3sup-rs, as pairs of path and content.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! This folder is a package because a published crate can only embed its own files.
 
 macro_rules! embed {

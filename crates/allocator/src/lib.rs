@@ -1,6 +1,8 @@
 //! The mimalloc allocator and the tuning that a member needs. This is the only unsafe code in the
 //! workspace.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! The `mimalloc` crate always requests aligned memory, and mimalloc 3 then uses the next larger
 //! size class for most exact fits: 64 bytes for 48, 384 for 320. mimalloc also returns freed memory
 //! to the OS only after 10 s, and only if it is active at that time: a member that had read its

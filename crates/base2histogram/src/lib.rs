@@ -2,6 +2,8 @@
 //! first use the original builds 26 MiB of tables for every possible precision, and this project
 //! never reads the counts (openraft exposes them only with its `runtime-stats` feature).
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! Provides the API that openraft uses without that feature. A histogram has one bucket per power
 //! of two.
 

@@ -1,5 +1,7 @@
 //! The built-in node as a distribution: its listeners, playbooks and templates.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! [`BuiltInProvisioner`] serves the playbook runner on the control node. [`host`] runs inside the
 //! executor on a host. The node itself is in `k3sup-rs-node`.
 

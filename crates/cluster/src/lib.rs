@@ -1,6 +1,8 @@
 //! High-availability logic: quorum arithmetic, the bootstrap-or-join decision, names and paths, and
 //! health checks for hosts and clusters.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! Pure: no I/O, no clock, no randomness.
 
 pub mod bootstrap;

@@ -1,6 +1,8 @@
 //! Types and logic shared by all parts of k3sup-rs. The only I/O is in [`fs`] and in the key files
 //! that [`pki`] reads and writes.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! - [`limits`], [`secret`], [`error`]: constants, secrets and exit codes.
 //! - [`yaml`]: YAML parsing with source positions.
 //! - [`pki`]: certificates and tokens.

@@ -1,5 +1,7 @@
 //! The interface between the playbook runner and a distribution (K3s or the built-in node).
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! A distribution implements [`Provisioner`] and [`NodeReads`]. The runner implements [`RunState`],
 //! through which a distribution inspects the hosts of a run.
 

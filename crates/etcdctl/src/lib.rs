@@ -1,6 +1,8 @@
 //! Implements `k3sup-rs etcdctl`, which also runs when the binary is invoked as `etcdctl`. It
 //! provides the everyday commands of etcd's client on hosts where that is not installed. Commands,
 //! flags, environment variables and output match etcdctl v3.5.
+//!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
 
 mod auth;
 mod auth_responses;

@@ -1,6 +1,8 @@
 //! The executor, which carries out all k3sup-rs operations on a host. It is the same binary, pushed
 //! once and run as `k3sup-rs host` at the remote end of an SSH channel.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! [`protocol`](k3sup_rs_cluster::protocol) defines the instruction set, and each family of instructions has its own file.
 //! [`serve()`] handles requests until its input ends. The executor is unaware of inventories,
 //! playbooks and plans.

@@ -1,5 +1,7 @@
 //! Builds every `reqwest` client of k3sup-rs.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! `reqwest` is compiled without a crypto provider, so each client needs an explicit TLS
 //! configuration. Start from [`builder`] or [`direct_builder`] and add the timeouts that suit the
 //! caller. Requests between built-in nodes use the node's own mutual TLS client instead.

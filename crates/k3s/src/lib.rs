@@ -1,5 +1,7 @@
 //! K3s as a distribution: its settings, releases, playbooks and templates.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! [`K3sProvisioner`] serves the playbook runner on the control node. [`host`] runs inside the
 //! executor on a host.
 

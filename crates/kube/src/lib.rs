@@ -1,5 +1,7 @@
 //! The Kubernetes API, as k3sup-rs uses it on K3s and on the built-in node.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! A [`Client`] sends requests through a [`Transport`]. On a host that is [`LocalTransport`], and
 //! the control node sends its requests through the executor of a server. Each module computes its
 //! decisions from [`objects`] in pure functions, next to the requests that carry them out.

@@ -1,6 +1,8 @@
 //! Loopback hosts for trying things out, each with an SSH server, a directory and a small
 //! supervisor.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! A lab host is a separate process: a real SSH server (with real keys and channels) on a loopback
 //! address. It runs commands as the current user and keeps all files under its own directory. A
 //! [`supervisor`] takes the place of systemd. Neither root nor containers are required.

@@ -1,5 +1,7 @@
 //! The executor's instructions about a cluster node: its state, its etcd member and its snapshots.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! This code runs on a host. [`serve`] is the complete executor: the general instructions of
 //! `k3sup-rs-executor`, and those of K3s and of the built-in node.
 

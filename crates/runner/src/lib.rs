@@ -1,5 +1,7 @@
 //! The playbook runner: observation, execution, locking, the journal and events.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! A run first observes its hosts in two round trips each: one for facts, and one for the reads of
 //! all tasks. It then runs its [`Phase`]s and executes the playbook task by task: plan on all hosts
 //! of the wave (the current `serial` batch), check the combined plan for safety, and apply it.

@@ -1,6 +1,8 @@
 //! Access to remote hosts: connections, host keys, pushing the executor, and one channel for a
 //! whole play.
 //!
+//! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
+//!
 //! This crate only carries [`k3sup_rs_cluster::protocol`] frames and is unaware of playbooks and
 //! plans. [`connect`] turns a [`Target`] into a [`Session`].
 
