@@ -143,12 +143,16 @@ pub(super) fn show_event(event: &RestoreEvent<'_>, format: Format) -> Result<(),
 }
 
 fn show_outcome(outcome: RestoreOutcome, format: Format) -> Result<(), Failure> {
+    let nothing_to_do = |message| match format {
+        Format::Json => show_event(&RestoreEvent::Notice { kind: "unchanged", message }, format),
+        Format::Text => output::line(message),
+    };
     match outcome {
-        RestoreOutcome::NothingToResume => output::line(
+        RestoreOutcome::NothingToResume => nothing_to_do(
             "no restore is in progress, and no server has data from a replaced cluster",
         ),
         RestoreOutcome::AlreadyDone => {
-            output::line("the operation is already complete; nothing left to do")
+            nothing_to_do("the operation is already complete; nothing left to do")
         }
         RestoreOutcome::Planned => {
             Err(Failure::new(ExitCode::WouldChange, "a run would change something"))
