@@ -7,12 +7,14 @@ use crate::process::{self, step};
 use crate::tools;
 
 /// The length of the randomised tests in a soak run. The caller's environment takes precedence.
-const SOAK_SETTINGS: [(&str, &str); 5] = [
+const SOAK_SETTINGS: [(&str, &str); 7] = [
     ("NEXTEST_PROFILE", "soak"),
     ("K3SUP_TEST_HISTORIES", "20"),
     ("K3SUP_TEST_TROUBLE_SECONDS", "600"),
     ("K3SUP_TEST_KILLS", "20"),
     ("K3SUP_TEST_DISTURBED", "16"),
+    ("K3SUP_TEST_EXHAUSTIVE", "1"),
+    ("K3SUP_TEST_POWER_CUTS", "100"),
 ];
 
 /// Selects the tests on real hosts that run pods.
