@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_cluster::protocol::{
     Change, ChangeResult, Facts, FileContent, HostError, HostErrorKind, HostHttpResponse, Inode,
     Output, PackageAction, PackageFacts, PathFacts, PathKind, Read, ReadResult, ServiceAction,
@@ -31,9 +31,18 @@ use sha2::{Digest, Sha256};
 use super::context::Connector;
 use crate::hosts::fleet::FleetHost;
 
+/// Returns every fifth of the points at which a run can be interrupted, or all in a soak run.
+pub(super) fn crash_points(all: impl Iterator<Item = u32>) -> impl Iterator<Item = u32> {
+    all.step_by(if std::env::var_os("K3SUP_TEST_EXHAUSTIVE").is_some() { 1 } else { 5 })
+}
+
 /// All fake hosts and the clusters that their nodes form.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FakeWorld {
+    /// The distribution whose service runs a node.
+    pub(super) distribution: Distribution,
+    /// The hosts whose node was started, in order.
+    pub(super) started: Vec<String>,
     pub(super) hosts: BTreeMap<String, FakeHost>,
     /// The members of each cluster, mapping member ID to node name.
     pub(super) clusters: BTreeMap<String, BTreeMap<String, String>>,
@@ -76,6 +85,8 @@ pub(super) struct FakeHost {
     pub(super) enabled: bool,
     /// A fingerprint of the binary, unit and configuration with which the node was started.
     pub(super) started_with: Option<String>,
+    /// The K3s version with which the node was started.
+    pub(super) version: String,
     pub(super) disk: Option<FakeDisk>,
     pub(super) lock: Option<String>,
     pub(super) packages: BTreeSet<String>,
@@ -131,7 +142,7 @@ impl FakeWorld {
 
     pub(super) fn layout(&self, name: &str) -> Layout {
         let role = self.hosts[name].role.expect("a role");
-        Layout::new(k3sup_rs_cluster::layout::Distribution::Embedded, role, Some(&root(name)))
+        Layout::new(self.distribution, role, Some(&root(name)))
     }
 
     /// Returns the state that must be identical regardless of how it was reached.
@@ -186,13 +197,14 @@ impl FakeWorld {
                     ..ServiceFacts::default()
                 })
             }
-            Read::K3sDisk { .. } => ReadResult::Disk(None),
             Read::Kubernetes { query, .. } => kubernetes::answer(query),
-            Read::K3sCluster { .. } => ReadResult::Cluster(None),
-            Read::K3sReady { .. } => ReadResult::Ready(Err("the fakes run no K3s".to_owned())),
-            Read::Disk { .. } => ReadResult::Disk(host.disk.as_ref().and_then(FakeDisk::view)),
-            Read::Cluster { .. } => ReadResult::Cluster(self.view(name).map(Box::new)),
-            Read::Ready { .. } => ReadResult::Ready(self.ready(name)),
+            Read::Disk { .. } | Read::K3sDisk { .. } => {
+                ReadResult::Disk(host.disk.as_ref().and_then(FakeDisk::view))
+            }
+            Read::Cluster { .. } | Read::K3sCluster { .. } => {
+                ReadResult::Cluster(self.view(name).map(Box::new))
+            }
+            Read::Ready { .. } | Read::K3sReady { .. } => ReadResult::Ready(self.ready(name)),
             Read::ServiceLog { .. } => ReadResult::Text("the node's last words".to_owned()),
             Read::User { .. } => ReadResult::User(None),
             Read::Packages { names } => ReadResult::Packages(PackageFacts {
@@ -266,7 +278,8 @@ impl FakeWorld {
                     service.act(*action);
                 }
             }
-            Change::RemoveMember { member_id, .. } => {
+            Change::RemoveMember { member_id, .. }
+            | Change::RemoveK3sMember { member: member_id, .. } => {
                 self.clusters.values_mut().for_each(|members| {
                     members.remove(member_id);
                 });
@@ -312,11 +325,13 @@ impl FakeWorld {
             | Change::MakeK3sAuthorities { .. }
             | Change::BumpSnapshot { .. }
             | Change::UnpackSnapshot { .. } => {}
-            Change::Link { path, .. }
-            | Change::HardLink { path, .. }
-            | Change::Move { from: path, .. } => return Err(not_found(path)),
+            Change::Link { path, .. } => {
+                self.host(name).files.insert(path.clone(), FakeFile { content: None, mode: 0o777 });
+            }
+            Change::HardLink { path, .. } | Change::Move { from: path, .. } => {
+                return Err(not_found(path));
+            }
             Change::Http(request) => return Ok(ChangeResult::Http(http_response(&request.url))),
-            Change::RemoveK3sMember { member, .. } => return Err(not_found(member)),
         }
         Ok(ChangeResult::Ok)
     }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_cluster::protocol::{
     DiskSpeed, HostError, HostErrorKind, ListenOutcome, MeasureRequest, MeasureResult,
     ProbeOutcome, Vitals,
 };
 use k3sup_rs_cluster::view::{ClusterView, DiskView, MemberView, NodeView};
 use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_core::version::k3s_binary_version;
 use sha2::{Digest, Sha256};
 
 use super::FakeWorld;
@@ -125,11 +126,14 @@ impl FakeWorld {
             healthy: healthy(id),
             ..MemberView::default()
         });
-        let agents =
-            self.hosts.iter().filter(|(_, host)| matches!(host.disk, Some(FakeDisk::Agent)));
-        let nodes = agents.map(|(name, host)| NodeView {
+        let nodes = self.hosts.iter().filter(|(_, host)| match self.distribution {
+            Distribution::Embedded => host.disk == Some(FakeDisk::Agent),
+            Distribution::K3s => host.disk.is_some(),
+        });
+        let nodes = nodes.map(|(name, host)| NodeView {
             name: name.clone(),
             ready: host.running,
+            version: host.version.clone(),
             ..NodeView::default()
         });
         Some(ClusterView {
@@ -187,7 +191,10 @@ impl FakeWorld {
             return Err(refuse("this member was removed from its cluster"));
         }
         let configured = self.configured(name);
+        let version = k3s_binary_version(self.text(name, &layout.binary).as_bytes());
+        self.started.push(name.to_owned());
         let host = self.host(name);
+        host.version = version.unwrap_or_default();
         host.running = true;
         host.started_with = Some(configured);
         Ok(())
@@ -217,7 +224,13 @@ impl FakeWorld {
         if !self.has_quorum(&cluster) {
             return Err(refuse("the cluster has no leader"));
         }
-        let user = if self.hosts[name].role == Some(Role::Agent) { "node" } else { "server" };
+        // Without an agent token, K3s's agents use that of the servers.
+        let has_agent_token = self.distribution == Distribution::Embedded;
+        let user = if has_agent_token && self.hosts[name].role == Some(Role::Agent) {
+            "node"
+        } else {
+            "server"
+        };
         if !token.starts_with(&format!("K10{}::{user}:", ca_hash(&cluster))) {
             return Err(refuse("the token is not one of this cluster"));
         }

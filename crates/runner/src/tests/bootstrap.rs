@@ -1,8 +1,10 @@
 //! Tests that `site.yml` converges from any state to one ready cluster.
 
+mod k3s;
+
 use bytes::Bytes;
 
-use super::super::fake::{FakeDisk, FakeFile};
+use super::super::fake::{FakeDisk, FakeFile, crash_points};
 use super::*;
 
 fn assert_up(stage: &TestCluster) {
@@ -366,7 +368,7 @@ fn a_run_cut_off_after_any_change_and_run_again_ends_in_the_same_state() {
         let (whole, expected) = crash_and_run_again(TestCluster::new(3, 2), u32::MAX).await;
         let changes = whole.world.lock().changes;
         assert!(changes > 40, "{changes}");
-        for after in 0..changes {
+        for after in crash_points(0..changes) {
             let (stage, end_state) = crash_and_run_again(TestCluster::new(3, 2), after).await;
             assert_up(&stage);
             assert_eq!(end_state, expected, "after {after}");
@@ -378,7 +380,7 @@ fn a_run_cut_off_after_any_change_and_run_again_ends_in_the_same_state() {
 #[ignore = "slow: run `cargo xtask test`"]
 fn a_rolling_restart_cut_off_anywhere_is_finished_by_the_next_run() {
     block_on(async {
-        for after in 0..40 {
+        for after in crash_points(0..40) {
             let mut stage = TestCluster::new(3, 1);
             stage.up().await.unwrap();
             for host in &mut stage.fleet.hosts {
@@ -430,7 +432,7 @@ fn run_reconnects_after_a_disconnect_at_any_change() {
             let world = whole.world.lock();
             (world.end_state(), world.changes)
         };
-        for after in 1..=changes {
+        for after in crash_points(1..=changes) {
             let mut stage = TestCluster::new(3, 2);
             stage.world.lock().cut_after = Some(after);
             let summary = stage.up().await.unwrap();

@@ -37,11 +37,9 @@ fn cluster(distribution: Distribution, real_host: &str, vars: &Json) -> TestClus
     };
     facts.machine.nics = vec![nic("eth0", &host.address), nic("eth1", "172.16.0.1")];
     host.system = Some(facts);
-    // The fake can neither download a release nor create links.
-    for name in ["k3s-v1.36.3+k3s1", "kubectl", "crictl", "ctr"] {
-        let program = FakeFile { content: Some("program".into()), mode: 0o755 };
-        host.files.insert(format!("/usr/local/bin/{name}"), program);
-    }
+    // The fake cannot download a release.
+    let program = FakeFile { content: Some("program".into()), mode: 0o755 };
+    host.files.insert("/usr/local/bin/k3s-v1.36.3+k3s1".to_owned(), program);
     drop(world);
     cluster
 }

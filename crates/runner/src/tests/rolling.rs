@@ -2,6 +2,7 @@
 //! point.
 
 use super::*;
+use crate::fake::crash_points;
 
 /// Performs the two runs of the `replace` command.
 async fn replace(stage: &mut TestCluster, node: &str) -> Result<(), Failure> {
@@ -169,7 +170,9 @@ fn an_upgrade_that_dies_after_any_change_and_is_run_again_ends_in_the_same_state
         assert!(expected.contains("k3sup-rs.previous"), "{expected}");
         assert!(!expected.contains(".upgrading"), "{expected}");
         // Crash once, or a second time during the rerun.
-        for (after, again) in (0..changes).flat_map(|after| [(after, None), (after, Some(3))]) {
+        for (after, again) in
+            crash_points(0..changes).flat_map(|after| [(after, None), (after, Some(3))])
+        {
             let mut stage = cluster().await;
             for left in [Some(after), again].into_iter().flatten() {
                 stage.world.lock().changes_left = Some(left);
@@ -198,7 +201,7 @@ fn disconnected_upgrade_needs_at_most_one_more_run() {
         upgrade(&mut whole, &next).await.unwrap();
         let changes = whole.world.lock().changes - before;
         let expected = whole.world.lock().end_state();
-        for after in 1..=changes {
+        for after in crash_points(1..=changes) {
             let mut stage = cluster().await;
             stage.world.lock().cut_after = Some(after);
             drop(upgrade(&mut stage, &next).await);

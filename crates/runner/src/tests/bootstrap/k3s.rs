@@ -1,0 +1,180 @@
+//! The decisions of the K3s playbooks: who creates the cluster, the order of restarts, and refusals.
+
+use k3sup_rs_cluster::layout::Distribution;
+use serde_json::{Value as Json, json};
+
+use super::*;
+
+const VERSION: &str = "v1.35.6+k3s1";
+
+/// Fake hosts with `distribution: k3s`.
+struct K3sCluster {
+    stage: TestCluster,
+    releases: tempfile::TempDir,
+}
+
+impl K3sCluster {
+    fn empty(servers: usize, agents: usize) -> Self {
+        let mut stage = TestCluster::new(servers, agents);
+        stage.fleet.distribution = Distribution::K3s;
+        stage.world.lock().distribution = Distribution::K3s;
+        let mut cluster = Self { stage, releases: tempfile::tempdir().unwrap() };
+        cluster.pin(VERSION);
+        cluster
+    }
+
+    fn running(servers: usize, agents: usize) -> Self {
+        let mut cluster = Self::empty(servers, agents);
+        cluster.play("site.yml");
+        cluster
+    }
+
+    fn set(&mut self, name: &str, value: &Json) {
+        for host in &mut self.stage.fleet.hosts {
+            host.vars.set(name, Var::Plain(value.clone()));
+        }
+    }
+
+    /// Names a binary of `version` in the inventory.
+    fn pin(&mut self, version: &str) {
+        let path = self.releases.path().join(version);
+        std::fs::write(&path, version).unwrap();
+        self.set("k3s_binary", &json!(path));
+    }
+
+    /// Runs a playbook that must succeed, and returns the nodes that it started, in order.
+    #[track_caller]
+    fn play(&mut self, playbook: &str) -> Vec<String> {
+        let summary = block_on(self.stage.play(playbook, None)).unwrap();
+        let failed: Vec<_> =
+            self.stage.results().filter(|result| result.status == Status::Failed).collect();
+        assert!(failed.is_empty(), "{failed:#?}");
+        assert_succeeded(&summary);
+        assert_up(&self.stage);
+        std::mem::take(&mut self.stage.world.lock().started)
+    }
+
+    /// Asserts that a playbook is refused for `reason` before it changes anything.
+    #[track_caller]
+    fn assert_refused(&mut self, playbook: &str, reason: &str) {
+        let changes = self.stage.world.lock().changes;
+        let failure = block_on(self.stage.play(playbook, None)).unwrap_err();
+        assert_eq!(failure.code, ExitCode::Refused, "{failure:?}");
+        assert!(format!("{failure:?}").contains(reason), "{failure:?}");
+        assert_eq!(self.stage.world.lock().changes, changes);
+    }
+
+    fn reinstall(&self, name: &str) {
+        let mut world = self.stage.world.lock();
+        let host = world.host(name);
+        (host.running, host.enabled, host.disk) = (false, false, None);
+        host.files.clear();
+    }
+
+    fn switch_off(&self, name: &str) {
+        let mut world = self.stage.world.lock();
+        let host = world.host(name);
+        (host.running, host.unreachable) = (false, true);
+    }
+
+    fn versions(&self) -> Vec<String> {
+        self.stage.world.lock().hosts.values().map(|host| host.version.clone()).collect()
+    }
+}
+
+#[test]
+fn the_first_server_creates_the_cluster_and_the_others_join_in_order() {
+    let mut cluster = K3sCluster::empty(3, 1);
+    assert_eq!(cluster.play("site.yml"), ["server1", "server2", "server3", "agent1"]);
+    assert!(!block_on(cluster.stage.up()).unwrap().changed);
+}
+
+#[test]
+fn check_mode_changes_nothing() {
+    let mut cluster = K3sCluster::empty(1, 1);
+    cluster.stage.options.check = true;
+    let summary = block_on(cluster.stage.up()).unwrap();
+    assert_succeeded(&summary);
+    assert!(summary.changed);
+    assert_eq!(cluster.stage.world.lock().changes, 0);
+}
+
+#[test]
+fn a_reinstalled_first_server_joins_in_place_of_its_old_member() {
+    let mut cluster = K3sCluster::running(3, 0);
+    cluster.reinstall("server1");
+    assert_eq!(cluster.play("site.yml"), ["server1"]);
+}
+
+#[test]
+fn stopped_servers_start_as_the_members_that_they_were() {
+    let mut cluster = K3sCluster::running(3, 0);
+    let members = cluster.stage.world.lock().clusters.clone();
+    for host in cluster.stage.world.lock().hosts.values_mut() {
+        host.running = false;
+    }
+    assert_eq!(cluster.play("site.yml").len(), 3);
+    assert_eq!(cluster.stage.world.lock().clusters, members);
+}
+
+#[test]
+fn no_cluster_is_created_while_a_server_is_unreachable() {
+    let mut cluster = K3sCluster::empty(3, 0);
+    cluster.switch_off("server3");
+    cluster.assert_refused("site.yml", "server3");
+}
+
+#[test]
+fn a_server_setting_restarts_only_the_servers() {
+    let mut cluster = K3sCluster::running(3, 1);
+    cluster.set("config", &json!({ "disable": ["traefik"] }));
+    assert_eq!(cluster.play("site.yml"), ["server1", "server2", "server3"]);
+}
+
+#[test]
+fn a_restart_begins_with_the_server_that_is_down_and_ends_with_the_agents() {
+    let mut cluster = K3sCluster::running(3, 1);
+    cluster.stage.world.lock().host("server3").running = false;
+    assert_eq!(cluster.play("restart.yml"), ["server3", "server1", "server2", "agent1"]);
+}
+
+#[test]
+fn no_server_is_stopped_if_that_costs_the_quorum() {
+    let mut cluster = K3sCluster::running(3, 0);
+    cluster.switch_off("server3");
+    cluster.pin("v1.35.7+k3s1");
+    for playbook in ["restart.yml", "upgrade.yml"] {
+        cluster.assert_refused(playbook, "server3 is down");
+    }
+}
+
+#[test]
+fn an_upgrade_takes_the_servers_before_the_agents() {
+    let mut cluster = K3sCluster::running(3, 1);
+    cluster.pin("v1.36.3+k3s1");
+    assert_eq!(cluster.play("upgrade.yml"), ["server1", "server2", "server3", "agent1"]);
+    assert_eq!(cluster.versions(), ["v1.36.3+k3s1"; 4]);
+    assert_eq!(cluster.play("upgrade.yml"), [""; 0]);
+}
+
+#[test]
+fn a_skipped_minor_version_and_a_downgrade_are_refused() {
+    let mut cluster = K3sCluster::running(1, 0);
+    for (version, reason) in
+        [("v1.37.0+k3s1", "1.36"), ("v1.34.2+k3s1", "downgrades are not supported")]
+    {
+        cluster.pin(version);
+        for playbook in ["site.yml", "upgrade.yml"] {
+            cluster.assert_refused(playbook, reason);
+        }
+    }
+}
+
+#[test]
+fn an_agent_never_gets_a_newer_minor_version_than_the_servers() {
+    let mut cluster = K3sCluster::running(1, 1);
+    let server = cluster.stage.fleet.hosts[0].clone();
+    cluster.pin("v1.36.3+k3s1");
+    cluster.stage.fleet.hosts[0] = server;
+    cluster.assert_refused("site.yml", "agent1");
+}
