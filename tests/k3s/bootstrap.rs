@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::support::k3s::{beside, lab, state};
+use crate::support::k3s::{beside, lab, lab_for_refusals, state};
 use crate::support::{Lab, prerequisites, shown, wait_for};
 
 /// Adds the servers with these numbers to the inventory, before the existing ones.
@@ -164,9 +164,8 @@ fn a_failed_join_is_diagnosed_from_the_log() {
 }
 
 #[test]
-#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn invalid_setups_are_refused_before_any_host_is_changed() {
-    let lab = lab(1, 0, "");
+    let lab = lab_for_refusals(1);
     for (line, code, expected) in [
         ("    config: {cluster-init: true}\n", 5, "no second cluster"),
         ("    datastore_endpoint: etcd\n", 5, "must be like postgres://"),
@@ -193,9 +192,8 @@ fn invalid_setups_are_refused_before_any_host_is_changed() {
 }
 
 #[test]
-#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn different_settings_are_a_row_of_the_table_and_stop_a_run() {
-    let lab = lab(2, 0, "");
+    let lab = lab_for_refusals(2);
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let other = "server1: {config: {cluster-cidr: 10.50.0.0/16}, ";
     std::fs::write(&lab.inventory, text.replacen("server1: {", other, 1)).unwrap();

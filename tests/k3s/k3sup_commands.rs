@@ -88,7 +88,6 @@ fn a_server_two_agents_and_one_more_server() {
 }
 
 #[test]
-#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_plan_is_a_script_that_makes_the_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let machines = r#"[{"hostname": "a", "ip": "10.0.0.1"}, {"hostname": "b", "ip": "10.0.0.2"}]"#;

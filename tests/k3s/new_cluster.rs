@@ -3,9 +3,8 @@
 use crate::support::{k3s, shown, wait_for};
 
 #[test]
-#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_new_cgroup_v1_host_is_refused_before_anything_is_installed() {
-    let lab = k3s::lab(1, 0, "");
+    let lab = k3s::lab_for_refusals(1);
     let proc = lab.host_dir("server1").join("proc");
     std::fs::create_dir_all(&proc).unwrap();
     std::fs::write(proc.join("cgroups"), "memory\t4\t95\t1\n").unwrap();

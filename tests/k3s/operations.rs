@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value as Json;
 
-use crate::support::k3s::{Release, fake, lab, state};
+use crate::support::k3s::{Release, fake, lab, lab_for_refusals, state};
 use crate::support::{Lab, shown, wait_for};
 
 /// Writes a fake K3s of this version and returns its path.
@@ -67,6 +67,12 @@ fn snapshot_monitor_jobs_follow_the_setting() {
     assert!(deleted.contains("app.kubernetes.io/name=snapshot-monitor"), "{deleted}");
     assert!(deleted.contains("/addons/k3sup-snapshot-monitor"), "{deleted}");
     assert_up_changes_nothing(&lab, 2);
+}
+
+#[test]
+fn invalid_snapshot_settings_are_refused() {
+    let lab = lab_for_refusals(1);
+    lab.add_vars("    snapshot: {}\n");
     for (wrong, why) in [
         ("{monitor: {imag: x}}", "unknown field `imag`"),
         ("{monitor: true, disabled: true}", "there are no snapshots to watch"),

@@ -71,6 +71,15 @@ pub fn lab(servers: usize, agents: usize, vars: &str) -> Lab {
     lab
 }
 
+/// Returns a lab for commands that end before they start K3s. It needs no Python.
+pub fn lab_for_refusals(servers: usize) -> Lab {
+    let lab = Lab::new(servers, 0);
+    let binary = lab.dir.path().join("k3s");
+    std::fs::write(&binary, VERSION).expect("written");
+    lab.add_vars(&format!("    distribution: k3s\n    k3s_binary: {}\n", binary.display()));
+    lab
+}
+
 /// Returns a lab like [`lab`] whose hosts get this version of K3s.
 pub fn lab_of_version(version: &str, servers: usize, agents: usize, vars: &str) -> Lab {
     let lab = lab(servers, agents, vars);
