@@ -12,22 +12,26 @@ use crate::support::{prerequisites, shown, wait_for};
 /// The namespace's `/etc/hosts`. One test adds `node4` as a member.
 const HOSTS: &str = "127.0.0.1 localhost\n127.0.0.4 node4\n";
 
+/// The crate's calls fail during an election, which a busy machine must not cause. The minimum
+/// lease grows with the timeout, and must stay below the 10 s that one test asks for.
+const SLOW_ELECTIONS: [&str; 1] = ["--election-timeout=5000"];
+
 /// Members in a private network namespace.
 struct Cluster {
+    // Dropped before the directory with their logs, which they print after a failure.
+    _members: Vec<Member>,
     shipped: PathBuf,
     trio: ThreeMembers,
     namespace: Namespace,
-    _members: Vec<Member>,
 }
 
 impl Cluster {
-    fn begin(members: &[usize]) -> Self {
+    fn begin(members: &[usize], flags: &[&str]) -> Self {
         let shipped = prerequisites::tool("K3SUP_TEST_ETCD_CLIENT", "etcd-client");
         let namespace = Namespace::new(HOSTS);
         let trio = ThreeMembers::under("127.0.0".to_owned(), namespace.prefix(Path::new("/")));
-        // The crate's tests require this token TTL.
-        let members = trio.start_cluster(members, &["--auth-token-ttl=2"]);
-        Self { shipped, trio, namespace, _members: members }
+        let members = trio.start_cluster(members, &[&SLOW_ELECTIONS, flags].concat());
+        Self { _members: members, shipped, trio, namespace }
     }
 
     /// Calls a member's JSON API.
@@ -46,38 +50,35 @@ impl Cluster {
     }
 
     /// Runs one of the crate's test programs.
-    fn run(&self, name: &str, arguments: &[&str]) -> Result<(), String> {
-        verdict(&self.program(name).args(arguments).output().unwrap())
+    #[track_caller]
+    fn run(&self, name: &str, arguments: &[&str]) {
+        assert_passed(&self.program(name).args(arguments).output().unwrap());
+    }
+
+    /// Creates the user that the tests log in as.
+    fn with_root(self) -> Self {
+        self.ask(1, "auth/user/add", r#"{"name":"root","password":"rootpwd"}"#);
+        self.ask(1, "auth/user/grant", r#"{"user":"root","role":"root"}"#);
+        self
     }
 }
 
-/// Returns `Ok` if a program ran at least one test and passed, or else its output.
-fn verdict(output: &Output) -> Result<(), String> {
-    let output_text = String::from_utf8_lossy(&output.stdout);
-    let passed = output.status.success() && !output_text.contains(" 0 passed");
-    if passed { Ok(()) } else { Err(shown(output)) }
+/// Asserts that a program ran at least one test and passed.
+#[track_caller]
+fn assert_passed(output: &Output) {
+    let text = shown(output);
+    assert!(output.status.success() && !text.contains(" 0 passed"), "{text}");
 }
 
-/// Runs test programs on a new cluster, with up to three attempts. Their tokens expire after two
-/// seconds and their calls fail during elections, so they can fail on a stalled machine.
-fn passes(members: &[usize], run: impl Fn(&Cluster) -> Result<(), String>) {
-    for left in (0..3).rev() {
-        let cluster = Cluster::begin(members);
-        let Err(output_text) = run(&cluster) else { return };
-        assert!(left > 0, "{output_text}");
-        eprintln!("FAILED, retrying: {output_text}");
-    }
-}
-
-/// Creates the user that the tests log in as, and runs all that are not ignored or excluded by
-/// `skip`.
+/// Runs all tests that are not ignored or excluded by `skip`.
 fn all(members: &[usize], skip: &[&str]) {
-    passes(members, |cluster| {
-        cluster.ask(1, "auth/user/add", r#"{"name":"root","password":"rootpwd"}"#);
-        cluster.ask(1, "auth/user/grant", r#"{"user":"root","role":"root"}"#);
-        cluster.run("namespace", &[])?;
-        cluster.run("client", skip)
-    });
+    // Only these need tokens that expire at once. On a busy machine, the others could outlast theirs.
+    let expiry = "test_auth_refresh_token";
+    Cluster::begin(members, &["--auth-token-ttl=2"]).with_root().run("client", &[expiry]);
+
+    let cluster = Cluster::begin(members, &[]).with_root();
+    cluster.run("namespace", &[]);
+    cluster.run("client", &[&["--skip", expiry], skip].concat());
 }
 
 #[test]
@@ -97,21 +98,20 @@ fn its_own_tests_pass_against_three_members() {
 #[ignore = "needs root and the tests of the etcd-client crate: run `cargo xtask test`"]
 fn its_learner_is_promoted_and_removed() {
     let all = [1, 2, 3];
-    passes(&all, |cluster| {
-        let mut test = cluster.program("client");
-        test.args(["--exact", "test_cluster", "--ignored"]);
-        let test = std::thread::spawn(move || test.output().unwrap());
-        // The fourth member may query any of the others at startup.
-        wait_for("the fourth member in each list", || {
-            let listed = |member: &usize| {
-                cluster.ask(*member, "cluster/member/list", "{}").contains("http://node4:2380")
-            };
-            (all.iter().all(listed) || test.is_finished()).then_some(())
-        });
-        let initial = format!("{},m4=http://node4:2380", cluster.trio.initial(&all));
-        let more = ["--initial-cluster", &initial, "--initial-cluster-state", "existing"];
-        let advertise = ["--initial-advertise-peer-urls", "http://node4:2380"];
-        let _fourth = cluster.trio.start(4, &all, &[&more[..], &advertise].concat());
-        verdict(&test.join().unwrap())
+    let cluster = Cluster::begin(&all, &[]);
+    let mut test = cluster.program("client");
+    test.args(["--exact", "test_cluster", "--ignored"]);
+    let test = std::thread::spawn(move || test.output().unwrap());
+    // The fourth member may query any of the others at startup.
+    wait_for("the fourth member in each list", || {
+        let listed = |member: &usize| {
+            cluster.ask(*member, "cluster/member/list", "{}").contains("http://node4:2380")
+        };
+        (all.iter().all(listed) || test.is_finished()).then_some(())
     });
+    let initial = format!("{},m4=http://node4:2380", cluster.trio.initial(&all));
+    let more = ["--initial-cluster", &initial, "--initial-cluster-state", "existing"];
+    let advertise = ["--initial-advertise-peer-urls", "http://node4:2380"];
+    let _fourth = cluster.trio.start(4, &all, &[&more[..], &advertise, &SLOW_ELECTIONS].concat());
+    assert_passed(&test.join().unwrap());
 }
