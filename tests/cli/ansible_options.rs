@@ -8,6 +8,7 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault;
 
 use super::project::Project;
+use crate::support::reserve_local_host;
 
 const HOSTS: &str = "a ansible_connection=local\nb ansible_connection=local\n";
 
@@ -110,6 +111,7 @@ fn settings_are_defaults_for_options() {
 
 #[test]
 fn settings_are_defaults_for_keywords() {
+    let _local_host = reserve_local_host();
     let tasks = "{fail: {msg: classified}, when: inventory_hostname == 'a'}, {debug: {msg: later}}";
     project("", tasks).run("play play.yml", 2, &["classified", "later"]);
     let config = "[defaults]\nno_log = true\n";
@@ -127,6 +129,7 @@ fn settings_are_defaults_for_keywords() {
 
 #[test]
 fn settings_change_how_plays_run() {
+    let _local_host = reserve_local_host();
     let project = project("", "{command: 'true', notify: nobody}");
     let run = |config: &str, code, expected: &[&str]| {
         project.write("ansible.cfg", config);
@@ -167,6 +170,7 @@ fn results_can_be_hidden() {
 
 #[test]
 fn modules_and_roles_are_found_in_the_configured_directories() {
+    let _local_host = reserve_local_host();
     let project = project("[defaults]\nlibrary = one\nhome = site\n", "");
     for name in ["one", "two"] {
         let module = format!("#!/bin/sh\n# WANT_JSON\necho '{{\"origin\": \"{name}\"}}'\n");
@@ -196,6 +200,7 @@ fn python_modules_use_the_configured_interpreter() {
 #[test]
 #[ignore = "needs ansible-core: run `cargo xtask test`"]
 fn python_modules_do_not_log_their_arguments() {
+    let _local_host = reserve_local_host();
     let project = project("", "{mine: {password: hunter2}, no_log: true}");
     let module = "from ansible.module_utils.basic import AnsibleModule\n\
                   AnsibleModule.log = lambda module, *_, **__: module.fail_json('logged')\n\
@@ -251,6 +256,7 @@ fn passwords_come_from_files_and_prompts() {
 
 #[test]
 fn the_become_command_is_configurable() {
+    let _local_host = reserve_local_host();
     let project = project("", "{command: 'true', become: true, become_user: nobody}");
     project.write("escalate", "#!/bin/sh\necho \"$@\" >\"$0.arguments\"\nexit 1\n");
     let program = project.path("escalate");

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::support::{BINARY, reserve_local_host, shown};
+use crate::support::{BINARY, shown};
 
 /// A working directory that is also the home directory.
 pub(super) struct Project(tempfile::TempDir);
@@ -29,11 +29,12 @@ impl Project {
 
     /// Runs `line`, which may start with `NAME=value` words. Asserts the exit code and that the
     /// output contains all of `expected`, and returns the output.
+    ///
+    /// A test whose play changes a local host must hold [`crate::support::reserve_local_host`].
     #[track_caller]
     pub(super) fn run(&self, line: &str, code: i32, expected: &[&str]) -> String {
         let words = shell_words::split(line).unwrap();
         let variables: Vec<_> = words.iter().map_while(|word| word.split_once('=')).collect();
-        let _local_host = reserve_local_host();
         let output = Command::new(BINARY)
             .args(&words[variables.len()..])
             .current_dir(self.0.path())
