@@ -17,20 +17,16 @@ pub(super) fn restore_all(lab: &Lab) {
     populate(lab);
     lab.save("applications");
     lab.kubectl("delete namespace team canary --wait=false");
-    let scenarios: [fn(&Lab); 8] = [
-        helm_in_a_copy_leaves_the_original_alone,
-        a_release_keeps_one_deployed_revision,
-        a_copy_does_not_take_a_free_volume,
-        a_recreated_claim_gets_its_volume,
-        a_custom_resource_gets_its_status,
-        an_unserved_version_is_converted,
-        objects_older_than_a_policy_come_back,
-        unfinished_rollouts_keep_their_pods,
+    crate::scenarios![
+        helm_in_a_copy_leaves_the_original_alone(lab),
+        a_release_keeps_one_deployed_revision(lab),
+        a_copy_does_not_take_a_free_volume(lab),
+        a_recreated_claim_gets_its_volume(lab),
+        a_custom_resource_gets_its_status(lab),
+        an_unserved_version_is_converted(lab),
+        objects_older_than_a_policy_come_back(lab),
+        unfinished_rollouts_keep_their_pods(lab),
     ];
-    let fails = |scenario: &fn(&Lab)| {
-        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| scenario(lab))).is_err()
-    };
-    assert_eq!(scenarios.into_iter().filter(fails).count(), 0, "failed scenarios");
 }
 
 fn populate(lab: &Lab) {

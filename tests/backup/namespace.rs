@@ -26,12 +26,14 @@ fn a_deleted_namespace_comes_back() {
     shop::delete_and_restore(&lab, &snapshot);
 
     let restore = format!("restore --snapshot {snapshot} --namespace shop --yes");
-    existing_objects_are_overwritten_only_on_request(&lab, &restore);
-    taken_addresses_are_replaced(&lab, &restore);
-    an_interrupted_copy_is_completed(&lab, &restore);
-    obstacles_are_reported_before_any_change(&lab, &restore);
-    a_rehearsal_serves_the_snapshot(&lab, &snapshot);
-    applications::restore_all(&lab);
+    crate::scenarios![
+        existing_objects_are_overwritten_only_on_request(&lab, &restore),
+        taken_addresses_are_replaced(&lab, &restore),
+        an_interrupted_copy_is_completed(&lab, &restore),
+        obstacles_are_reported_before_any_change(&lab, &restore),
+        a_rehearsal_serves_the_snapshot(&lab, &snapshot),
+        applications::restore_all(&lab),
+    ];
 }
 
 /// The rehearsal then takes its API server from the download cache.

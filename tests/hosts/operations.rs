@@ -1,6 +1,6 @@
 //! The cluster lifecycle operations on real hosts, with a client that writes continuously.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k3sup_rs::node::http::{Connector, basic};
 use k3sup_rs::pki::{Token, tls};
@@ -59,23 +59,18 @@ fn every_operation_on_real_hosts() {
         fleet.raise_check_timeout();
         fleet.ok("up", &["--yes"]);
         wait_until_healthy(&fleet);
-        stage("snapshots", || takes_snapshots(&fleet));
-        stage("restart", || restarts(&fleet));
-        stage("upgrade", || upgrades(&mut fleet));
-        stage("replace, disk lost", || replaces_a_server_that_lost_its_disk(&mut fleet));
-        stage("replace by another host", || replaces_by_another_host(&mut fleet));
-        stage("remove", || removes_and_adds_a_server(&mut fleet));
-        stage("rotate", || rotates(&fleet));
-        stage("recover", || recovers(&mut fleet));
-        stage("restore", || restores(&mut fleet));
+        crate::scenarios![
+            takes_snapshots(&fleet),
+            restarts(&fleet),
+            upgrades(&mut fleet),
+            replaces_a_server_that_lost_its_disk(&mut fleet),
+            replaces_by_another_host(&mut fleet),
+            removes_and_adds_a_server(&mut fleet),
+            rotates(&fleet),
+            recovers(&mut fleet),
+            restores(&mut fleet),
+        ];
     });
-}
-
-/// Runs a stage of the test and prints its duration.
-fn stage(name: &str, part: impl FnOnce()) {
-    let started = Instant::now();
-    part();
-    eprintln!("{name}: {:?}", started.elapsed());
 }
 
 /// Saves a snapshot on a server, and returns its name and revision.

@@ -7,7 +7,6 @@ mod charts;
 mod inputs;
 mod pruning;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
 use serde_json::{Value as Json, json};
@@ -15,32 +14,9 @@ use serde_json::{Value as Json, json};
 use crate::support::Lab;
 use crate::support::kubernetes::{self, VERSION, kubectl};
 
-type Scenario = fn(&Lab);
-
-macro_rules! scenarios {
-    ($($function:path),* $(,)?) => { [$((stringify!($function), $function as Scenario)),*] };
-}
-
-/// Runs every scenario, or those whose names contain `K3SUP_TEST_SCENARIO`.
 #[test]
 #[ignore = "needs Kubernetes and Helm: run `cargo xtask test`"]
 fn the_cluster_follows_the_manifests() {
-    let scenarios = scenarios![
-        applying::plain_files_arrive_as_with_kubectl,
-        applying::fields_are_taken_over_from_kubectl,
-        applying::an_export_loses_its_missing_owner,
-        applying::an_entry_sets_the_default_namespace,
-        applying::warnings_and_missing_namespaces_are_reported,
-        applying::ordinary_edits_succeed,
-        applying::a_second_run_changes_nothing,
-        pruning::deleted_objects_are_named,
-        pruning::an_empty_source_deletes_nothing,
-        pruning::an_undefined_variable_deletes_nothing,
-        pruning::marked_and_shared_objects_are_kept,
-        pruning::the_owners_of_claims_are_kept,
-        charts::the_result_of_the_job_is_reported,
-        charts::a_release_with_a_claim_is_kept,
-    ];
     let lab = Lab::new(1, 0);
     lab.add_vars(&kubernetes::variables(VERSION));
     lab.up(&[]);
@@ -48,16 +24,27 @@ fn the_cluster_follows_the_manifests() {
     define(&lab, "example.test", "Tenant", "Cluster");
     define(&lab, "helm.cattle.io", "HelmChart", "Namespaced");
     kubectl(&lab, "wait --for condition=Established crd --all");
-    let (filter, mut failed) =
-        (std::env::var("K3SUP_TEST_SCENARIO").unwrap_or_default(), Vec::new());
-    for (name, scenario) in scenarios.into_iter().filter(|(name, _)| name.contains(&filter)) {
-        // Without the ledger, a scenario leaves the objects of earlier ones alone.
+    // Without the ledger, a scenario leaves the objects of earlier ones alone.
+    let fresh = || {
         kubectl(&lab, "-n kube-system delete configmap k3sup-rs-manifests --ignore-not-found");
-        if catch_unwind(AssertUnwindSafe(|| scenario(&lab))).is_err() {
-            failed.push(name);
-        }
-    }
-    assert!(failed.is_empty(), "{failed:#?}");
+        &lab
+    };
+    crate::scenarios![
+        applying::plain_files_arrive_as_with_kubectl(fresh()),
+        applying::fields_are_taken_over_from_kubectl(fresh()),
+        applying::an_export_loses_its_missing_owner(fresh()),
+        applying::an_entry_sets_the_default_namespace(fresh()),
+        applying::warnings_and_missing_namespaces_are_reported(fresh()),
+        applying::ordinary_edits_succeed(fresh()),
+        applying::a_second_run_changes_nothing(fresh()),
+        pruning::deleted_objects_are_named(fresh()),
+        pruning::an_empty_source_deletes_nothing(fresh()),
+        pruning::an_undefined_variable_deletes_nothing(fresh()),
+        pruning::marked_and_shared_objects_are_kept(fresh()),
+        pruning::the_owners_of_claims_are_kept(fresh()),
+        charts::the_result_of_the_job_is_reported(fresh()),
+        charts::a_release_with_a_claim_is_kept(fresh()),
+    ];
 }
 
 /// Defines a kind that accepts any fields.

@@ -26,6 +26,7 @@ pub mod mirror;
 pub mod namespace;
 pub mod prerequisites;
 pub mod s3;
+pub mod scenarios;
 pub mod seed;
 pub mod server;
 pub mod sshd;
@@ -369,7 +370,9 @@ pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
             return value;
         }
         assert!(started.elapsed() < Duration::from_secs(300), "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(100));
+        // Most conditions start a process, so a long wait polls less often.
+        let pause = started.elapsed() / 8;
+        std::thread::sleep(pause.clamp(Duration::from_millis(100), Duration::from_secs(1)));
     }
 }
 

@@ -23,20 +23,24 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
     removal::link_directories(&cluster);
     comes_up(&mut cluster);
     cluster.start_clients();
-    labels_change_without_a_restart(&mut cluster);
-    restart_leaves_the_pods_running(&mut cluster);
-    a_blocked_drain_is_predicted_and_undone(&mut cluster);
-    the_pod_of_an_operator_is_awaited(&mut cluster);
-    cluster.ok("reboot", &["--all", "--yes"]);
-    cluster.assert_no_call_failed("reboot");
-    upgrades(&mut cluster);
-    cluster.stop_clients();
-    a_power_cut_does_what_doctor_predicted(&mut cluster);
-    replaces_the_server(&mut cluster);
-    restores(&mut cluster);
-    total_loss::a_bundle_alone_restores_the_cluster(&mut cluster);
-    removal::remove_keeps_the_volumes(&mut cluster);
-    reset_ends_the_pods(&mut cluster);
+    let cluster = &mut cluster;
+    crate::scenarios![
+        labels_change_without_a_restart(cluster),
+        restart_leaves_the_pods_running(cluster),
+        a_blocked_drain_is_predicted_and_undone(cluster),
+        the_pod_of_an_operator_is_awaited(cluster),
+        remove_the_obstacles_to_drains(cluster),
+        reboots(cluster),
+        upgrades(cluster),
+        cluster.stop_clients(),
+        doctor_predicts_what_a_power_cut_does(cluster),
+        services_recover_from_a_power_cut(cluster),
+        replaces_the_server(cluster),
+        restores(cluster),
+        total_loss::a_bundle_alone_restores_the_cluster(cluster),
+        removal::remove_keeps_the_volumes(cluster),
+        reset_ends_the_pods(cluster),
+    ];
 }
 
 #[test]
@@ -119,7 +123,6 @@ fn a_blocked_drain_is_predicted_and_undone(cluster: &mut Cluster) {
     assert!(code != Some(0) && output.contains("the host was not rebooted"), "{output}");
     assert_eq!(cluster.kubectl("get node server3 -o jsonpath={.spec.unschedulable}"), "");
     assert_eq!(boot(cluster), before);
-    cluster.kubectl("delete pod/lone pdb/strict");
 }
 
 /// A `ConfigMap` stands in for the custom resource, so nothing replaces the evicted pod.
@@ -135,24 +138,37 @@ fn the_pod_of_an_operator_is_awaited(cluster: &mut Cluster) {
     let only_db = ["--drain-selector", "run=db", "-e", "drain_ready_timeout=2"];
     let (code, output) = cluster.run("remove", &[&["agent1", "--yes"], &only_db[..]].concat());
     assert!(code != Some(0) && output.contains("default/db has 0 of 1 pods ready"), "{output}");
+}
+
+/// This is a step of its own, so that it also follows a failure.
+fn remove_the_obstacles_to_drains(cluster: &Cluster) {
     // The next drain must not wait for an owner that is gone.
-    cluster.kubectl("delete configmap db");
+    cluster.kubectl("delete pod/lone pdb/strict configmap/db --ignore-not-found");
+}
+
+/// Each node takes long, and [`upgrades`] drains all of them.
+fn reboots(cluster: &mut Cluster) {
+    let is_exhaustive = std::env::var_os("K3SUP_TEST_EXHAUSTIVE").is_some();
+    let limit: &[&str] = if is_exhaustive { &[] } else { &["--limit", "server1,agent1"] };
+    cluster.ok("reboot", &[&["--all", "--yes"], limit].concat());
+    cluster.assert_no_call_failed("reboot");
 }
 
 fn upgrades(cluster: &mut Cluster) {
     let programs = kubernetes::programs(VERSION);
     cluster.ok("upgrade", &["--to", programs.to_str().unwrap(), "--yes"]);
-    cluster.assert_no_call_failed("upgrade");
-    assert_eq!(cluster.kubectl(KUBELET_VERSIONS), [VERSION; 4].join(" "));
-    assert!(cluster.ok("snapshot", &["list"]).contains("pre-upgrade"));
     let (code, output) = cluster.run("up", &["--yes"]);
-    assert!(code != Some(0) && output.contains("downgrades are not supported"), "{output}");
+    // Later scenarios need the new version in the inventory, even if an assertion fails.
     let common = &mut cluster.fleet.common;
     *common =
         common.replace(&kubernetes::variables(OLDER_VERSION), &kubernetes::variables(VERSION));
+    cluster.assert_no_call_failed("upgrade");
+    assert_eq!(cluster.kubectl(KUBELET_VERSIONS), [VERSION; 4].join(" "));
+    assert!(cluster.ok("snapshot", &["list"]).contains("pre-upgrade"));
+    assert!(code != Some(0) && output.contains("downgrades are not supported"), "{output}");
 }
 
-fn a_power_cut_does_what_doctor_predicted(cluster: &mut Cluster) {
+fn doctor_predicts_what_a_power_cut_does(cluster: &Cluster) {
     std::fs::write(cluster.file("single.json"), application("single", SINGLE, 1).to_string())
         .unwrap();
     cluster.kubectl("apply -f single.json");
@@ -177,7 +193,9 @@ fn a_power_cut_does_what_doctor_predicted(cluster: &mut Cluster) {
     assert_eq!(["pod-network", "dns", "ports", "kubernetes"].map(problems).concat(), []);
     let prediction = "if this node dies, these Services lose their last ready pod: default/single";
     assert_eq!(problems("workloads"), [("server3", prediction)]);
+}
 
+fn services_recover_from_a_power_cut(cluster: &mut Cluster) {
     cluster.fleet.switch_off("server3");
     assert!(!cluster.is_serving("agent1", SINGLE));
     cluster.wait_for_output(
