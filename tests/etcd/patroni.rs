@@ -143,7 +143,7 @@ impl Node {
             "host={} user=postgres password=secret dbname=postgres connect_timeout=10",
             self.address
         );
-        let mut psql = Command::new("psql");
+        let mut psql = Command::new(postgresql().join("psql"));
         psql.args([&server, "-XAtqc", statement]).stdin(Stdio::null()).output().expect("psql")
     }
 
@@ -191,14 +191,16 @@ impl Writer {
                     break;
                 }
                 let insert = format!("INSERT INTO t VALUES ({number})");
-                let output = Command::new("psql").args([&server, "-XAtqc", &insert]).output();
+                let output = Command::new(postgresql().join("psql"))
+                    .args([&server, "-XAtqc", &insert])
+                    .output();
                 let output = output.expect("psql");
                 if output.status.success() {
                     written.push(number);
                 } else {
                     failures.push(shown(&output));
                 }
-                std::thread::sleep(Duration::from_millis(50));
+                std::thread::sleep(Duration::from_millis(250));
             }
             (written, failures)
         });

@@ -308,6 +308,8 @@ impl Network {
         ssh.arg("-i").arg(self.key()).args(["-F", "none", "-o", "BatchMode=yes"]);
         ssh.args(["-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null"]);
         ssh.args(["-o", "LogLevel=ERROR", "-o", "ConnectTimeout=20"]);
+        // The default, post-quantum key exchange takes most of a short command's CPU time.
+        ssh.args(["-o", "KexAlgorithms=curve25519-sha256"]);
         ssh.arg(format!("root@{}", machine.address)).arg(script);
         ssh.output().expect("ssh runs")
     }

@@ -110,9 +110,10 @@ fn a_cluster_with_its_data_directory_and_address_in_the_unit() {
     cluster.adopt_and_run();
 }
 
+/// `adopt` and `restore_faults` have shorter tests of such a cluster.
 #[test]
-#[ignore = "needs Python 3: run `cargo xtask test`"]
-fn a_cluster_with_its_server_url_in_the_configuration_file() {
+#[ignore = "needs Python 3: run `cargo xtask test --soak`"]
+fn soak_a_cluster_with_its_server_url_in_the_configuration_file() {
     let cluster = FakeCluster::new();
     install_as_k3s_ansible(&cluster.hosts);
     cluster.adopt_and_run();

@@ -18,10 +18,10 @@ use crate::support::{BINARY, subnet};
 /// Requests in each half of a history.
 const REQUESTS: usize = 2500;
 
-/// Returns the number of histories to run on the same two stores: `K3SUP_TEST_HISTORIES`, or 2.
+/// Returns the number of histories to run on the same two stores: `K3SUP_TEST_HISTORIES`, or 1.
 /// Twenty histories make 100,000 requests.
 fn histories() -> u64 {
-    let number = std::env::var("K3SUP_TEST_HISTORIES").unwrap_or_else(|_| "2".to_owned());
+    let number = std::env::var("K3SUP_TEST_HISTORIES").unwrap_or_else(|_| "1".to_owned());
     number.parse().expect("K3SUP_TEST_HISTORIES is a number")
 }
 

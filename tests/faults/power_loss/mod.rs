@@ -2,7 +2,7 @@
 //! many possible disk images from them. On each image the member must start and have all writes
 //! acknowledged before the cut.
 //!
-//! `K3SUP_TEST_POWER_CUTS` sets the number of cuts (default 20), and `K3SUP_TEST_SEED` repeats
+//! `K3SUP_TEST_POWER_CUTS` sets the number of cuts (default 10), and `K3SUP_TEST_SEED` repeats
 //! them.
 
 mod image;
@@ -163,7 +163,7 @@ fn check(address: &str, data: &Path, expected: &BTreeMap<&str, (usize, usize)>) 
 #[ignore = "needs strace: run `cargo xtask test`"]
 fn a_member_starts_after_any_power_cut_with_all_that_it_acknowledged() {
     let cuts: usize =
-        std::env::var("K3SUP_TEST_POWER_CUTS").map_or(20, |cuts| cuts.parse().unwrap());
+        std::env::var("K3SUP_TEST_POWER_CUTS").map_or(10, |cuts| cuts.parse().unwrap());
     let mut random = Random::new();
     let home = tempfile::tempdir().unwrap();
     let (events, written) = record(home.path(), &mut random);

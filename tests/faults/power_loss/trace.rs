@@ -112,8 +112,11 @@ fn nanoseconds(text: &str) -> u64 {
 /// Splits the top-level arguments. Strings are hex-escaped, so they contain no commas or brackets.
 fn split(arguments: &str) -> Vec<&str> {
     let (mut found, mut start, mut depth) = (Vec::new(), 0, 0);
-    for (at, byte) in arguments.bytes().enumerate() {
+    let mut at = 0;
+    while let Some(byte) = arguments.as_bytes().get(at) {
         match byte {
+            // Strings are nearly all of a trace, and `find` is fast even without optimisation.
+            b'"' => at += 1 + arguments[at + 1..].find('"').unwrap(),
             b'[' | b'{' => depth += 1,
             b']' | b'}' => depth -= 1,
             b',' if depth == 0 => {
@@ -122,6 +125,7 @@ fn split(arguments: &str) -> Vec<&str> {
             }
             _ => {}
         }
+        at += 1;
     }
     found.push(arguments[start..].trim());
     found
