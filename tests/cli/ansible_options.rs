@@ -186,6 +186,7 @@ fn modules_and_roles_are_found_in_the_configured_directories() {
 #[test]
 #[ignore = "needs ansible-core: run `cargo xtask test`"]
 fn python_modules_use_the_configured_interpreter() {
+    let _local_host = reserve_local_host();
     let project = project("[defaults]\ninterpreter_python = /missing/python\n", "{mine: {}}");
     let module = "#!/usr/bin/python\nfrom ansible.module_utils.basic import AnsibleModule\n\
                   AnsibleModule({}).exit_json()\n";
