@@ -4,8 +4,7 @@
 use std::fs;
 use std::io::{Cursor, read_to_string};
 
-use k3sup_rs_ansible::plan::keywords::reads_variable;
-use k3sup_rs_ansible::template::Var;
+use k3sup_rs_ansible::template::{Reference, Syntax, Var};
 use k3sup_rs_cluster::layout::Distribution;
 use regex::Regex;
 use serde_json::Value as Json;
@@ -93,9 +92,17 @@ fn interfaces() -> [Interfaces; 2] {
     let files = both.iter().flat_map(BTreeMap::values);
     let names: BTreeSet<String> = files.flat_map(|file| file.defines.clone()).collect();
     for file in both.iter_mut().flat_map(BTreeMap::values_mut) {
+        let mut variables = BTreeSet::new();
+        for reference in
+            file.texts.iter().flat_map(|it| Reference::in_template(it, Syntax::default()))
+        {
+            if let Reference::Variable(name, _) | Reference::HostVariable(name, _) = reference {
+                variables.insert(name);
+            }
+        }
         let is_used = |name: &&String| match name.strip_suffix("()") {
             Some(function) => file.texts.iter().any(|text| text.contains(function)),
-            None => file.texts.iter().any(|text| reads_variable(text, name)),
+            None => variables.contains(*name),
         };
         file.uses = names.iter().filter(is_used).cloned().collect();
     }
