@@ -154,7 +154,8 @@ async fn query_cluster(
                 return Ok((view, token, external));
             }
             Err(error) => {
-                reasons.push(ClientError { host: host.installed.node_name.clone(), ..error }.into())
+                reasons
+                    .push(ClientError { host: host.installed.node_name.clone(), ..error }.into());
             }
         }
     }

@@ -149,7 +149,7 @@ impl Run<'_> {
             }
             Phase::CheckBootstrap => self.check_bootstrap()?,
             Phase::FindToken if !self.has_phase(Phase::RequireToken) => {
-                self.choose_token(false).await?
+                self.choose_token(false).await?;
             }
             Phase::RequireToken => self.choose_token(true).await?,
             Phase::PlanRollout => self.plan_rollout(),

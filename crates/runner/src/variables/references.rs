@@ -69,7 +69,7 @@ impl Run<'_> {
     fn host_definitions(&self, name: &str) -> Vec<Option<&Var>> {
         let listed = self.fleet.hosts.iter().map(|host| host.vars.get(name));
         let running = self.hosts.iter().map(|host| self.host_definition(host, name));
-        let definitions: Vec<_> = listed.chain(running).filter(Option::is_some).collect();
+        let definitions: Vec<_> = listed.chain(running).flatten().map(Some).collect();
         if definitions.is_empty() { vec![None] } else { definitions }
     }
 
