@@ -65,7 +65,7 @@
 # Agents with a separate `agent_token` do not use the token that is being replaced.
 - name: Restart agents in batches
   hosts: agents
-  serial: "25%"
+  serial: "{{ k3sup_agent_batch() }}"
   tasks:
     - name: Switch the agent to the new token
       when: agent_token is not defined
@@ -74,6 +74,8 @@
           import_tasks: k3s/token-file.yml
           vars:
             node_token: "{{ k3sup_cluster.token }}"
+        - name: Prepare the node for the restart
+          import_tasks: maintenance-start.yml
         - name: Restart the service
           service:
             name: "{{ layout.service }}"
@@ -82,3 +84,5 @@
         - name: Wait until the node is ready
           ready:
             timeout: "{{ k3sup_timeout('ready') }}"
+        - name: Return the node to service
+          import_tasks: maintenance-finish.yml

@@ -219,3 +219,18 @@ fn new_cas_reach_all_nodes_and_their_tokens_also_when_it_is_killed() {
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), HOSTS.len(), "{again}");
 }
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn agents_restart_between_their_hooks_and_in_their_batches() {
+    let lab = k3s::lab(1, 2, "    agent_batch: 2\n");
+    k3s::issue_certificates(&lab);
+    lab.up(&[]);
+    let log = lab.dir.path().join("hooks.log");
+    let [before, after] =
+        ["before", "after"].map(|name| format!("echo {name} >> {}", log.display()));
+    let hooks = serde_json::json!({ "hooks": { "before": before, "after": after } }).to_string();
+    lab.ok(rotate(&lab, &["-e", &hooks]));
+    let calls = std::fs::read_to_string(log).unwrap();
+    assert_eq!(calls, "before\nafter\nbefore\nbefore\nafter\nafter\n");
+}
