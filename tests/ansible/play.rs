@@ -310,8 +310,11 @@ fn an_override_of_the_playbook_of_up_keeps_the_preflight_checks() {
     let dir = lab.dir.path().join("playbooks");
     fs::create_dir_all(&dir).unwrap();
     fs::write(dir.join("site.yml"), "- {hosts: servers, tasks: [ping: {}]}").unwrap();
+    fs::write(dir.join("hook.yml"), "[]").unwrap();
     let output = lab.run(lab.args("up", &[]));
     let text = shown(&output);
-    assert!(text.contains("not the built-in one"), "{text}");
+    for name in ["site.yml", "hook.yml"] {
+        assert!(text.contains(&format!("{name}, not the built-in one")), "{text}");
+    }
     assert!(!output.status.success() && text.contains("port 2379 is taken"), "{text}");
 }

@@ -394,9 +394,8 @@ impl<'a> Run<'a> {
             playbook: format!("{name} ({})", library_file.origin),
             check: self.context.options.check,
         });
-        if library_file.replaces {
-            self.context
-                .warn(format!("{name} is read from {}, not the built-in one", library_file.origin));
+        for (name, origin) in self.context.library.overrides() {
+            self.context.warn(format!("{name} is read from {origin}, not the built-in one"));
         }
     }
 

@@ -205,6 +205,22 @@ impl Library {
         Ok(if is_on_disk(&requested) { requested } else { other })
     }
 
+    /// Returns the name and the origin of each built-in file that a different one overrides.
+    pub(crate) fn overrides(&self) -> Vec<(&'static str, String)> {
+        if self.is_user_defined {
+            return Vec::new();
+        }
+        let names = embedded_files().filter_map(|(path, _)| path.split_once('/'));
+        names
+            .filter_map(|(kind, name)| {
+                let found =
+                    if kind == "playbooks" { self.playbook(name) } else { self.template(name) };
+                // An unreadable file is reported by the run that needs it.
+                found.ok().filter(|file| file.replaces).map(|file| (name, file.origin))
+            })
+            .collect()
+    }
+
     /// Returns the template `name`, for example `server.yaml.j2`.
     pub fn template(&self, name: &str) -> Result<LibraryFile, String> {
         self.find("templates", name, name)
