@@ -20,7 +20,7 @@ use crate::workspace::{self, PRODUCT};
 const DEFAULT_ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 
 /// The Cargo profile of `--quick`.
-const QUICK_PROFILE: &str = "ci";
+const QUICK_PROFILE: &str = "release";
 
 /// The small program that runs playbooks on hosts outside a cluster.
 const EXECUTOR: &str = "k3sup-rs-executor";
@@ -87,7 +87,7 @@ fn output_dir(sh: &Shell) -> Result<PathBuf> {
     workspace::target_dir(sh, "dist")
 }
 
-/// Builds, checks and packages the binaries. `quick` skips most optimisation and compression.
+/// Builds, checks and packages the binaries. `quick` skips link-time optimisation and most compression.
 pub(crate) fn run(sh: &Shell, architectures: &[String], quick: bool) -> Result<()> {
     workspace::empty_target_dir(sh, "dist")?;
     let all = Binaries::select(sh, architectures)?;
