@@ -1,6 +1,4 @@
 //! Installs the working tree into `target/installed` the way users do: with `cargo install --git`.
-//!
-//! The `ci` profile makes the program fast enough for the full test suite.
 
 use std::path::PathBuf;
 
@@ -30,8 +28,8 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     let sources = snapshot_sources(sh)?;
     let root = workspace::target_dir(sh, "installed")?;
     // Cargo assumes that a Git checkout never changes, and would reuse our crates of an earlier run.
-    cmd!(sh, "cargo clean --quiet --workspace --profile ci").run_to_stderr()?;
-    cmd!(sh, "cargo install --quiet --force --locked --profile ci --root {root}")
+    cmd!(sh, "cargo clean --quiet --workspace --release").run_to_stderr()?;
+    cmd!(sh, "cargo install --quiet --force --locked --root {root}")
         .args(["--git", &format!("file://{}", sources.display()), PRODUCT])
         .run_to_stderr()?;
     for name in ["etcd", "etcdctl"] {
