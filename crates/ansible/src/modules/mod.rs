@@ -30,6 +30,7 @@ pub use control::command::split_script_line;
 pub use control::python::external_module;
 pub use diff::{Diff, DiffSide};
 pub use facts::facts;
+pub(crate) use system::reboot::is_reboot;
 pub use types::{
     FetchItem, FetchItemKind, HostState, LocalContent, LocalFile, LocalTree, ModuleInput,
     ModulePlan, ModuleSpec, PlanError, PythonArchive, PythonModule, TreeFile, Wait, WaitCondition,

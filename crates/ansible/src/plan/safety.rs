@@ -8,12 +8,14 @@ use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, may_stop, node_of};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::quorum::quorum;
 
+use crate::modules::is_reboot;
+
 /// The risk that a change poses to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QuorumHazard {
     /// The node's service stops.
     Stops,
-    /// The node's service restarts.
+    /// The node's service restarts, or its host reboots.
     Restarts,
     /// A member is removed.
     Removes {
@@ -38,7 +40,7 @@ impl QuorumHazard {
             Change::RemoveK3sMember { member, .. } => {
                 Some(Self::Removes { member_id: member.clone() })
             }
-            _ => None,
+            _ => is_reboot(change).then_some(Self::Restarts),
         }
     }
 }

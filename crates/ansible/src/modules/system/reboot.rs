@@ -3,7 +3,7 @@
 //! The module refuses to run if `is_here` is set, which means that the host is the control node.
 //! Its waits set `through_cuts`, which lets them continue while the host is unreachable.
 
-use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_cluster::protocol::{Change, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -94,6 +94,15 @@ fn reboot_line(host_state: &HostState, args: &Args) -> Result<String, PlanError>
     Err(PlanError::failed(format!("cannot find `{program}` in `search_paths`: {directories}")))
 }
 
+fn reboot_change(delay_s: u64, command: &str) -> Change {
+    run(&["/bin/sh", "-c", SCRIPT, &delay_s.to_string(), command])
+}
+
+/// Returns whether `change` is the one with which this module reboots a host.
+pub(crate) fn is_reboot(change: &Change) -> bool {
+    matches!(change, Change::Run(command) if command.argv.iter().any(|word| word == SCRIPT))
+}
+
 fn observe(_: &Map<String, Json>) -> Vec<Read> {
     vec![file_read(BOOT_ID_PATH)]
 }
@@ -110,10 +119,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             "cannot detect a reboot: `{source}` yields nothing"
         )));
     }
-    let delay = args.pre_reboot_delay.max(1).to_string();
     let command = reboot_line(host_state, &args)?;
     let mut plan = ModulePlan::default();
-    plan.change(run(&["/bin/sh", "-c", SCRIPT, &delay, &command]), "a reboot was requested");
+    plan.change(reboot_change(args.pre_reboot_delay.max(1), &command), "a reboot was requested");
     if args.reboot_command.is_some() {
         plan.warn_unused(input, &["msg"], "`reboot_command` is run as it is");
     }
@@ -146,4 +154,17 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         ..boot_wait
     });
     Ok(plan)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::QuorumHazard;
+
+    #[test]
+    fn a_reboot_counts_as_a_restart_of_the_node() {
+        let hazard = |change| QuorumHazard::from_change(&change, "k3s");
+        assert_eq!(hazard(reboot_change(1, "reboot")), Some(QuorumHazard::Restarts));
+        assert_eq!(hazard(run(&["/bin/sh", "-c", "uptime"])), None);
+    }
 }
