@@ -47,6 +47,7 @@ pub struct Options {
     /// Whether to take the lock even if another run holds it.
     pub break_lock: bool,
     /// Whether to make changes without the operation lock, which allows several such runs at once.
+    /// A change that affects quorum still takes it.
     pub unlocked: bool,
     /// Whether to skip the quorum check, because the operation destroys the cluster.
     pub ends_cluster: bool,

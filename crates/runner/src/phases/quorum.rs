@@ -43,7 +43,8 @@ impl Run<'_> {
         if affects_quorum {
             self.add_phases(CLUSTER_STATE).await?;
         }
-        if !self.context.options.unlocked {
+        // Two runs that each stop another server would both pass the check.
+        if affects_quorum || !self.context.options.unlocked {
             self.lock.acquire(&self.context, &mut self.hosts).await?;
         }
         if !affects_quorum {

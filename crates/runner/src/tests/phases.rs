@@ -149,3 +149,16 @@ fn a_playbook_needs_the_locks_of_its_targets_only() {
     assert_eq!(cluster.contacts(&play("server1")), "server1");
     assert_eq!(cluster.play_text(&play("server1,agent1")).unwrap_err().code, ExitCode::Locked);
 }
+
+#[test]
+fn an_ad_hoc_task_needs_the_lock_only_to_take_a_server_down() {
+    let mut cluster = TestCluster::running();
+    cluster.options.unlocked = true;
+    for host in cluster.world.lock().hosts.values_mut() {
+        host.lock = Some("other".to_owned());
+    }
+    let play = |task| json!([{ "hosts": "server2", "tasks": [task] }]).to_string();
+    assert_eq!(cluster.contacts(&play(json!({ "copy": "dest=/a content=a" }))), "server2");
+    let stop = play(json!({ "service": "name={{ layout.service }} state=stopped" }));
+    assert_eq!(cluster.play_text(&stop).unwrap_err().code, ExitCode::Locked);
+}
