@@ -1,5 +1,6 @@
 //! `k3sup-rs exec`: runs one command or module on many hosts in parallel, without a playbook.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::ValidationLevel;
@@ -10,7 +11,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::output::{self, Format};
 use super::playbook::RunArgs;
-use crate::ops::playbook_run::PlaybookRun;
+use crate::ops::playbook_run::{PlaybookOutcome, PlaybookRun};
 use crate::report::exec_results::{self, ExecHostResult};
 use crate::report::style::Style;
 
@@ -115,8 +116,9 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let context = args.run.context();
     let events = Arc::new(Mutex::new(Vec::<Event>::new()));
     let run = PlaybookRun::ad_hoc("exec", text).on(context.read_inventory(ValidationLevel::Hosts)?);
-    let inventory = run.with_listener(events.clone()).run(&context).await?.inventory;
-    let mut results: Vec<ExecHostResult> = events.lock().iter().filter_map(answer).collect();
+    let PlaybookOutcome { inventory, summary, .. } =
+        run.with_listener(events.clone()).run(&context).await?;
+    let mut results = host_results(&events.lock());
     results.sort_by_key(|result| inventory.hosts.iter().position(|host| host.name == result.host));
     match args.run.output {
         Format::Json => output::json(&results)?,
@@ -135,21 +137,40 @@ pub async fn run(args: Args) -> Result<(), Failure> {
             return Err(Failure::new(code, format!("{description} {}", hosts.join(", "))));
         }
     }
+    if args.run.check && summary.changed {
+        return Err(Failure::new(ExitCode::WouldChange, "a run would change something"));
+    }
     Ok(())
 }
 
-/// Extracts a host's result from an event.
-fn answer(event: &Event) -> Option<ExecHostResult> {
-    let Event::Result(result) = event else { return None };
-    let message = result.message.as_deref().unwrap_or_default();
-    if result.status == Status::Unreachable {
-        return Some(ExecHostResult::unreachable(&result.host, message));
+/// Extracts the result of each host from the events of the run.
+fn host_results(events: &[Event]) -> Vec<ExecHostResult> {
+    let mut by_host = BTreeMap::new();
+    for event in events {
+        let Event::Result(result) = event else { continue };
+        let (host, message) = (&result.host, result.message.as_deref().unwrap_or_default());
+        let host_result = match (result.status, result.task == RESULT_TASK) {
+            (Status::Unreachable, _) => ExecHostResult::unreachable(host, message),
+            // In check mode, only the status of the task itself may be known.
+            (Status::Unknown, true) => continue,
+            (status, false) => ExecHostResult::new(
+                host,
+                json!({
+                    "changed": status == Status::Changed,
+                    "failed": status == Status::Failed,
+                    "skipped": matches!(status, Status::Skipped | Status::Unknown),
+                    "msg": message,
+                }),
+            ),
+            (_, true) => {
+                let fields =
+                    serde_json::from_str(message).unwrap_or_else(|_| json!({ "msg": message }));
+                ExecHostResult::new(host, fields)
+            }
+        };
+        by_host.insert(host, host_result);
     }
-    if result.task != RESULT_TASK {
-        return None;
-    }
-    let value = serde_json::from_str(message).unwrap_or_else(|_| json!({ "msg": message }));
-    Some(ExecHostResult::new(&result.host, value))
+    by_host.into_values().collect()
 }
 
 #[cfg(test)]

@@ -32,6 +32,11 @@ fn runs_commands(lab: &Lab) {
     assert_eq!(failed.status.code(), Some(2), "{}", shown(&failed));
     assert_eq!(text(&failed), "server1, server2 (exit code 3):\nno\n");
     let file = lab.dir.path().join("made").display().to_string();
+    let skipped = exec(&["agents", "--check", "--", "touch", &file]);
+    assert!(text(&skipped).starts_with("agent1 (skipped)"), "{}", shown(&skipped));
+    let pending =
+        exec(&["agents", "--check", "-m", "copy", "-a", &format!("dest={file} content=a")]);
+    assert_eq!(pending.status.code(), Some(7), "{}", shown(&pending));
     let made = exec(&["agents", "-m", "file", "-a", &format!("path={file} state=touch mode=0640")]);
     assert!(text(&made).starts_with("agent1 (changed):"), "{}", shown(&made));
     assert!(lab.dir.path().join("made").exists());
