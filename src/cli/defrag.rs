@@ -26,7 +26,7 @@ pub struct Args {
     #[command(flatten)]
     target: Target,
     /// Time to keep retrying each step while a member is unavailable
-    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::cli::options::seconds::<u64>, default_value_t = 300)]
     timeout: u64,
     /// Continue even if a voting member is down
     #[arg(long)]

@@ -69,7 +69,7 @@ pub struct RunArgs {
     #[command(flatten)]
     pub vault: VaultArgs,
     /// Directory of playbooks and templates that override the built-in ones
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = super::options::existing_directory())]
     pub playbook_dir: Option<PathBuf>,
     /// Directory of binaries for other architectures, such as `k3sup-rs-aarch64`
     #[arg(long, value_name = "DIR", env = "K3SUP_BIN_DIR")]

@@ -38,7 +38,7 @@ pub struct Args {
     #[arg(long)]
     first: bool,
     /// Directory of templates that override the built-in ones
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = super::options::existing_directory())]
     playbook_dir: Option<PathBuf>,
 }
 

@@ -26,7 +26,7 @@ pub struct Args {
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
     /// Refresh continuously at this interval, 2 seconds by default
-    #[arg(long, short, num_args = 0..=1, require_equals = true, default_missing_value = "2", value_name = "SECONDS")]
+    #[arg(long, short, num_args = 0..=1, require_equals = true, default_missing_value = "2", value_name = "SECONDS", value_parser = crate::cli::options::seconds::<u64>)]
     watch: Option<u64>,
 }
 

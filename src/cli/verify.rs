@@ -33,8 +33,13 @@ pub struct Args {
     #[arg(long)]
     quorum_loss: bool,
     /// Duration of each failure, in seconds
-    #[arg(long, default_value_t = 5, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=600))]
+    #[arg(long, default_value_t = 5, value_name = "SECONDS", value_parser = drill_seconds)]
     seconds: u64,
+}
+
+fn drill_seconds(text: &str) -> Result<u64, &'static str> {
+    let seconds = super::options::seconds(text)?;
+    (1..=600).contains(&seconds).then_some(seconds).ok_or("expected 1 to 600 seconds")
 }
 
 /// Runs the drill and prints its verdict.

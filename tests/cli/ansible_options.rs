@@ -89,7 +89,7 @@ fn unsupported_options_and_settings_are_named() {
         project.run(&format!("play play.yml {option} {value}"), 5, &[option, "not supported"]);
     }
     project.run("ANSIBLE_HASH_BEHAVIOUR=merge play play.yml", 5, &["ANSIBLE_HASH_BEHAVIOUR"]);
-    project.run("play play.yml --playbook-dir other", 5, &["--playbook-dir does not contain"]);
+    project.run("play play.yml --playbook-dir /usr", 5, &["--playbook-dir does not contain"]);
     std::fs::set_permissions(project.path("."), std::fs::Permissions::from_mode(0o777)).unwrap();
     assert!(!project.run("play play.yml", 0, &["ansible.cfg is not read"]).contains("nocows"));
 }

@@ -1,5 +1,7 @@
 //! Options that several commands share.
 
 mod drain;
+mod values;
 
 pub(super) use drain::DrainArgs;
+pub(super) use values::{existing_directory, seconds};

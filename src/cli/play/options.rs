@@ -28,7 +28,7 @@ pub struct AnsibleOptions {
     #[arg(long, alias = "conn-pass-file", value_name = "FILE", conflicts_with = "ask_pass")]
     connection_password_file: Option<PathBuf>,
     /// Connection timeout, unless the inventory sets one
-    #[arg(long, short = 'T', value_name = "SECONDS")]
+    #[arg(long, short = 'T', value_name = "SECONDS", value_parser = crate::cli::options::seconds::<u32>)]
     timeout: Option<u32>,
     /// Default for `ansible_ssh_common_args`, such as '-J jump.example.com'
     #[arg(long, value_name = "ARGS", allow_hyphen_values = true)]
