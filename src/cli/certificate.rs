@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 
-use super::output::{self, Format};
+use super::output;
 use super::playbook::{Occurrences, RunArgs};
 #[doc(hidden)]
 pub use crate::compat::cli_certificate::*;
@@ -160,16 +160,16 @@ async fn rotate(args: Rotate) -> Result<(), Failure> {
         return certificate::rotate(&args.run.context()).await;
     };
     node.rotate_certificates().await?;
-    output::line("Certificates rotated; no restart is needed")
+    output::advice(args.run.output, "Certificates rotated; no restart is needed")
 }
 
 async fn rotate_ca(args: RotateCa) -> Result<(), Failure> {
     if let Some(stage) = args.stage {
         refuse_cluster_options(&args.run.occurrences)?;
-        return output::line(&format!(
-            "signing with {}",
-            args.node.local().rotate_ca(stage).await?
-        ));
+        return output::advice(
+            args.run.output,
+            &format!("signing with {}", args.node.local().rotate_ca(stage).await?),
+        );
     }
     if args.node.is_given() {
         let message = "--data-dir and --server are not supported: all nodes must replace their CAs";
@@ -182,28 +182,36 @@ async fn rotate_ca(args: RotateCa) -> Result<(), Failure> {
         RotationScope::Cas
     };
     match certificate::rotate_ca_with_scope(&args.run.context(), &request, scope).await? {
-        CaRotation::StoppedAfterTrust => output::line(
+        CaRotation::StoppedAfterTrust => output::advice(
+            args.run.output,
             "Distribute the updated ca.crt to all clients, then run this command again \
                  without --until.",
         ),
-        CaRotation::StoppedAfterSign => output::line(
+        CaRotation::StoppedAfterSign => output::advice(
+            args.run.output,
             "Give clients certificates signed by the new CA (client.crt and client.key in \
                  the client bundle), then run this command again without --until.",
         ),
-        CaRotation::OldCasDropped => output::line(&format!(
-            "\nThe old CAs are no longer trusted. The CA hash in the token has changed; \
+        CaRotation::OldCasDropped => output::advice(
+            args.run.output,
+            &format!(
+                "\nThe old CAs are no longer trusted. The CA hash in the token has changed; \
                  to print the new token, run: k3sup-rs token show -i {}\nExisting client \
                  connections stay open until the clients close them or the servers restart.",
-            args.run.quoted_inventories()
-        )),
-        CaRotation::NodesRestarted if args.run.output == Format::Text => {
+                args.run.quoted_inventories()
+            ),
+        ),
+        CaRotation::NodesRestarted => {
             let path = args.run.quoted_inventories();
-            output::line(&format!(
-                "\nAll nodes have the new CAs. Certificates signed by the old CAs stay \
+            output::advice(
+                args.run.output,
+                &format!(
+                    "\nAll nodes have the new CAs. Certificates signed by the old CAs stay \
                      valid until they expire. Next:\n  k3sup-rs kubeconfig -i {path}\n  \
                      k3sup-rs snapshot save -i {path}    # older snapshots contain the old CAs"
-            ))
+                ),
+            )
         }
-        CaRotation::NodesRestarted | CaRotation::Checked => Ok(()),
+        CaRotation::Checked => Ok(()),
     }
 }

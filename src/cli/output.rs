@@ -20,6 +20,15 @@ pub enum Format {
     Json,
 }
 
+/// Prints text for the user. With JSON it goes to standard error, so that the output stays valid.
+pub(super) fn advice(format: Format, text: &str) -> Result<(), k3sup_rs_core::error::Failure> {
+    match format {
+        Format::Text => line(text)?,
+        Format::Json => error(text),
+    }
+    Ok(())
+}
+
 /// Warns that the `options` that are given have no effect with `cause`, a command or an option.
 /// This is for options that scripts written for other tools pass to every command.
 pub(super) fn warn_unused<'a>(cause: &str, options: impl IntoIterator<Item = (&'a str, bool)>) {

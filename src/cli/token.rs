@@ -79,7 +79,8 @@ async fn rotate(args: Rotate) -> Result<(), Failure> {
     let new_token = args.new_token_file.as_deref().map(token::read_password).transpose()?;
     if let Some(node) = args.node.select(&args.run.inventory, &args.run.occurrences)? {
         node.rotate_token(&new_token.map_or_else(piped_or_generated, Ok)?).await?;
-        return output::line(
+        return output::advice(
+            args.run.output,
             "Token rotated, restart nodes that have yet to join with the new token",
         );
     }
@@ -88,13 +89,16 @@ async fn rotate(args: Rotate) -> Result<(), Failure> {
         return Ok(());
     }
     if let Some(old) = rotation.old_token_file {
-        output::line(&format!("\nThe old token is kept in {}.", old.display()))?;
+        output::advice(args.run.output, &format!("\nThe old token is kept in {}.", old.display()))?;
     }
-    output::line(&format!(
-        "Token rotated. To print the new token: k3sup-rs token show -i {0}\n\
+    output::advice(
+        args.run.output,
+        &format!(
+            "Token rotated. To print the new token: k3sup-rs token show -i {0}\n\
          Existing snapshots need the old token, so save a new one: k3sup-rs snapshot save -i {0}",
-        args.run.quoted_inventories()
-    ))
+            args.run.quoted_inventories()
+        ),
+    )
 }
 
 /// Reads the new token from standard input, or generates one if nothing is piped in.

@@ -230,7 +230,11 @@ fn agents_restart_between_their_hooks_and_in_their_batches() {
     let [before, after] =
         ["before", "after"].map(|name| format!("echo {name} >> {}", log.display()));
     let hooks = serde_json::json!({ "hooks": { "before": before, "after": after } }).to_string();
-    lab.ok(rotate(&lab, &["-e", &hooks]));
+    let output = lab.run(rotate(&lab, &["-e", &hooks, "--output", "json"]));
+    assert!(output.status.success(), "{}", shown(&output));
+    for line in String::from_utf8(output.stdout).unwrap().lines() {
+        assert!(serde_json::from_str::<serde_json::Value>(line).is_ok(), "{line}");
+    }
     let calls = std::fs::read_to_string(log).unwrap();
     assert_eq!(calls, "before\nafter\nbefore\nbefore\nafter\nafter\n");
 }
