@@ -7,8 +7,8 @@ use k3sup_rs_cluster::fence::{FENCE_PATH, LAST_RESTORE_PATH};
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb, Change, ChangeResult,
-    KubernetesApi, MeasureRequest, MeasureResult, Read, ReadResult, StoreEndpoint, StorePage,
-    StoreStatus,
+    HostError, HostErrorKind, KubernetesApi, MeasureRequest, MeasureResult, Read, ReadResult,
+    StoreEndpoint, StorePage, StoreStatus,
 };
 use k3sup_rs_cluster::restore::LogEnd;
 use k3sup_rs_cluster::snapshots::{ServerSnapshotStatus, SnapshotView};
@@ -159,7 +159,16 @@ impl HostClient<'_> {
         &mut self,
         request: Vec<Change>,
     ) -> ClientResult<NewSnapshot> {
-        let reply = self.change_all(request).await?;
+        let reply = self.change_all(request).await.map_err(|mut error| {
+            // The executor's hint for a missing program is meant for the author of a playbook.
+            if let ErrorCause::Instruction(HostError {
+                kind: HostErrorKind::NotFound, hint, ..
+            }) = &mut error.cause
+            {
+                *hint = Some("if the server is not installed yet, run `k3sup-rs up`".to_owned());
+            }
+            error
+        })?;
         NewSnapshot::from_response(reply).map_err(|cause| self.error(cause))
     }
 
