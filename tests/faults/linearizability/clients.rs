@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use k3sup_rs::rpc::client::{Client, connect};
@@ -163,11 +163,12 @@ async fn swap(client: &Client, key: &str, before: i64, value: String) -> CallOut
 pub(super) type Event = (i64, String, Option<String>);
 
 /// Watches all keys from the first revision through any available member, until revision `last`
-/// arrives.
+/// arrives. `most_events` counts the events of the watcher that is furthest ahead.
 pub(super) async fn watcher(
     urls: Vec<String>,
     seed: u64,
-    last: Arc<std::sync::atomic::AtomicI64>,
+    last: Arc<AtomicI64>,
+    most_events: Arc<AtomicUsize>,
 ) -> Vec<Event> {
     let mut random = Random::of(seed);
     let mut events: Vec<Event> = Vec::new();
@@ -202,6 +203,7 @@ pub(super) async fn watcher(
                 let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
                 events.push((kv.mod_revision, text(&kv.key), is_put.then(|| text(&kv.value))));
             }
+            most_events.fetch_max(events.len(), SeqCst);
         }
     }
 }

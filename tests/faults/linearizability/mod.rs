@@ -14,7 +14,7 @@ mod links;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicI64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use disk::Disk;
@@ -33,6 +33,9 @@ use crate::support::{prerequisites, wait_for};
 const CLIENTS: usize = 8;
 const HOLDERS: usize = 3;
 const WATCHERS: usize = 3;
+
+/// A history needs more events than this to be worth checking.
+const TOO_FEW_EVENTS: usize = 100;
 
 /// Returns the library that gives a program another clock.
 fn faketime() -> String {
@@ -177,15 +180,25 @@ fn history_is_linearizable_under_faults() {
         .map(|name| clients::client(urls.clone(), name, random.next(), Arc::clone(&is_over)))
         .map(|client| runtime.spawn(client))
         .collect();
+    let event_count = Arc::new(AtomicUsize::new(0));
     let watchers: Vec<_> = (0..WATCHERS)
-        .map(|_| clients::watcher(urls.clone(), random.next(), Arc::clone(&last)))
+        .map(|_| {
+            clients::watcher(
+                urls.clone(),
+                random.next(),
+                Arc::clone(&last),
+                Arc::clone(&event_count),
+            )
+        })
         .map(|watcher| runtime.spawn(watcher))
         .collect();
     let holders: Vec<_> = (0..HOLDERS)
         .map(|_| runtime.spawn(leases::holder(urls.clone(), random.next(), Arc::clone(&is_over))))
         .collect();
     let started = Instant::now();
-    while started.elapsed() < lasts {
+    // A busy machine writes less between the faults, so it gets more time.
+    let time_limit = || if event_count.load(SeqCst) > TOO_FEW_EVENTS { lasts } else { lasts * 10 };
+    while started.elapsed() < time_limit() {
         lab.inject_fault(&mut random);
         std::thread::sleep(random.upto(Duration::from_millis(1500)));
     }
@@ -217,6 +230,6 @@ fn history_is_linearizable_under_faults() {
         calls.len(),
         heard[0].len()
     );
-    assert!(heard[0].len() > 100, "hardly anything was written");
+    assert!(heard[0].len() > TOO_FEW_EVENTS, "hardly anything was written");
     check::check(&calls, &heard[0]);
 }
