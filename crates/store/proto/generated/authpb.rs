@@ -15,7 +15,17 @@ pub struct Permission {
 }
 /// Nested message and enum types in `Permission`.
 pub mod permission {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Type {
         Read = 0,
@@ -64,24 +74,19 @@ impl serde::Serialize for Permission {
         }
         let mut struct_ser = serializer.serialize_struct("authpb.Permission", len)?;
         if self.perm_type != 0 {
-            let v = permission::Type::try_from(self.perm_type).map_err(|_| {
-                serde::ser::Error::custom(format!("Invalid variant {}", self.perm_type))
-            })?;
+            let v = permission::Type::try_from(self.perm_type)
+                .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", self.perm_type)))?;
             struct_ser.serialize_field("permType", &v)?;
         }
         if !self.key.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
+            struct_ser.serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
         }
         if !self.range_end.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "range_end",
-                pbjson::private::base64::encode(&self.range_end).as_str(),
-            )?;
+            struct_ser.serialize_field("range_end", pbjson::private::base64::encode(&self.range_end).as_str())?;
         }
         struct_ser.end()
     }
@@ -92,7 +97,12 @@ impl<'de> serde::Deserialize<'de> for Permission {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["permType", "key", "range_end", "rangeEnd"];
+        const FIELDS: &[&str] = &[
+            "permType",
+            "key",
+            "range_end",
+            "rangeEnd",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -111,10 +121,7 @@ impl<'de> serde::Deserialize<'de> for Permission {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -143,8 +150,8 @@ impl<'de> serde::Deserialize<'de> for Permission {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<Permission, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut perm_type__ = None;
                 let mut key__ = None;
@@ -161,17 +168,17 @@ impl<'de> serde::Deserialize<'de> for Permission {
                             if key__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("key"));
                             }
-                            key__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            key__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::RangeEnd => {
                             if range_end__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("rangeEnd"));
                             }
-                            range_end__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            range_end__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -208,7 +215,11 @@ impl<'de> serde::Deserialize<'de> for permission::Type {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["READ", "WRITE", "READWRITE"];
+        const FIELDS: &[&str] = &[
+            "READ",
+            "WRITE",
+            "READWRITE",
+        ];
 
         struct GeneratedVisitor;
 
@@ -282,7 +293,10 @@ impl<'de> serde::Deserialize<'de> for UserAddOptions {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["no_password", "noPassword"];
+        const FIELDS: &[&str] = &[
+            "no_password",
+            "noPassword",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -299,10 +313,7 @@ impl<'de> serde::Deserialize<'de> for UserAddOptions {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -329,8 +340,8 @@ impl<'de> serde::Deserialize<'de> for UserAddOptions {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<UserAddOptions, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut no_password__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -346,7 +357,9 @@ impl<'de> serde::Deserialize<'de> for UserAddOptions {
                         }
                     }
                 }
-                Ok(UserAddOptions { no_password: no_password__.unwrap_or_default() })
+                Ok(UserAddOptions {
+                    no_password: no_password__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("authpb.UserAddOptions", FIELDS, GeneratedVisitor)

@@ -41,7 +41,17 @@ pub struct RangeRequest {
 }
 /// Nested message and enum types in `RangeRequest`.
 pub mod range_request {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum SortOrder {
         None = 0,
@@ -70,7 +80,17 @@ pub mod range_request {
             }
         }
     }
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum SortTarget {
         Key = 0,
@@ -215,7 +235,17 @@ pub struct Compare {
 }
 /// Nested message and enum types in `Compare`.
 pub mod compare {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum CompareResult {
         Equal = 0,
@@ -247,7 +277,17 @@ pub mod compare {
             }
         }
     }
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum CompareTarget {
         Version = 0,
@@ -364,7 +404,17 @@ pub struct WatchCreateRequest {
 }
 /// Nested message and enum types in `WatchCreateRequest`.
 pub mod watch_create_request {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum FilterType {
         Noput = 0,
@@ -583,7 +633,17 @@ pub struct AlarmRequest {
 }
 /// Nested message and enum types in `AlarmRequest`.
 pub mod alarm_request {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum AlarmAction {
         Get = 0,
@@ -729,7 +789,17 @@ pub struct DowngradeRequest {
 }
 /// Nested message and enum types in `DowngradeRequest`.
 pub mod downgrade_request {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum DowngradeAction {
         Validate = 0,
@@ -993,10 +1063,10 @@ pub mod kv_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct KvClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1016,18 +1086,22 @@ pub mod kv_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> KvClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> KvClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             KvClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1066,9 +1140,14 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RangeRequest>,
         ) -> std::result::Result<tonic::Response<super::RangeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Range");
             let mut req = request.into_request();
@@ -1082,22 +1161,35 @@ pub mod kv_client {
             tonic::Response<tonic::codec::Streaming<super::RangeStreamResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/RangeStream");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.KV/RangeStream",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "RangeStream"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.KV", "RangeStream"));
             self.inner.server_streaming(req, path, codec).await
         }
         pub async fn put(
             &mut self,
             request: impl tonic::IntoRequest<super::PutRequest>,
         ) -> std::result::Result<tonic::Response<super::PutResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Put");
             let mut req = request.into_request();
@@ -1107,24 +1199,39 @@ pub mod kv_client {
         pub async fn delete_range(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRangeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteRangeResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteRangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/DeleteRange");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.KV/DeleteRange",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "DeleteRange"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.KV", "DeleteRange"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn txn(
             &mut self,
             request: impl tonic::IntoRequest<super::TxnRequest>,
         ) -> std::result::Result<tonic::Response<super::TxnResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Txn");
             let mut req = request.into_request();
@@ -1134,11 +1241,18 @@ pub mod kv_client {
         pub async fn compact(
             &mut self,
             request: impl tonic::IntoRequest<super::CompactionRequest>,
-        ) -> std::result::Result<tonic::Response<super::CompactionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CompactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Compact");
             let mut req = request.into_request();
@@ -1154,7 +1268,7 @@ pub mod kv_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with KvServer.
@@ -1167,12 +1281,16 @@ pub mod kv_server {
         /// Server streaming response type for the RangeStream method.
         type RangeStreamStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::RangeStreamResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn range_stream(
             &self,
             request: tonic::Request<super::RangeRequest>,
-        ) -> std::result::Result<tonic::Response<Self::RangeStreamStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::RangeStreamStream>,
+            tonic::Status,
+        >;
         async fn put(
             &self,
             request: tonic::Request<super::PutRequest>,
@@ -1180,7 +1298,10 @@ pub mod kv_server {
         async fn delete_range(
             &self,
             request: tonic::Request<super::DeleteRangeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteRangeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteRangeResponse>,
+            tonic::Status,
+        >;
         async fn txn(
             &self,
             request: tonic::Request<super::TxnRequest>,
@@ -1188,7 +1309,10 @@ pub mod kv_server {
         async fn compact(
             &self,
             request: tonic::Request<super::CompactionRequest>,
-        ) -> std::result::Result<tonic::Response<super::CompactionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CompactionResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct KvServer<T> {
@@ -1211,7 +1335,10 @@ pub mod kv_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1266,15 +1393,21 @@ pub mod kv_server {
                 "/etcdserverpb.KV/Range" => {
                     #[allow(non_camel_case_types)]
                     struct RangeSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::RangeRequest> for RangeSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::RangeRequest>
+                    for RangeSvc<T> {
                         type Response = super::RangeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RangeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::range(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::range(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1303,17 +1436,24 @@ pub mod kv_server {
                 "/etcdserverpb.KV/RangeStream" => {
                     #[allow(non_camel_case_types)]
                     struct RangeStreamSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::ServerStreamingService<super::RangeRequest> for RangeStreamSvc<T> {
+                    impl<
+                        T: Kv,
+                    > tonic::server::ServerStreamingService<super::RangeRequest>
+                    for RangeStreamSvc<T> {
                         type Response = super::RangeStreamResponse;
                         type ResponseStream = T::RangeStreamStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RangeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::range_stream(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::range_stream(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1342,15 +1482,21 @@ pub mod kv_server {
                 "/etcdserverpb.KV/Put" => {
                     #[allow(non_camel_case_types)]
                     struct PutSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::PutRequest> for PutSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::PutRequest>
+                    for PutSvc<T> {
                         type Response = super::PutResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PutRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::put(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::put(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1379,15 +1525,21 @@ pub mod kv_server {
                 "/etcdserverpb.KV/DeleteRange" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteRangeSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::DeleteRangeRequest> for DeleteRangeSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::DeleteRangeRequest>
+                    for DeleteRangeSvc<T> {
                         type Response = super::DeleteRangeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteRangeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::delete_range(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::delete_range(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1416,15 +1568,21 @@ pub mod kv_server {
                 "/etcdserverpb.KV/Txn" => {
                     #[allow(non_camel_case_types)]
                     struct TxnSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::TxnRequest> for TxnSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::TxnRequest>
+                    for TxnSvc<T> {
                         type Response = super::TxnResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TxnRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::txn(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::txn(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1453,15 +1611,21 @@ pub mod kv_server {
                 "/etcdserverpb.KV/Compact" => {
                     #[allow(non_camel_case_types)]
                     struct CompactSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::CompactionRequest> for CompactSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::CompactionRequest>
+                    for CompactSvc<T> {
                         type Response = super::CompactionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CompactionRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::compact(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::compact(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1487,16 +1651,25 @@ pub mod kv_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -1525,10 +1698,10 @@ pub mod watch_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct WatchClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1556,13 +1729,14 @@ pub mod watch_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             WatchClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1604,9 +1778,14 @@ pub mod watch_client {
             tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
             let mut req = request.into_streaming_request();
@@ -1622,7 +1801,7 @@ pub mod watch_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with WatchServer.
@@ -1631,7 +1810,8 @@ pub mod watch_server {
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn watch(
             &self,
@@ -1659,7 +1839,10 @@ pub mod watch_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1714,17 +1897,24 @@ pub mod watch_server {
                 "/etcdserverpb.Watch/Watch" => {
                     #[allow(non_camel_case_types)]
                     struct WatchSvc<T: Watch>(pub Arc<T>);
-                    impl<T: Watch> tonic::server::StreamingService<super::WatchRequest> for WatchSvc<T> {
+                    impl<T: Watch> tonic::server::StreamingService<super::WatchRequest>
+                    for WatchSvc<T> {
                         type Response = super::WatchResponse;
                         type ResponseStream = T::WatchStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::WatchRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::WatchRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Watch>::watch(&inner, request).await };
+                            let fut = async move {
+                                <T as Watch>::watch(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1750,16 +1940,25 @@ pub mod watch_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -1788,10 +1987,10 @@ pub mod lease_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct LeaseClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1819,13 +2018,14 @@ pub mod lease_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             LeaseClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1863,73 +2063,123 @@ pub mod lease_client {
         pub async fn lease_grant(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseGrantRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaseGrantResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::LeaseGrantResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Lease/LeaseGrant");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Lease/LeaseGrant",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseGrant"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseGrant"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn lease_revoke(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseRevokeRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaseRevokeResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::LeaseRevokeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Lease/LeaseRevoke");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Lease/LeaseRevoke",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseRevoke"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseRevoke"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn lease_keep_alive(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::LeaseKeepAliveRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::LeaseKeepAliveRequest,
+            >,
         ) -> std::result::Result<
             tonic::Response<tonic::codec::Streaming<super::LeaseKeepAliveResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Lease/LeaseKeepAlive");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Lease/LeaseKeepAlive",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseKeepAlive"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseKeepAlive"));
             self.inner.streaming(req, path, codec).await
         }
         pub async fn lease_time_to_live(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseTimeToLiveRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaseTimeToLiveResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::LeaseTimeToLiveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Lease/LeaseTimeToLive");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Lease/LeaseTimeToLive",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseTimeToLive"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseTimeToLive"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn lease_leases(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseLeasesRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaseLeasesResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::LeaseLeasesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Lease/LeaseLeases");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Lease/LeaseLeases",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseLeases"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseLeases"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -1941,7 +2191,7 @@ pub mod lease_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LeaseServer.
@@ -1950,28 +2200,44 @@ pub mod lease_server {
         async fn lease_grant(
             &self,
             request: tonic::Request<super::LeaseGrantRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaseGrantResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::LeaseGrantResponse>,
+            tonic::Status,
+        >;
         async fn lease_revoke(
             &self,
             request: tonic::Request<super::LeaseRevokeRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaseRevokeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::LeaseRevokeResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the LeaseKeepAlive method.
         type LeaseKeepAliveStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::LeaseKeepAliveResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn lease_keep_alive(
             &self,
             request: tonic::Request<tonic::Streaming<super::LeaseKeepAliveRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::LeaseKeepAliveStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::LeaseKeepAliveStream>,
+            tonic::Status,
+        >;
         async fn lease_time_to_live(
             &self,
             request: tonic::Request<super::LeaseTimeToLiveRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaseTimeToLiveResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::LeaseTimeToLiveResponse>,
+            tonic::Status,
+        >;
         async fn lease_leases(
             &self,
             request: tonic::Request<super::LeaseLeasesRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaseLeasesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::LeaseLeasesResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct LeaseServer<T> {
@@ -1994,7 +2260,10 @@ pub mod lease_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2049,16 +2318,21 @@ pub mod lease_server {
                 "/etcdserverpb.Lease/LeaseGrant" => {
                     #[allow(non_camel_case_types)]
                     struct LeaseGrantSvc<T: Lease>(pub Arc<T>);
-                    impl<T: Lease> tonic::server::UnaryService<super::LeaseGrantRequest> for LeaseGrantSvc<T> {
+                    impl<T: Lease> tonic::server::UnaryService<super::LeaseGrantRequest>
+                    for LeaseGrantSvc<T> {
                         type Response = super::LeaseGrantResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LeaseGrantRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Lease>::lease_grant(&inner, request).await };
+                            let fut = async move {
+                                <T as Lease>::lease_grant(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2087,16 +2361,21 @@ pub mod lease_server {
                 "/etcdserverpb.Lease/LeaseRevoke" => {
                     #[allow(non_camel_case_types)]
                     struct LeaseRevokeSvc<T: Lease>(pub Arc<T>);
-                    impl<T: Lease> tonic::server::UnaryService<super::LeaseRevokeRequest> for LeaseRevokeSvc<T> {
+                    impl<T: Lease> tonic::server::UnaryService<super::LeaseRevokeRequest>
+                    for LeaseRevokeSvc<T> {
                         type Response = super::LeaseRevokeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LeaseRevokeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Lease>::lease_revoke(&inner, request).await };
+                            let fut = async move {
+                                <T as Lease>::lease_revoke(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2125,16 +2404,21 @@ pub mod lease_server {
                 "/etcdserverpb.Lease/LeaseKeepAlive" => {
                     #[allow(non_camel_case_types)]
                     struct LeaseKeepAliveSvc<T: Lease>(pub Arc<T>);
-                    impl<T: Lease> tonic::server::StreamingService<super::LeaseKeepAliveRequest>
-                        for LeaseKeepAliveSvc<T>
-                    {
+                    impl<
+                        T: Lease,
+                    > tonic::server::StreamingService<super::LeaseKeepAliveRequest>
+                    for LeaseKeepAliveSvc<T> {
                         type Response = super::LeaseKeepAliveResponse;
                         type ResponseStream = T::LeaseKeepAliveStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::LeaseKeepAliveRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::LeaseKeepAliveRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
@@ -2168,11 +2452,15 @@ pub mod lease_server {
                 "/etcdserverpb.Lease/LeaseTimeToLive" => {
                     #[allow(non_camel_case_types)]
                     struct LeaseTimeToLiveSvc<T: Lease>(pub Arc<T>);
-                    impl<T: Lease> tonic::server::UnaryService<super::LeaseTimeToLiveRequest>
-                        for LeaseTimeToLiveSvc<T>
-                    {
+                    impl<
+                        T: Lease,
+                    > tonic::server::UnaryService<super::LeaseTimeToLiveRequest>
+                    for LeaseTimeToLiveSvc<T> {
                         type Response = super::LeaseTimeToLiveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LeaseTimeToLiveRequest>,
@@ -2209,16 +2497,21 @@ pub mod lease_server {
                 "/etcdserverpb.Lease/LeaseLeases" => {
                     #[allow(non_camel_case_types)]
                     struct LeaseLeasesSvc<T: Lease>(pub Arc<T>);
-                    impl<T: Lease> tonic::server::UnaryService<super::LeaseLeasesRequest> for LeaseLeasesSvc<T> {
+                    impl<T: Lease> tonic::server::UnaryService<super::LeaseLeasesRequest>
+                    for LeaseLeasesSvc<T> {
                         type Response = super::LeaseLeasesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LeaseLeasesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Lease>::lease_leases(&inner, request).await };
+                            let fut = async move {
+                                <T as Lease>::lease_leases(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2244,16 +2537,25 @@ pub mod lease_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -2282,10 +2584,10 @@ pub mod cluster_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct ClusterClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2313,13 +2615,14 @@ pub mod cluster_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ClusterClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2357,70 +2660,121 @@ pub mod cluster_client {
         pub async fn member_add(
             &mut self,
             request: impl tonic::IntoRequest<super::MemberAddRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberAddResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::MemberAddResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Cluster/MemberAdd");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Cluster/MemberAdd",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberAdd"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberAdd"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn member_remove(
             &mut self,
             request: impl tonic::IntoRequest<super::MemberRemoveRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberRemoveResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::MemberRemoveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Cluster/MemberRemove");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Cluster/MemberRemove",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberRemove"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberRemove"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn member_update(
             &mut self,
             request: impl tonic::IntoRequest<super::MemberUpdateRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberUpdateResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::MemberUpdateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Cluster/MemberUpdate");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Cluster/MemberUpdate",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberUpdate"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberUpdate"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn member_list(
             &mut self,
             request: impl tonic::IntoRequest<super::MemberListRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberListResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::MemberListResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Cluster/MemberList");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Cluster/MemberList",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberList"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberList"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn member_promote(
             &mut self,
             request: impl tonic::IntoRequest<super::MemberPromoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberPromoteResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::MemberPromoteResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Cluster/MemberPromote");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Cluster/MemberPromote",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberPromote"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberPromote"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -2432,7 +2786,7 @@ pub mod cluster_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
@@ -2441,23 +2795,38 @@ pub mod cluster_server {
         async fn member_add(
             &self,
             request: tonic::Request<super::MemberAddRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberAddResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::MemberAddResponse>,
+            tonic::Status,
+        >;
         async fn member_remove(
             &self,
             request: tonic::Request<super::MemberRemoveRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberRemoveResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::MemberRemoveResponse>,
+            tonic::Status,
+        >;
         async fn member_update(
             &self,
             request: tonic::Request<super::MemberUpdateRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberUpdateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::MemberUpdateResponse>,
+            tonic::Status,
+        >;
         async fn member_list(
             &self,
             request: tonic::Request<super::MemberListRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberListResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::MemberListResponse>,
+            tonic::Status,
+        >;
         async fn member_promote(
             &self,
             request: tonic::Request<super::MemberPromoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberPromoteResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::MemberPromoteResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct ClusterServer<T> {
@@ -2480,7 +2849,10 @@ pub mod cluster_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2535,16 +2907,21 @@ pub mod cluster_server {
                 "/etcdserverpb.Cluster/MemberAdd" => {
                     #[allow(non_camel_case_types)]
                     struct MemberAddSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::MemberAddRequest> for MemberAddSvc<T> {
+                    impl<T: Cluster> tonic::server::UnaryService<super::MemberAddRequest>
+                    for MemberAddSvc<T> {
                         type Response = super::MemberAddResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MemberAddRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cluster>::member_add(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::member_add(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2573,16 +2950,23 @@ pub mod cluster_server {
                 "/etcdserverpb.Cluster/MemberRemove" => {
                     #[allow(non_camel_case_types)]
                     struct MemberRemoveSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::MemberRemoveRequest> for MemberRemoveSvc<T> {
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::MemberRemoveRequest>
+                    for MemberRemoveSvc<T> {
                         type Response = super::MemberRemoveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MemberRemoveRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cluster>::member_remove(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::member_remove(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2611,16 +2995,23 @@ pub mod cluster_server {
                 "/etcdserverpb.Cluster/MemberUpdate" => {
                     #[allow(non_camel_case_types)]
                     struct MemberUpdateSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::MemberUpdateRequest> for MemberUpdateSvc<T> {
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::MemberUpdateRequest>
+                    for MemberUpdateSvc<T> {
                         type Response = super::MemberUpdateResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MemberUpdateRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cluster>::member_update(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::member_update(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2649,16 +3040,23 @@ pub mod cluster_server {
                 "/etcdserverpb.Cluster/MemberList" => {
                     #[allow(non_camel_case_types)]
                     struct MemberListSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::MemberListRequest> for MemberListSvc<T> {
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::MemberListRequest>
+                    for MemberListSvc<T> {
                         type Response = super::MemberListResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MemberListRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cluster>::member_list(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::member_list(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2687,9 +3085,15 @@ pub mod cluster_server {
                 "/etcdserverpb.Cluster/MemberPromote" => {
                     #[allow(non_camel_case_types)]
                     struct MemberPromoteSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::MemberPromoteRequest> for MemberPromoteSvc<T> {
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::MemberPromoteRequest>
+                    for MemberPromoteSvc<T> {
                         type Response = super::MemberPromoteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MemberPromoteRequest>,
@@ -2723,16 +3127,25 @@ pub mod cluster_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -2761,10 +3174,10 @@ pub mod maintenance_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct MaintenanceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2792,13 +3205,14 @@ pub mod maintenance_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             MaintenanceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2837,66 +3251,108 @@ pub mod maintenance_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AlarmRequest>,
         ) -> std::result::Result<tonic::Response<super::AlarmResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Maintenance/Alarm");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Maintenance/Alarm",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Maintenance", "Alarm"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Alarm"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Maintenance/Status");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Maintenance/Status",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Maintenance", "Status"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Status"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn defragment(
             &mut self,
             request: impl tonic::IntoRequest<super::DefragmentRequest>,
-        ) -> std::result::Result<tonic::Response<super::DefragmentResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DefragmentResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Maintenance/Defragment");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Maintenance/Defragment",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Maintenance", "Defragment"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Defragment"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn hash(
             &mut self,
             request: impl tonic::IntoRequest<super::HashRequest>,
         ) -> std::result::Result<tonic::Response<super::HashResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Maintenance/Hash");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Maintenance/Hash",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Maintenance", "Hash"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Hash"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn hash_kv(
             &mut self,
             request: impl tonic::IntoRequest<super::HashKvRequest>,
         ) -> std::result::Result<tonic::Response<super::HashKvResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Maintenance/HashKV");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Maintenance/HashKV",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Maintenance", "HashKV"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Maintenance", "HashKV"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn snapshot(
@@ -2906,40 +3362,69 @@ pub mod maintenance_client {
             tonic::Response<tonic::codec::Streaming<super::SnapshotResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Maintenance/Snapshot");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Maintenance/Snapshot",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Maintenance", "Snapshot"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Snapshot"));
             self.inner.server_streaming(req, path, codec).await
         }
         pub async fn move_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::MoveLeaderResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::MoveLeaderResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Maintenance/MoveLeader");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Maintenance/MoveLeader",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Maintenance", "MoveLeader"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Maintenance", "MoveLeader"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn downgrade(
             &mut self,
             request: impl tonic::IntoRequest<super::DowngradeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DowngradeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DowngradeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Maintenance/Downgrade");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Maintenance/Downgrade",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Maintenance", "Downgrade"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Downgrade"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -2951,7 +3436,7 @@ pub mod maintenance_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MaintenanceServer.
@@ -2968,7 +3453,10 @@ pub mod maintenance_server {
         async fn defragment(
             &self,
             request: tonic::Request<super::DefragmentRequest>,
-        ) -> std::result::Result<tonic::Response<super::DefragmentResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DefragmentResponse>,
+            tonic::Status,
+        >;
         async fn hash(
             &self,
             request: tonic::Request<super::HashRequest>,
@@ -2980,7 +3468,8 @@ pub mod maintenance_server {
         /// Server streaming response type for the Snapshot method.
         type SnapshotStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::SnapshotResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn snapshot(
             &self,
@@ -2989,11 +3478,17 @@ pub mod maintenance_server {
         async fn move_leader(
             &self,
             request: tonic::Request<super::MoveLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::MoveLeaderResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::MoveLeaderResponse>,
+            tonic::Status,
+        >;
         async fn downgrade(
             &self,
             request: tonic::Request<super::DowngradeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DowngradeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DowngradeResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct MaintenanceServer<T> {
@@ -3016,7 +3511,10 @@ pub mod maintenance_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3071,16 +3569,21 @@ pub mod maintenance_server {
                 "/etcdserverpb.Maintenance/Alarm" => {
                     #[allow(non_camel_case_types)]
                     struct AlarmSvc<T: Maintenance>(pub Arc<T>);
-                    impl<T: Maintenance> tonic::server::UnaryService<super::AlarmRequest> for AlarmSvc<T> {
+                    impl<T: Maintenance> tonic::server::UnaryService<super::AlarmRequest>
+                    for AlarmSvc<T> {
                         type Response = super::AlarmResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AlarmRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Maintenance>::alarm(&inner, request).await };
+                            let fut = async move {
+                                <T as Maintenance>::alarm(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3109,16 +3612,23 @@ pub mod maintenance_server {
                 "/etcdserverpb.Maintenance/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: Maintenance>(pub Arc<T>);
-                    impl<T: Maintenance> tonic::server::UnaryService<super::StatusRequest> for StatusSvc<T> {
+                    impl<
+                        T: Maintenance,
+                    > tonic::server::UnaryService<super::StatusRequest>
+                    for StatusSvc<T> {
                         type Response = super::StatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Maintenance>::status(&inner, request).await };
+                            let fut = async move {
+                                <T as Maintenance>::status(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3147,9 +3657,15 @@ pub mod maintenance_server {
                 "/etcdserverpb.Maintenance/Defragment" => {
                     #[allow(non_camel_case_types)]
                     struct DefragmentSvc<T: Maintenance>(pub Arc<T>);
-                    impl<T: Maintenance> tonic::server::UnaryService<super::DefragmentRequest> for DefragmentSvc<T> {
+                    impl<
+                        T: Maintenance,
+                    > tonic::server::UnaryService<super::DefragmentRequest>
+                    for DefragmentSvc<T> {
                         type Response = super::DefragmentResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DefragmentRequest>,
@@ -3186,16 +3702,21 @@ pub mod maintenance_server {
                 "/etcdserverpb.Maintenance/Hash" => {
                     #[allow(non_camel_case_types)]
                     struct HashSvc<T: Maintenance>(pub Arc<T>);
-                    impl<T: Maintenance> tonic::server::UnaryService<super::HashRequest> for HashSvc<T> {
+                    impl<T: Maintenance> tonic::server::UnaryService<super::HashRequest>
+                    for HashSvc<T> {
                         type Response = super::HashResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::HashRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Maintenance>::hash(&inner, request).await };
+                            let fut = async move {
+                                <T as Maintenance>::hash(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3224,16 +3745,23 @@ pub mod maintenance_server {
                 "/etcdserverpb.Maintenance/HashKV" => {
                     #[allow(non_camel_case_types)]
                     struct HashKVSvc<T: Maintenance>(pub Arc<T>);
-                    impl<T: Maintenance> tonic::server::UnaryService<super::HashKvRequest> for HashKVSvc<T> {
+                    impl<
+                        T: Maintenance,
+                    > tonic::server::UnaryService<super::HashKvRequest>
+                    for HashKVSvc<T> {
                         type Response = super::HashKvResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::HashKvRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Maintenance>::hash_kv(&inner, request).await };
+                            let fut = async move {
+                                <T as Maintenance>::hash_kv(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3262,21 +3790,24 @@ pub mod maintenance_server {
                 "/etcdserverpb.Maintenance/Snapshot" => {
                     #[allow(non_camel_case_types)]
                     struct SnapshotSvc<T: Maintenance>(pub Arc<T>);
-                    impl<T: Maintenance>
-                        tonic::server::ServerStreamingService<super::SnapshotRequest>
-                        for SnapshotSvc<T>
-                    {
+                    impl<
+                        T: Maintenance,
+                    > tonic::server::ServerStreamingService<super::SnapshotRequest>
+                    for SnapshotSvc<T> {
                         type Response = super::SnapshotResponse;
                         type ResponseStream = T::SnapshotStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SnapshotRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Maintenance>::snapshot(&inner, request).await };
+                            let fut = async move {
+                                <T as Maintenance>::snapshot(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3305,9 +3836,15 @@ pub mod maintenance_server {
                 "/etcdserverpb.Maintenance/MoveLeader" => {
                     #[allow(non_camel_case_types)]
                     struct MoveLeaderSvc<T: Maintenance>(pub Arc<T>);
-                    impl<T: Maintenance> tonic::server::UnaryService<super::MoveLeaderRequest> for MoveLeaderSvc<T> {
+                    impl<
+                        T: Maintenance,
+                    > tonic::server::UnaryService<super::MoveLeaderRequest>
+                    for MoveLeaderSvc<T> {
                         type Response = super::MoveLeaderResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MoveLeaderRequest>,
@@ -3344,16 +3881,23 @@ pub mod maintenance_server {
                 "/etcdserverpb.Maintenance/Downgrade" => {
                     #[allow(non_camel_case_types)]
                     struct DowngradeSvc<T: Maintenance>(pub Arc<T>);
-                    impl<T: Maintenance> tonic::server::UnaryService<super::DowngradeRequest> for DowngradeSvc<T> {
+                    impl<
+                        T: Maintenance,
+                    > tonic::server::UnaryService<super::DowngradeRequest>
+                    for DowngradeSvc<T> {
                         type Response = super::DowngradeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DowngradeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Maintenance>::downgrade(&inner, request).await };
+                            let fut = async move {
+                                <T as Maintenance>::downgrade(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3379,16 +3923,25 @@ pub mod maintenance_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -3417,10 +3970,10 @@ pub mod auth_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct AuthClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3440,18 +3993,22 @@ pub mod auth_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> AuthClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AuthClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             AuthClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -3489,69 +4046,118 @@ pub mod auth_client {
         pub async fn auth_enable(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthEnableRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthEnableResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthEnableResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/AuthEnable");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/AuthEnable",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "AuthEnable"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthEnable"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn auth_disable(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthDisableRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthDisableResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthDisableResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/AuthDisable");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/AuthDisable",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "AuthDisable"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthDisable"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn auth_status(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthStatusResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/AuthStatus");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/AuthStatus",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "AuthStatus"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthStatus"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn authenticate(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthenticateRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthenticateResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthenticateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/Authenticate");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/Authenticate",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "Authenticate"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Auth", "Authenticate"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn user_add(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserAddRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserAddResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserAddResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/UserAdd");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/UserAdd",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserAdd"));
             self.inner.unary(req, path, codec).await
@@ -3559,13 +4165,22 @@ pub mod auth_client {
         pub async fn user_get(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserGetRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserGetResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserGetResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/UserGet");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/UserGet",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserGet"));
             self.inner.unary(req, path, codec).await
@@ -3573,29 +4188,49 @@ pub mod auth_client {
         pub async fn user_list(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserListRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserListResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserListResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/UserList");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/UserList",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserList"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Auth", "UserList"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn user_delete(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserDeleteRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserDeleteResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserDeleteResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/UserDelete");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/UserDelete",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserDelete"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Auth", "UserDelete"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn user_change_password(
@@ -3605,54 +4240,90 @@ pub mod auth_client {
             tonic::Response<super::AuthUserChangePasswordResponse>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/UserChangePassword");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/UserChangePassword",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserChangePassword"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Auth", "UserChangePassword"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn user_grant_role(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserGrantRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserGrantRoleResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserGrantRoleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/UserGrantRole");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/UserGrantRole",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserGrantRole"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Auth", "UserGrantRole"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn user_revoke_role(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserRevokeRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserRevokeRoleResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserRevokeRoleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/UserRevokeRole");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/UserRevokeRole",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserRevokeRole"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Auth", "UserRevokeRole"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn role_add(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthRoleAddRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthRoleAddResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthRoleAddResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/RoleAdd");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/RoleAdd",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "RoleAdd"));
             self.inner.unary(req, path, codec).await
@@ -3660,13 +4331,22 @@ pub mod auth_client {
         pub async fn role_get(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthRoleGetRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthRoleGetResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthRoleGetResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/RoleGet");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/RoleGet",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "RoleGet"));
             self.inner.unary(req, path, codec).await
@@ -3674,29 +4354,49 @@ pub mod auth_client {
         pub async fn role_list(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthRoleListRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthRoleListResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthRoleListResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/RoleList");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/RoleList",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "RoleList"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleList"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn role_delete(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthRoleDeleteRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthRoleDeleteResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthRoleDeleteResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/RoleDelete");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/RoleDelete",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "RoleDelete"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleDelete"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn role_grant_permission(
@@ -3706,12 +4406,18 @@ pub mod auth_client {
             tonic::Response<super::AuthRoleGrantPermissionResponse>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/RoleGrantPermission");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/RoleGrantPermission",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleGrantPermission"));
@@ -3724,12 +4430,18 @@ pub mod auth_client {
             tonic::Response<super::AuthRoleRevokePermissionResponse>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/RoleRevokePermission");
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.Auth/RoleRevokePermission",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleRevokePermission"));
@@ -3744,7 +4456,7 @@ pub mod auth_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AuthServer.
@@ -3753,35 +4465,59 @@ pub mod auth_server {
         async fn auth_enable(
             &self,
             request: tonic::Request<super::AuthEnableRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthEnableResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthEnableResponse>,
+            tonic::Status,
+        >;
         async fn auth_disable(
             &self,
             request: tonic::Request<super::AuthDisableRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthDisableResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthDisableResponse>,
+            tonic::Status,
+        >;
         async fn auth_status(
             &self,
             request: tonic::Request<super::AuthStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthStatusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthStatusResponse>,
+            tonic::Status,
+        >;
         async fn authenticate(
             &self,
             request: tonic::Request<super::AuthenticateRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthenticateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthenticateResponse>,
+            tonic::Status,
+        >;
         async fn user_add(
             &self,
             request: tonic::Request<super::AuthUserAddRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserAddResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserAddResponse>,
+            tonic::Status,
+        >;
         async fn user_get(
             &self,
             request: tonic::Request<super::AuthUserGetRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserGetResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserGetResponse>,
+            tonic::Status,
+        >;
         async fn user_list(
             &self,
             request: tonic::Request<super::AuthUserListRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserListResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserListResponse>,
+            tonic::Status,
+        >;
         async fn user_delete(
             &self,
             request: tonic::Request<super::AuthUserDeleteRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserDeleteResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserDeleteResponse>,
+            tonic::Status,
+        >;
         async fn user_change_password(
             &self,
             request: tonic::Request<super::AuthUserChangePasswordRequest>,
@@ -3792,27 +4528,45 @@ pub mod auth_server {
         async fn user_grant_role(
             &self,
             request: tonic::Request<super::AuthUserGrantRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserGrantRoleResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserGrantRoleResponse>,
+            tonic::Status,
+        >;
         async fn user_revoke_role(
             &self,
             request: tonic::Request<super::AuthUserRevokeRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthUserRevokeRoleResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthUserRevokeRoleResponse>,
+            tonic::Status,
+        >;
         async fn role_add(
             &self,
             request: tonic::Request<super::AuthRoleAddRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthRoleAddResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthRoleAddResponse>,
+            tonic::Status,
+        >;
         async fn role_get(
             &self,
             request: tonic::Request<super::AuthRoleGetRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthRoleGetResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthRoleGetResponse>,
+            tonic::Status,
+        >;
         async fn role_list(
             &self,
             request: tonic::Request<super::AuthRoleListRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthRoleListResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthRoleListResponse>,
+            tonic::Status,
+        >;
         async fn role_delete(
             &self,
             request: tonic::Request<super::AuthRoleDeleteRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthRoleDeleteResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthRoleDeleteResponse>,
+            tonic::Status,
+        >;
         async fn role_grant_permission(
             &self,
             request: tonic::Request<super::AuthRoleGrantPermissionRequest>,
@@ -3849,7 +4603,10 @@ pub mod auth_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3904,16 +4661,21 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/AuthEnable" => {
                     #[allow(non_camel_case_types)]
                     struct AuthEnableSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthEnableRequest> for AuthEnableSvc<T> {
+                    impl<T: Auth> tonic::server::UnaryService<super::AuthEnableRequest>
+                    for AuthEnableSvc<T> {
                         type Response = super::AuthEnableResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthEnableRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Auth>::auth_enable(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::auth_enable(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3942,16 +4704,21 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/AuthDisable" => {
                     #[allow(non_camel_case_types)]
                     struct AuthDisableSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthDisableRequest> for AuthDisableSvc<T> {
+                    impl<T: Auth> tonic::server::UnaryService<super::AuthDisableRequest>
+                    for AuthDisableSvc<T> {
                         type Response = super::AuthDisableResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthDisableRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Auth>::auth_disable(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::auth_disable(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3980,16 +4747,21 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/AuthStatus" => {
                     #[allow(non_camel_case_types)]
                     struct AuthStatusSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthStatusRequest> for AuthStatusSvc<T> {
+                    impl<T: Auth> tonic::server::UnaryService<super::AuthStatusRequest>
+                    for AuthStatusSvc<T> {
                         type Response = super::AuthStatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthStatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Auth>::auth_status(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::auth_status(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4018,16 +4790,21 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/Authenticate" => {
                     #[allow(non_camel_case_types)]
                     struct AuthenticateSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthenticateRequest> for AuthenticateSvc<T> {
+                    impl<T: Auth> tonic::server::UnaryService<super::AuthenticateRequest>
+                    for AuthenticateSvc<T> {
                         type Response = super::AuthenticateResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthenticateRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Auth>::authenticate(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::authenticate(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4056,15 +4833,21 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/UserAdd" => {
                     #[allow(non_camel_case_types)]
                     struct UserAddSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthUserAddRequest> for UserAddSvc<T> {
+                    impl<T: Auth> tonic::server::UnaryService<super::AuthUserAddRequest>
+                    for UserAddSvc<T> {
                         type Response = super::AuthUserAddResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthUserAddRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Auth>::user_add(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::user_add(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4093,15 +4876,21 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/UserGet" => {
                     #[allow(non_camel_case_types)]
                     struct UserGetSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthUserGetRequest> for UserGetSvc<T> {
+                    impl<T: Auth> tonic::server::UnaryService<super::AuthUserGetRequest>
+                    for UserGetSvc<T> {
                         type Response = super::AuthUserGetResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthUserGetRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Auth>::user_get(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::user_get(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4130,15 +4919,21 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/UserList" => {
                     #[allow(non_camel_case_types)]
                     struct UserListSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthUserListRequest> for UserListSvc<T> {
+                    impl<T: Auth> tonic::server::UnaryService<super::AuthUserListRequest>
+                    for UserListSvc<T> {
                         type Response = super::AuthUserListResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthUserListRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Auth>::user_list(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::user_list(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4167,16 +4962,23 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/UserDelete" => {
                     #[allow(non_camel_case_types)]
                     struct UserDeleteSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthUserDeleteRequest> for UserDeleteSvc<T> {
+                    impl<
+                        T: Auth,
+                    > tonic::server::UnaryService<super::AuthUserDeleteRequest>
+                    for UserDeleteSvc<T> {
                         type Response = super::AuthUserDeleteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthUserDeleteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Auth>::user_delete(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::user_delete(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4205,11 +5007,15 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/UserChangePassword" => {
                     #[allow(non_camel_case_types)]
                     struct UserChangePasswordSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthUserChangePasswordRequest>
-                        for UserChangePasswordSvc<T>
-                    {
+                    impl<
+                        T: Auth,
+                    > tonic::server::UnaryService<super::AuthUserChangePasswordRequest>
+                    for UserChangePasswordSvc<T> {
                         type Response = super::AuthUserChangePasswordResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthUserChangePasswordRequest>,
@@ -4246,16 +5052,23 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/UserGrantRole" => {
                     #[allow(non_camel_case_types)]
                     struct UserGrantRoleSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthUserGrantRoleRequest> for UserGrantRoleSvc<T> {
+                    impl<
+                        T: Auth,
+                    > tonic::server::UnaryService<super::AuthUserGrantRoleRequest>
+                    for UserGrantRoleSvc<T> {
                         type Response = super::AuthUserGrantRoleResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthUserGrantRoleRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Auth>::user_grant_role(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::user_grant_role(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4284,18 +5097,23 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/UserRevokeRole" => {
                     #[allow(non_camel_case_types)]
                     struct UserRevokeRoleSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthUserRevokeRoleRequest>
-                        for UserRevokeRoleSvc<T>
-                    {
+                    impl<
+                        T: Auth,
+                    > tonic::server::UnaryService<super::AuthUserRevokeRoleRequest>
+                    for UserRevokeRoleSvc<T> {
                         type Response = super::AuthUserRevokeRoleResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthUserRevokeRoleRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Auth>::user_revoke_role(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::user_revoke_role(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4324,15 +5142,21 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/RoleAdd" => {
                     #[allow(non_camel_case_types)]
                     struct RoleAddSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthRoleAddRequest> for RoleAddSvc<T> {
+                    impl<T: Auth> tonic::server::UnaryService<super::AuthRoleAddRequest>
+                    for RoleAddSvc<T> {
                         type Response = super::AuthRoleAddResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthRoleAddRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Auth>::role_add(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::role_add(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4361,15 +5185,21 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/RoleGet" => {
                     #[allow(non_camel_case_types)]
                     struct RoleGetSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthRoleGetRequest> for RoleGetSvc<T> {
+                    impl<T: Auth> tonic::server::UnaryService<super::AuthRoleGetRequest>
+                    for RoleGetSvc<T> {
                         type Response = super::AuthRoleGetResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthRoleGetRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Auth>::role_get(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::role_get(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4398,15 +5228,21 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/RoleList" => {
                     #[allow(non_camel_case_types)]
                     struct RoleListSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthRoleListRequest> for RoleListSvc<T> {
+                    impl<T: Auth> tonic::server::UnaryService<super::AuthRoleListRequest>
+                    for RoleListSvc<T> {
                         type Response = super::AuthRoleListResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthRoleListRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Auth>::role_list(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::role_list(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4435,16 +5271,23 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/RoleDelete" => {
                     #[allow(non_camel_case_types)]
                     struct RoleDeleteSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthRoleDeleteRequest> for RoleDeleteSvc<T> {
+                    impl<
+                        T: Auth,
+                    > tonic::server::UnaryService<super::AuthRoleDeleteRequest>
+                    for RoleDeleteSvc<T> {
                         type Response = super::AuthRoleDeleteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuthRoleDeleteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Auth>::role_delete(&inner, request).await };
+                            let fut = async move {
+                                <T as Auth>::role_delete(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4473,14 +5316,20 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/RoleGrantPermission" => {
                     #[allow(non_camel_case_types)]
                     struct RoleGrantPermissionSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth> tonic::server::UnaryService<super::AuthRoleGrantPermissionRequest>
-                        for RoleGrantPermissionSvc<T>
-                    {
+                    impl<
+                        T: Auth,
+                    > tonic::server::UnaryService<super::AuthRoleGrantPermissionRequest>
+                    for RoleGrantPermissionSvc<T> {
                         type Response = super::AuthRoleGrantPermissionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::AuthRoleGrantPermissionRequest>,
+                            request: tonic::Request<
+                                super::AuthRoleGrantPermissionRequest,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
@@ -4514,15 +5363,20 @@ pub mod auth_server {
                 "/etcdserverpb.Auth/RoleRevokePermission" => {
                     #[allow(non_camel_case_types)]
                     struct RoleRevokePermissionSvc<T: Auth>(pub Arc<T>);
-                    impl<T: Auth>
-                        tonic::server::UnaryService<super::AuthRoleRevokePermissionRequest>
-                        for RoleRevokePermissionSvc<T>
-                    {
+                    impl<
+                        T: Auth,
+                    > tonic::server::UnaryService<super::AuthRoleRevokePermissionRequest>
+                    for RoleRevokePermissionSvc<T> {
                         type Response = super::AuthRoleRevokePermissionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::AuthRoleRevokePermissionRequest>,
+                            request: tonic::Request<
+                                super::AuthRoleRevokePermissionRequest,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
@@ -4553,16 +5407,25 @@ pub mod auth_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -4602,13 +5465,11 @@ impl serde::Serialize for AlarmMember {
         if self.member_id != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("memberID", ToString::to_string(&self.member_id).as_str())?;
+            struct_ser.serialize_field("memberID", ToString::to_string(&self.member_id).as_str())?;
         }
         if self.alarm != 0 {
-            let v = AlarmType::try_from(self.alarm).map_err(|_| {
-                serde::ser::Error::custom(format!("Invalid variant {}", self.alarm))
-            })?;
+            let v = AlarmType::try_from(self.alarm)
+                .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", self.alarm)))?;
             struct_ser.serialize_field("alarm", &v)?;
         }
         struct_ser.end()
@@ -4620,7 +5481,10 @@ impl<'de> serde::Deserialize<'de> for AlarmMember {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["memberID", "alarm"];
+        const FIELDS: &[&str] = &[
+            "memberID",
+            "alarm",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -4638,10 +5502,7 @@ impl<'de> serde::Deserialize<'de> for AlarmMember {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -4669,8 +5530,8 @@ impl<'de> serde::Deserialize<'de> for AlarmMember {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AlarmMember, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut member_id__ = None;
                 let mut alarm__ = None;
@@ -4680,9 +5541,9 @@ impl<'de> serde::Deserialize<'de> for AlarmMember {
                             if member_id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("memberID"));
                             }
-                            member_id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            member_id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Alarm => {
                             if alarm__.is_some() {
@@ -4723,21 +5584,18 @@ impl serde::Serialize for AlarmRequest {
         }
         let mut struct_ser = serializer.serialize_struct("etcdserverpb.AlarmRequest", len)?;
         if self.action != 0 {
-            let v = alarm_request::AlarmAction::try_from(self.action).map_err(|_| {
-                serde::ser::Error::custom(format!("Invalid variant {}", self.action))
-            })?;
+            let v = alarm_request::AlarmAction::try_from(self.action)
+                .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", self.action)))?;
             struct_ser.serialize_field("action", &v)?;
         }
         if self.member_id != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("memberID", ToString::to_string(&self.member_id).as_str())?;
+            struct_ser.serialize_field("memberID", ToString::to_string(&self.member_id).as_str())?;
         }
         if self.alarm != 0 {
-            let v = AlarmType::try_from(self.alarm).map_err(|_| {
-                serde::ser::Error::custom(format!("Invalid variant {}", self.alarm))
-            })?;
+            let v = AlarmType::try_from(self.alarm)
+                .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", self.alarm)))?;
             struct_ser.serialize_field("alarm", &v)?;
         }
         struct_ser.end()
@@ -4749,7 +5607,11 @@ impl<'de> serde::Deserialize<'de> for AlarmRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["action", "memberID", "alarm"];
+        const FIELDS: &[&str] = &[
+            "action",
+            "memberID",
+            "alarm",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -4768,10 +5630,7 @@ impl<'de> serde::Deserialize<'de> for AlarmRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -4800,8 +5659,8 @@ impl<'de> serde::Deserialize<'de> for AlarmRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AlarmRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut action__ = None;
                 let mut member_id__ = None;
@@ -4812,16 +5671,15 @@ impl<'de> serde::Deserialize<'de> for AlarmRequest {
                             if action__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("action"));
                             }
-                            action__ =
-                                Some(map_.next_value::<alarm_request::AlarmAction>()? as i32);
+                            action__ = Some(map_.next_value::<alarm_request::AlarmAction>()? as i32);
                         }
                         GeneratedField::MemberId => {
                             if member_id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("memberID"));
                             }
-                            member_id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            member_id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Alarm => {
                             if alarm__.is_some() {
@@ -4864,7 +5722,11 @@ impl<'de> serde::Deserialize<'de> for alarm_request::AlarmAction {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["GET", "ACTIVATE", "DEACTIVATE"];
+        const FIELDS: &[&str] = &[
+            "GET",
+            "ACTIVATE",
+            "DEACTIVATE",
+        ];
 
         struct GeneratedVisitor;
 
@@ -4881,9 +5743,7 @@ impl<'de> serde::Deserialize<'de> for alarm_request::AlarmAction {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into().ok().or_else(|| Some(alarm_request::AlarmAction::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(alarm_request::AlarmAction::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Signed(v), &self)
                     })
@@ -4895,9 +5755,7 @@ impl<'de> serde::Deserialize<'de> for alarm_request::AlarmAction {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into().ok().or_else(|| Some(alarm_request::AlarmAction::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(alarm_request::AlarmAction::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Unsigned(v), &self)
                     })
@@ -4948,7 +5806,10 @@ impl<'de> serde::Deserialize<'de> for AlarmResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "alarms"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "alarms",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -4966,10 +5827,7 @@ impl<'de> serde::Deserialize<'de> for AlarmResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -4997,8 +5855,8 @@ impl<'de> serde::Deserialize<'de> for AlarmResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AlarmResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut alarms__ = None;
@@ -5021,7 +5879,10 @@ impl<'de> serde::Deserialize<'de> for AlarmResponse {
                         }
                     }
                 }
-                Ok(AlarmResponse { header: header__, alarms: alarms__.unwrap_or_default() })
+                Ok(AlarmResponse {
+                    header: header__,
+                    alarms: alarms__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.AlarmResponse", FIELDS, GeneratedVisitor)
@@ -5047,7 +5908,11 @@ impl<'de> serde::Deserialize<'de> for AlarmType {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["NONE", "NOSPACE", "CORRUPT"];
+        const FIELDS: &[&str] = &[
+            "NONE",
+            "NOSPACE",
+            "CORRUPT",
+        ];
 
         struct GeneratedVisitor;
 
@@ -5115,7 +5980,8 @@ impl<'de> serde::Deserialize<'de> for AuthDisableRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &[];
+        const FIELDS: &[&str] = &[
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -5131,10 +5997,7 @@ impl<'de> serde::Deserialize<'de> for AuthDisableRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -5143,7 +6006,7 @@ impl<'de> serde::Deserialize<'de> for AuthDisableRequest {
                     where
                         E: serde::de::Error,
                     {
-                        Ok(GeneratedField::__SkipField__)
+                            Ok(GeneratedField::__SkipField__)
                     }
                 }
                 deserializer.deserialize_identifier(GeneratedVisitor)
@@ -5158,13 +6021,14 @@ impl<'de> serde::Deserialize<'de> for AuthDisableRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthDisableRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 while map_.next_key::<GeneratedField>()?.is_some() {
                     let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                 }
-                Ok(AuthDisableRequest {})
+                Ok(AuthDisableRequest {
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.AuthDisableRequest", FIELDS, GeneratedVisitor)
@@ -5181,8 +6045,7 @@ impl serde::Serialize for AuthDisableResponse {
         if self.header.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthDisableResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthDisableResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -5195,7 +6058,9 @@ impl<'de> serde::Deserialize<'de> for AuthDisableResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -5212,10 +6077,7 @@ impl<'de> serde::Deserialize<'de> for AuthDisableResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -5242,8 +6104,8 @@ impl<'de> serde::Deserialize<'de> for AuthDisableResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthDisableResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -5259,14 +6121,12 @@ impl<'de> serde::Deserialize<'de> for AuthDisableResponse {
                         }
                     }
                 }
-                Ok(AuthDisableResponse { header: header__ })
+                Ok(AuthDisableResponse {
+                    header: header__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthDisableResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthDisableResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthEnableRequest {
@@ -5287,7 +6147,8 @@ impl<'de> serde::Deserialize<'de> for AuthEnableRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &[];
+        const FIELDS: &[&str] = &[
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -5303,10 +6164,7 @@ impl<'de> serde::Deserialize<'de> for AuthEnableRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -5315,7 +6173,7 @@ impl<'de> serde::Deserialize<'de> for AuthEnableRequest {
                     where
                         E: serde::de::Error,
                     {
-                        Ok(GeneratedField::__SkipField__)
+                            Ok(GeneratedField::__SkipField__)
                     }
                 }
                 deserializer.deserialize_identifier(GeneratedVisitor)
@@ -5330,13 +6188,14 @@ impl<'de> serde::Deserialize<'de> for AuthEnableRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthEnableRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 while map_.next_key::<GeneratedField>()?.is_some() {
                     let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                 }
-                Ok(AuthEnableRequest {})
+                Ok(AuthEnableRequest {
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.AuthEnableRequest", FIELDS, GeneratedVisitor)
@@ -5366,7 +6225,9 @@ impl<'de> serde::Deserialize<'de> for AuthEnableResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -5383,10 +6244,7 @@ impl<'de> serde::Deserialize<'de> for AuthEnableResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -5413,8 +6271,8 @@ impl<'de> serde::Deserialize<'de> for AuthEnableResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthEnableResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -5430,7 +6288,9 @@ impl<'de> serde::Deserialize<'de> for AuthEnableResponse {
                         }
                     }
                 }
-                Ok(AuthEnableResponse { header: header__ })
+                Ok(AuthEnableResponse {
+                    header: header__,
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.AuthEnableResponse", FIELDS, GeneratedVisitor)
@@ -5460,7 +6320,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleAddRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name"];
+        const FIELDS: &[&str] = &[
+            "name",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -5477,10 +6339,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleAddRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -5507,8 +6366,8 @@ impl<'de> serde::Deserialize<'de> for AuthRoleAddRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleAddRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -5524,7 +6383,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleAddRequest {
                         }
                     }
                 }
-                Ok(AuthRoleAddRequest { name: name__.unwrap_or_default() })
+                Ok(AuthRoleAddRequest {
+                    name: name__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.AuthRoleAddRequest", FIELDS, GeneratedVisitor)
@@ -5541,8 +6402,7 @@ impl serde::Serialize for AuthRoleAddResponse {
         if self.header.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthRoleAddResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthRoleAddResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -5555,7 +6415,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleAddResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -5572,10 +6434,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleAddResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -5602,8 +6461,8 @@ impl<'de> serde::Deserialize<'de> for AuthRoleAddResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleAddResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -5619,14 +6478,12 @@ impl<'de> serde::Deserialize<'de> for AuthRoleAddResponse {
                         }
                     }
                 }
-                Ok(AuthRoleAddResponse { header: header__ })
+                Ok(AuthRoleAddResponse {
+                    header: header__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthRoleAddResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthRoleAddResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthRoleDeleteRequest {
@@ -5640,8 +6497,7 @@ impl serde::Serialize for AuthRoleDeleteRequest {
         if !self.role.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthRoleDeleteRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthRoleDeleteRequest", len)?;
         if !self.role.is_empty() {
             struct_ser.serialize_field("role", &self.role)?;
         }
@@ -5654,7 +6510,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleDeleteRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["role"];
+        const FIELDS: &[&str] = &[
+            "role",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -5671,10 +6529,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleDeleteRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -5700,12 +6555,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleDeleteRequest {
                 formatter.write_str("struct etcdserverpb.AuthRoleDeleteRequest")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthRoleDeleteRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleDeleteRequest, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut role__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -5721,14 +6573,12 @@ impl<'de> serde::Deserialize<'de> for AuthRoleDeleteRequest {
                         }
                     }
                 }
-                Ok(AuthRoleDeleteRequest { role: role__.unwrap_or_default() })
+                Ok(AuthRoleDeleteRequest {
+                    role: role__.unwrap_or_default(),
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthRoleDeleteRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthRoleDeleteRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthRoleDeleteResponse {
@@ -5742,8 +6592,7 @@ impl serde::Serialize for AuthRoleDeleteResponse {
         if self.header.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthRoleDeleteResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthRoleDeleteResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -5756,7 +6605,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleDeleteResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -5773,10 +6624,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleDeleteResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -5802,12 +6650,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleDeleteResponse {
                 formatter.write_str("struct etcdserverpb.AuthRoleDeleteResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthRoleDeleteResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleDeleteResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -5823,14 +6668,12 @@ impl<'de> serde::Deserialize<'de> for AuthRoleDeleteResponse {
                         }
                     }
                 }
-                Ok(AuthRoleDeleteResponse { header: header__ })
+                Ok(AuthRoleDeleteResponse {
+                    header: header__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthRoleDeleteResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthRoleDeleteResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthRoleGetRequest {
@@ -5857,7 +6700,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGetRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["role"];
+        const FIELDS: &[&str] = &[
+            "role",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -5874,10 +6719,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGetRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -5904,8 +6746,8 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGetRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleGetRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut role__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -5921,7 +6763,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGetRequest {
                         }
                     }
                 }
-                Ok(AuthRoleGetRequest { role: role__.unwrap_or_default() })
+                Ok(AuthRoleGetRequest {
+                    role: role__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.AuthRoleGetRequest", FIELDS, GeneratedVisitor)
@@ -5941,8 +6785,7 @@ impl serde::Serialize for AuthRoleGetResponse {
         if !self.perm.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthRoleGetResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthRoleGetResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -5958,7 +6801,10 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGetResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "perm"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "perm",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -5976,10 +6822,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGetResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -6007,8 +6850,8 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGetResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleGetResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut perm__ = None;
@@ -6031,14 +6874,13 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGetResponse {
                         }
                     }
                 }
-                Ok(AuthRoleGetResponse { header: header__, perm: perm__.unwrap_or_default() })
+                Ok(AuthRoleGetResponse {
+                    header: header__,
+                    perm: perm__.unwrap_or_default(),
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthRoleGetResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthRoleGetResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthRoleGrantPermissionRequest {
@@ -6055,8 +6897,7 @@ impl serde::Serialize for AuthRoleGrantPermissionRequest {
         if self.perm.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthRoleGrantPermissionRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthRoleGrantPermissionRequest", len)?;
         if !self.name.is_empty() {
             struct_ser.serialize_field("name", &self.name)?;
         }
@@ -6072,7 +6913,10 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGrantPermissionRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name", "perm"];
+        const FIELDS: &[&str] = &[
+            "name",
+            "perm",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -6090,10 +6934,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGrantPermissionRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -6120,12 +6961,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGrantPermissionRequest {
                 formatter.write_str("struct etcdserverpb.AuthRoleGrantPermissionRequest")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthRoleGrantPermissionRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleGrantPermissionRequest, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 let mut perm__ = None;
@@ -6154,11 +6992,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGrantPermissionRequest {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthRoleGrantPermissionRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthRoleGrantPermissionRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthRoleGrantPermissionResponse {
@@ -6172,8 +7006,7 @@ impl serde::Serialize for AuthRoleGrantPermissionResponse {
         if self.header.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthRoleGrantPermissionResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthRoleGrantPermissionResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -6186,7 +7019,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGrantPermissionResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -6203,10 +7038,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGrantPermissionResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -6232,12 +7064,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGrantPermissionResponse {
                 formatter.write_str("struct etcdserverpb.AuthRoleGrantPermissionResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthRoleGrantPermissionResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleGrantPermissionResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -6253,14 +7082,12 @@ impl<'de> serde::Deserialize<'de> for AuthRoleGrantPermissionResponse {
                         }
                     }
                 }
-                Ok(AuthRoleGrantPermissionResponse { header: header__ })
+                Ok(AuthRoleGrantPermissionResponse {
+                    header: header__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthRoleGrantPermissionResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthRoleGrantPermissionResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthRoleListRequest {
@@ -6281,7 +7108,8 @@ impl<'de> serde::Deserialize<'de> for AuthRoleListRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &[];
+        const FIELDS: &[&str] = &[
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -6297,10 +7125,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleListRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -6309,7 +7134,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleListRequest {
                     where
                         E: serde::de::Error,
                     {
-                        Ok(GeneratedField::__SkipField__)
+                            Ok(GeneratedField::__SkipField__)
                     }
                 }
                 deserializer.deserialize_identifier(GeneratedVisitor)
@@ -6324,20 +7149,17 @@ impl<'de> serde::Deserialize<'de> for AuthRoleListRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleListRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 while map_.next_key::<GeneratedField>()?.is_some() {
                     let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                 }
-                Ok(AuthRoleListRequest {})
+                Ok(AuthRoleListRequest {
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthRoleListRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthRoleListRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthRoleListResponse {
@@ -6354,8 +7176,7 @@ impl serde::Serialize for AuthRoleListResponse {
         if !self.roles.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthRoleListResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthRoleListResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -6371,7 +7192,10 @@ impl<'de> serde::Deserialize<'de> for AuthRoleListResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "roles"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "roles",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -6389,10 +7213,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleListResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -6419,12 +7240,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleListResponse {
                 formatter.write_str("struct etcdserverpb.AuthRoleListResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthRoleListResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleListResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut roles__ = None;
@@ -6447,14 +7265,13 @@ impl<'de> serde::Deserialize<'de> for AuthRoleListResponse {
                         }
                     }
                 }
-                Ok(AuthRoleListResponse { header: header__, roles: roles__.unwrap_or_default() })
+                Ok(AuthRoleListResponse {
+                    header: header__,
+                    roles: roles__.unwrap_or_default(),
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthRoleListResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthRoleListResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthRoleRevokePermissionRequest {
@@ -6474,24 +7291,19 @@ impl serde::Serialize for AuthRoleRevokePermissionRequest {
         if !self.range_end.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthRoleRevokePermissionRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthRoleRevokePermissionRequest", len)?;
         if !self.role.is_empty() {
             struct_ser.serialize_field("role", &self.role)?;
         }
         if !self.key.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
+            struct_ser.serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
         }
         if !self.range_end.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "range_end",
-                pbjson::private::base64::encode(&self.range_end).as_str(),
-            )?;
+            struct_ser.serialize_field("range_end", pbjson::private::base64::encode(&self.range_end).as_str())?;
         }
         struct_ser.end()
     }
@@ -6502,7 +7314,12 @@ impl<'de> serde::Deserialize<'de> for AuthRoleRevokePermissionRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["role", "key", "range_end", "rangeEnd"];
+        const FIELDS: &[&str] = &[
+            "role",
+            "key",
+            "range_end",
+            "rangeEnd",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -6521,10 +7338,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleRevokePermissionRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -6552,12 +7366,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleRevokePermissionRequest {
                 formatter.write_str("struct etcdserverpb.AuthRoleRevokePermissionRequest")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthRoleRevokePermissionRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleRevokePermissionRequest, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut role__ = None;
                 let mut key__ = None;
@@ -6574,17 +7385,17 @@ impl<'de> serde::Deserialize<'de> for AuthRoleRevokePermissionRequest {
                             if key__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("key"));
                             }
-                            key__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            key__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::RangeEnd => {
                             if range_end__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("rangeEnd"));
                             }
-                            range_end__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            range_end__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -6598,11 +7409,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleRevokePermissionRequest {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthRoleRevokePermissionRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthRoleRevokePermissionRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthRoleRevokePermissionResponse {
@@ -6616,8 +7423,7 @@ impl serde::Serialize for AuthRoleRevokePermissionResponse {
         if self.header.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthRoleRevokePermissionResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthRoleRevokePermissionResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -6630,7 +7436,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleRevokePermissionResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -6647,10 +7455,7 @@ impl<'de> serde::Deserialize<'de> for AuthRoleRevokePermissionResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -6676,12 +7481,9 @@ impl<'de> serde::Deserialize<'de> for AuthRoleRevokePermissionResponse {
                 formatter.write_str("struct etcdserverpb.AuthRoleRevokePermissionResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthRoleRevokePermissionResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthRoleRevokePermissionResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -6697,14 +7499,12 @@ impl<'de> serde::Deserialize<'de> for AuthRoleRevokePermissionResponse {
                         }
                     }
                 }
-                Ok(AuthRoleRevokePermissionResponse { header: header__ })
+                Ok(AuthRoleRevokePermissionResponse {
+                    header: header__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthRoleRevokePermissionResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthRoleRevokePermissionResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthStatusRequest {
@@ -6725,7 +7525,8 @@ impl<'de> serde::Deserialize<'de> for AuthStatusRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &[];
+        const FIELDS: &[&str] = &[
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -6741,10 +7542,7 @@ impl<'de> serde::Deserialize<'de> for AuthStatusRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -6753,7 +7551,7 @@ impl<'de> serde::Deserialize<'de> for AuthStatusRequest {
                     where
                         E: serde::de::Error,
                     {
-                        Ok(GeneratedField::__SkipField__)
+                            Ok(GeneratedField::__SkipField__)
                     }
                 }
                 deserializer.deserialize_identifier(GeneratedVisitor)
@@ -6768,13 +7566,14 @@ impl<'de> serde::Deserialize<'de> for AuthStatusRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthStatusRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 while map_.next_key::<GeneratedField>()?.is_some() {
                     let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                 }
-                Ok(AuthStatusRequest {})
+                Ok(AuthStatusRequest {
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.AuthStatusRequest", FIELDS, GeneratedVisitor)
@@ -6807,10 +7606,7 @@ impl serde::Serialize for AuthStatusResponse {
         if self.auth_revision != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "authRevision",
-                ToString::to_string(&self.auth_revision).as_str(),
-            )?;
+            struct_ser.serialize_field("authRevision", ToString::to_string(&self.auth_revision).as_str())?;
         }
         struct_ser.end()
     }
@@ -6821,7 +7617,11 @@ impl<'de> serde::Deserialize<'de> for AuthStatusResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "enabled", "authRevision"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "enabled",
+            "authRevision",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -6840,10 +7640,7 @@ impl<'de> serde::Deserialize<'de> for AuthStatusResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -6872,8 +7669,8 @@ impl<'de> serde::Deserialize<'de> for AuthStatusResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthStatusResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut enabled__ = None;
@@ -6896,9 +7693,9 @@ impl<'de> serde::Deserialize<'de> for AuthStatusResponse {
                             if auth_revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("authRevision"));
                             }
-                            auth_revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            auth_revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -6957,7 +7754,12 @@ impl<'de> serde::Deserialize<'de> for AuthUserAddRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name", "password", "options", "hashedPassword"];
+        const FIELDS: &[&str] = &[
+            "name",
+            "password",
+            "options",
+            "hashedPassword",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -6977,10 +7779,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserAddRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -7010,8 +7809,8 @@ impl<'de> serde::Deserialize<'de> for AuthUserAddRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserAddRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 let mut password__ = None;
@@ -7070,8 +7869,7 @@ impl serde::Serialize for AuthUserAddResponse {
         if self.header.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthUserAddResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthUserAddResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -7084,7 +7882,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserAddResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -7101,10 +7901,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserAddResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -7131,8 +7928,8 @@ impl<'de> serde::Deserialize<'de> for AuthUserAddResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserAddResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -7148,14 +7945,12 @@ impl<'de> serde::Deserialize<'de> for AuthUserAddResponse {
                         }
                     }
                 }
-                Ok(AuthUserAddResponse { header: header__ })
+                Ok(AuthUserAddResponse {
+                    header: header__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserAddResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserAddResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthUserChangePasswordRequest {
@@ -7175,8 +7970,7 @@ impl serde::Serialize for AuthUserChangePasswordRequest {
         if !self.hashed_password.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthUserChangePasswordRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthUserChangePasswordRequest", len)?;
         if !self.name.is_empty() {
             struct_ser.serialize_field("name", &self.name)?;
         }
@@ -7195,7 +7989,11 @@ impl<'de> serde::Deserialize<'de> for AuthUserChangePasswordRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name", "password", "hashedPassword"];
+        const FIELDS: &[&str] = &[
+            "name",
+            "password",
+            "hashedPassword",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -7214,10 +8012,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserChangePasswordRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -7245,12 +8040,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserChangePasswordRequest {
                 formatter.write_str("struct etcdserverpb.AuthUserChangePasswordRequest")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthUserChangePasswordRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserChangePasswordRequest, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 let mut password__ = None;
@@ -7287,11 +8079,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserChangePasswordRequest {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserChangePasswordRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserChangePasswordRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthUserChangePasswordResponse {
@@ -7305,8 +8093,7 @@ impl serde::Serialize for AuthUserChangePasswordResponse {
         if self.header.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthUserChangePasswordResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthUserChangePasswordResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -7319,7 +8106,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserChangePasswordResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -7336,10 +8125,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserChangePasswordResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -7365,12 +8151,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserChangePasswordResponse {
                 formatter.write_str("struct etcdserverpb.AuthUserChangePasswordResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthUserChangePasswordResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserChangePasswordResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -7386,14 +8169,12 @@ impl<'de> serde::Deserialize<'de> for AuthUserChangePasswordResponse {
                         }
                     }
                 }
-                Ok(AuthUserChangePasswordResponse { header: header__ })
+                Ok(AuthUserChangePasswordResponse {
+                    header: header__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserChangePasswordResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserChangePasswordResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthUserDeleteRequest {
@@ -7407,8 +8188,7 @@ impl serde::Serialize for AuthUserDeleteRequest {
         if !self.name.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthUserDeleteRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthUserDeleteRequest", len)?;
         if !self.name.is_empty() {
             struct_ser.serialize_field("name", &self.name)?;
         }
@@ -7421,7 +8201,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserDeleteRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name"];
+        const FIELDS: &[&str] = &[
+            "name",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -7438,10 +8220,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserDeleteRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -7467,12 +8246,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserDeleteRequest {
                 formatter.write_str("struct etcdserverpb.AuthUserDeleteRequest")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthUserDeleteRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserDeleteRequest, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -7488,14 +8264,12 @@ impl<'de> serde::Deserialize<'de> for AuthUserDeleteRequest {
                         }
                     }
                 }
-                Ok(AuthUserDeleteRequest { name: name__.unwrap_or_default() })
+                Ok(AuthUserDeleteRequest {
+                    name: name__.unwrap_or_default(),
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserDeleteRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserDeleteRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthUserDeleteResponse {
@@ -7509,8 +8283,7 @@ impl serde::Serialize for AuthUserDeleteResponse {
         if self.header.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthUserDeleteResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthUserDeleteResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -7523,7 +8296,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserDeleteResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -7540,10 +8315,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserDeleteResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -7569,12 +8341,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserDeleteResponse {
                 formatter.write_str("struct etcdserverpb.AuthUserDeleteResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthUserDeleteResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserDeleteResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -7590,14 +8359,12 @@ impl<'de> serde::Deserialize<'de> for AuthUserDeleteResponse {
                         }
                     }
                 }
-                Ok(AuthUserDeleteResponse { header: header__ })
+                Ok(AuthUserDeleteResponse {
+                    header: header__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserDeleteResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserDeleteResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthUserGetRequest {
@@ -7624,7 +8391,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserGetRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name"];
+        const FIELDS: &[&str] = &[
+            "name",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -7641,10 +8410,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserGetRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -7671,8 +8437,8 @@ impl<'de> serde::Deserialize<'de> for AuthUserGetRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserGetRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -7688,7 +8454,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserGetRequest {
                         }
                     }
                 }
-                Ok(AuthUserGetRequest { name: name__.unwrap_or_default() })
+                Ok(AuthUserGetRequest {
+                    name: name__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.AuthUserGetRequest", FIELDS, GeneratedVisitor)
@@ -7708,8 +8476,7 @@ impl serde::Serialize for AuthUserGetResponse {
         if !self.roles.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthUserGetResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthUserGetResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -7725,7 +8492,10 @@ impl<'de> serde::Deserialize<'de> for AuthUserGetResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "roles"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "roles",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -7743,10 +8513,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserGetResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -7774,8 +8541,8 @@ impl<'de> serde::Deserialize<'de> for AuthUserGetResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserGetResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut roles__ = None;
@@ -7798,14 +8565,13 @@ impl<'de> serde::Deserialize<'de> for AuthUserGetResponse {
                         }
                     }
                 }
-                Ok(AuthUserGetResponse { header: header__, roles: roles__.unwrap_or_default() })
+                Ok(AuthUserGetResponse {
+                    header: header__,
+                    roles: roles__.unwrap_or_default(),
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserGetResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserGetResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthUserGrantRoleRequest {
@@ -7822,8 +8588,7 @@ impl serde::Serialize for AuthUserGrantRoleRequest {
         if !self.role.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthUserGrantRoleRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthUserGrantRoleRequest", len)?;
         if !self.user.is_empty() {
             struct_ser.serialize_field("user", &self.user)?;
         }
@@ -7839,7 +8604,10 @@ impl<'de> serde::Deserialize<'de> for AuthUserGrantRoleRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["user", "role"];
+        const FIELDS: &[&str] = &[
+            "user",
+            "role",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -7857,10 +8625,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserGrantRoleRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -7887,12 +8652,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserGrantRoleRequest {
                 formatter.write_str("struct etcdserverpb.AuthUserGrantRoleRequest")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthUserGrantRoleRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserGrantRoleRequest, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut user__ = None;
                 let mut role__ = None;
@@ -7921,11 +8683,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserGrantRoleRequest {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserGrantRoleRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserGrantRoleRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthUserGrantRoleResponse {
@@ -7939,8 +8697,7 @@ impl serde::Serialize for AuthUserGrantRoleResponse {
         if self.header.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthUserGrantRoleResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthUserGrantRoleResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -7953,7 +8710,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserGrantRoleResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -7970,10 +8729,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserGrantRoleResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -7999,12 +8755,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserGrantRoleResponse {
                 formatter.write_str("struct etcdserverpb.AuthUserGrantRoleResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthUserGrantRoleResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserGrantRoleResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -8020,14 +8773,12 @@ impl<'de> serde::Deserialize<'de> for AuthUserGrantRoleResponse {
                         }
                     }
                 }
-                Ok(AuthUserGrantRoleResponse { header: header__ })
+                Ok(AuthUserGrantRoleResponse {
+                    header: header__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserGrantRoleResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserGrantRoleResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthUserListRequest {
@@ -8048,7 +8799,8 @@ impl<'de> serde::Deserialize<'de> for AuthUserListRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &[];
+        const FIELDS: &[&str] = &[
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -8064,10 +8816,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserListRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -8076,7 +8825,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserListRequest {
                     where
                         E: serde::de::Error,
                     {
-                        Ok(GeneratedField::__SkipField__)
+                            Ok(GeneratedField::__SkipField__)
                     }
                 }
                 deserializer.deserialize_identifier(GeneratedVisitor)
@@ -8091,20 +8840,17 @@ impl<'de> serde::Deserialize<'de> for AuthUserListRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserListRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 while map_.next_key::<GeneratedField>()?.is_some() {
                     let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                 }
-                Ok(AuthUserListRequest {})
+                Ok(AuthUserListRequest {
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserListRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserListRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthUserListResponse {
@@ -8121,8 +8867,7 @@ impl serde::Serialize for AuthUserListResponse {
         if !self.users.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthUserListResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthUserListResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -8138,7 +8883,10 @@ impl<'de> serde::Deserialize<'de> for AuthUserListResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "users"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "users",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -8156,10 +8904,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserListResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -8186,12 +8931,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserListResponse {
                 formatter.write_str("struct etcdserverpb.AuthUserListResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthUserListResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserListResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut users__ = None;
@@ -8214,14 +8956,13 @@ impl<'de> serde::Deserialize<'de> for AuthUserListResponse {
                         }
                     }
                 }
-                Ok(AuthUserListResponse { header: header__, users: users__.unwrap_or_default() })
+                Ok(AuthUserListResponse {
+                    header: header__,
+                    users: users__.unwrap_or_default(),
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserListResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserListResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthUserRevokeRoleRequest {
@@ -8238,8 +8979,7 @@ impl serde::Serialize for AuthUserRevokeRoleRequest {
         if !self.role.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthUserRevokeRoleRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthUserRevokeRoleRequest", len)?;
         if !self.name.is_empty() {
             struct_ser.serialize_field("name", &self.name)?;
         }
@@ -8255,7 +8995,10 @@ impl<'de> serde::Deserialize<'de> for AuthUserRevokeRoleRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name", "role"];
+        const FIELDS: &[&str] = &[
+            "name",
+            "role",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -8273,10 +9016,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserRevokeRoleRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -8303,12 +9043,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserRevokeRoleRequest {
                 formatter.write_str("struct etcdserverpb.AuthUserRevokeRoleRequest")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthUserRevokeRoleRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserRevokeRoleRequest, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 let mut role__ = None;
@@ -8337,11 +9074,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserRevokeRoleRequest {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserRevokeRoleRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserRevokeRoleRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthUserRevokeRoleResponse {
@@ -8355,8 +9088,7 @@ impl serde::Serialize for AuthUserRevokeRoleResponse {
         if self.header.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthUserRevokeRoleResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthUserRevokeRoleResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -8369,7 +9101,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserRevokeRoleResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -8386,10 +9120,7 @@ impl<'de> serde::Deserialize<'de> for AuthUserRevokeRoleResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -8415,12 +9146,9 @@ impl<'de> serde::Deserialize<'de> for AuthUserRevokeRoleResponse {
                 formatter.write_str("struct etcdserverpb.AuthUserRevokeRoleResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthUserRevokeRoleResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthUserRevokeRoleResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -8436,14 +9164,12 @@ impl<'de> serde::Deserialize<'de> for AuthUserRevokeRoleResponse {
                         }
                     }
                 }
-                Ok(AuthUserRevokeRoleResponse { header: header__ })
+                Ok(AuthUserRevokeRoleResponse {
+                    header: header__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthUserRevokeRoleResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthUserRevokeRoleResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthenticateRequest {
@@ -8460,8 +9186,7 @@ impl serde::Serialize for AuthenticateRequest {
         if !self.password.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthenticateRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthenticateRequest", len)?;
         if !self.name.is_empty() {
             struct_ser.serialize_field("name", &self.name)?;
         }
@@ -8477,7 +9202,10 @@ impl<'de> serde::Deserialize<'de> for AuthenticateRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name", "password"];
+        const FIELDS: &[&str] = &[
+            "name",
+            "password",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -8495,10 +9223,7 @@ impl<'de> serde::Deserialize<'de> for AuthenticateRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -8526,8 +9251,8 @@ impl<'de> serde::Deserialize<'de> for AuthenticateRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthenticateRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 let mut password__ = None;
@@ -8556,11 +9281,7 @@ impl<'de> serde::Deserialize<'de> for AuthenticateRequest {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthenticateRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthenticateRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for AuthenticateResponse {
@@ -8577,8 +9298,7 @@ impl serde::Serialize for AuthenticateResponse {
         if !self.token.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.AuthenticateResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.AuthenticateResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -8594,7 +9314,10 @@ impl<'de> serde::Deserialize<'de> for AuthenticateResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "token"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "token",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -8612,10 +9335,7 @@ impl<'de> serde::Deserialize<'de> for AuthenticateResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -8642,12 +9362,9 @@ impl<'de> serde::Deserialize<'de> for AuthenticateResponse {
                 formatter.write_str("struct etcdserverpb.AuthenticateResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<AuthenticateResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<AuthenticateResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut token__ = None;
@@ -8670,14 +9387,13 @@ impl<'de> serde::Deserialize<'de> for AuthenticateResponse {
                         }
                     }
                 }
-                Ok(AuthenticateResponse { header: header__, token: token__.unwrap_or_default() })
+                Ok(AuthenticateResponse {
+                    header: header__,
+                    token: token__.unwrap_or_default(),
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.AuthenticateResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.AuthenticateResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for CompactionRequest {
@@ -8712,7 +9428,10 @@ impl<'de> serde::Deserialize<'de> for CompactionRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["revision", "physical"];
+        const FIELDS: &[&str] = &[
+            "revision",
+            "physical",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -8730,10 +9449,7 @@ impl<'de> serde::Deserialize<'de> for CompactionRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -8761,8 +9477,8 @@ impl<'de> serde::Deserialize<'de> for CompactionRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<CompactionRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut revision__ = None;
                 let mut physical__ = None;
@@ -8772,9 +9488,9 @@ impl<'de> serde::Deserialize<'de> for CompactionRequest {
                             if revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("revision"));
                             }
-                            revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Physical => {
                             if physical__.is_some() {
@@ -8820,7 +9536,9 @@ impl<'de> serde::Deserialize<'de> for CompactionResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -8837,10 +9555,7 @@ impl<'de> serde::Deserialize<'de> for CompactionResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -8867,8 +9582,8 @@ impl<'de> serde::Deserialize<'de> for CompactionResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<CompactionResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -8884,7 +9599,9 @@ impl<'de> serde::Deserialize<'de> for CompactionResponse {
                         }
                     }
                 }
-                Ok(CompactionResponse { header: header__ })
+                Ok(CompactionResponse {
+                    header: header__,
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.CompactionResponse", FIELDS, GeneratedVisitor)
@@ -8915,30 +9632,24 @@ impl serde::Serialize for Compare {
         }
         let mut struct_ser = serializer.serialize_struct("etcdserverpb.Compare", len)?;
         if self.result != 0 {
-            let v = compare::CompareResult::try_from(self.result).map_err(|_| {
-                serde::ser::Error::custom(format!("Invalid variant {}", self.result))
-            })?;
+            let v = compare::CompareResult::try_from(self.result)
+                .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", self.result)))?;
             struct_ser.serialize_field("result", &v)?;
         }
         if self.target != 0 {
-            let v = compare::CompareTarget::try_from(self.target).map_err(|_| {
-                serde::ser::Error::custom(format!("Invalid variant {}", self.target))
-            })?;
+            let v = compare::CompareTarget::try_from(self.target)
+                .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", self.target)))?;
             struct_ser.serialize_field("target", &v)?;
         }
         if !self.key.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
+            struct_ser.serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
         }
         if !self.range_end.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "range_end",
-                pbjson::private::base64::encode(&self.range_end).as_str(),
-            )?;
+            struct_ser.serialize_field("range_end", pbjson::private::base64::encode(&self.range_end).as_str())?;
         }
         if let Some(v) = self.target_union.as_ref() {
             match v {
@@ -8950,8 +9661,7 @@ impl serde::Serialize for Compare {
                 compare::TargetUnion::CreateRevision(v) => {
                     #[allow(clippy::needless_borrow)]
                     #[allow(clippy::needless_borrows_for_generic_args)]
-                    struct_ser
-                        .serialize_field("create_revision", ToString::to_string(&v).as_str())?;
+                    struct_ser.serialize_field("create_revision", ToString::to_string(&v).as_str())?;
                 }
                 compare::TargetUnion::ModRevision(v) => {
                     #[allow(clippy::needless_borrow)]
@@ -8961,8 +9671,7 @@ impl serde::Serialize for Compare {
                 compare::TargetUnion::Value(v) => {
                     #[allow(clippy::needless_borrow)]
                     #[allow(clippy::needless_borrows_for_generic_args)]
-                    struct_ser
-                        .serialize_field("value", pbjson::private::base64::encode(&v).as_str())?;
+                    struct_ser.serialize_field("value", pbjson::private::base64::encode(&v).as_str())?;
                 }
                 compare::TargetUnion::Lease(v) => {
                     #[allow(clippy::needless_borrow)]
@@ -9018,10 +9727,7 @@ impl<'de> serde::Deserialize<'de> for Compare {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -9036,9 +9742,7 @@ impl<'de> serde::Deserialize<'de> for Compare {
                             "key" => Ok(GeneratedField::Key),
                             "rangeEnd" | "range_end" => Ok(GeneratedField::RangeEnd),
                             "version" => Ok(GeneratedField::Version),
-                            "createRevision" | "create_revision" => {
-                                Ok(GeneratedField::CreateRevision)
-                            }
+                            "createRevision" | "create_revision" => Ok(GeneratedField::CreateRevision),
                             "modRevision" | "mod_revision" => Ok(GeneratedField::ModRevision),
                             "value" => Ok(GeneratedField::Value),
                             "lease" => Ok(GeneratedField::Lease),
@@ -9058,8 +9762,8 @@ impl<'de> serde::Deserialize<'de> for Compare {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<Compare, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut result__ = None;
                 let mut target__ = None;
@@ -9084,17 +9788,17 @@ impl<'de> serde::Deserialize<'de> for Compare {
                             if key__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("key"));
                             }
-                            key__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            key__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::RangeEnd => {
                             if range_end__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("rangeEnd"));
                             }
-                            range_end__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            range_end__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Version => {
                             if target_union__.is_some() {
@@ -9164,7 +9868,12 @@ impl<'de> serde::Deserialize<'de> for compare::CompareResult {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"];
+        const FIELDS: &[&str] = &[
+            "EQUAL",
+            "GREATER",
+            "LESS",
+            "NOT_EQUAL",
+        ];
 
         struct GeneratedVisitor;
 
@@ -9181,9 +9890,7 @@ impl<'de> serde::Deserialize<'de> for compare::CompareResult {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into().ok().or_else(|| Some(compare::CompareResult::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(compare::CompareResult::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Signed(v), &self)
                     })
@@ -9195,9 +9902,7 @@ impl<'de> serde::Deserialize<'de> for compare::CompareResult {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into().ok().or_else(|| Some(compare::CompareResult::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(compare::CompareResult::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Unsigned(v), &self)
                     })
@@ -9241,7 +9946,13 @@ impl<'de> serde::Deserialize<'de> for compare::CompareTarget {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"];
+        const FIELDS: &[&str] = &[
+            "VERSION",
+            "CREATE",
+            "MOD",
+            "VALUE",
+            "LEASE",
+        ];
 
         struct GeneratedVisitor;
 
@@ -9258,9 +9969,7 @@ impl<'de> serde::Deserialize<'de> for compare::CompareTarget {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into().ok().or_else(|| Some(compare::CompareTarget::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(compare::CompareTarget::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Signed(v), &self)
                     })
@@ -9272,9 +9981,7 @@ impl<'de> serde::Deserialize<'de> for compare::CompareTarget {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into().ok().or_else(|| Some(compare::CompareTarget::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(compare::CompareTarget::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Unsigned(v), &self)
                     })
@@ -9315,7 +10022,8 @@ impl<'de> serde::Deserialize<'de> for DefragmentRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &[];
+        const FIELDS: &[&str] = &[
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -9331,10 +10039,7 @@ impl<'de> serde::Deserialize<'de> for DefragmentRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -9343,7 +10048,7 @@ impl<'de> serde::Deserialize<'de> for DefragmentRequest {
                     where
                         E: serde::de::Error,
                     {
-                        Ok(GeneratedField::__SkipField__)
+                            Ok(GeneratedField::__SkipField__)
                     }
                 }
                 deserializer.deserialize_identifier(GeneratedVisitor)
@@ -9358,13 +10063,14 @@ impl<'de> serde::Deserialize<'de> for DefragmentRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<DefragmentRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 while map_.next_key::<GeneratedField>()?.is_some() {
                     let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                 }
-                Ok(DefragmentRequest {})
+                Ok(DefragmentRequest {
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.DefragmentRequest", FIELDS, GeneratedVisitor)
@@ -9394,7 +10100,9 @@ impl<'de> serde::Deserialize<'de> for DefragmentResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -9411,10 +10119,7 @@ impl<'de> serde::Deserialize<'de> for DefragmentResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -9441,8 +10146,8 @@ impl<'de> serde::Deserialize<'de> for DefragmentResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<DefragmentResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -9458,7 +10163,9 @@ impl<'de> serde::Deserialize<'de> for DefragmentResponse {
                         }
                     }
                 }
-                Ok(DefragmentResponse { header: header__ })
+                Ok(DefragmentResponse {
+                    header: header__,
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.DefragmentResponse", FIELDS, GeneratedVisitor)
@@ -9485,16 +10192,12 @@ impl serde::Serialize for DeleteRangeRequest {
         if !self.key.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
+            struct_ser.serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
         }
         if !self.range_end.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "range_end",
-                pbjson::private::base64::encode(&self.range_end).as_str(),
-            )?;
+            struct_ser.serialize_field("range_end", pbjson::private::base64::encode(&self.range_end).as_str())?;
         }
         if self.prev_kv {
             struct_ser.serialize_field("prev_kv", &self.prev_kv)?;
@@ -9508,7 +10211,13 @@ impl<'de> serde::Deserialize<'de> for DeleteRangeRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["key", "range_end", "rangeEnd", "prev_kv", "prevKv"];
+        const FIELDS: &[&str] = &[
+            "key",
+            "range_end",
+            "rangeEnd",
+            "prev_kv",
+            "prevKv",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -9527,10 +10236,7 @@ impl<'de> serde::Deserialize<'de> for DeleteRangeRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -9559,8 +10265,8 @@ impl<'de> serde::Deserialize<'de> for DeleteRangeRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<DeleteRangeRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut key__ = None;
                 let mut range_end__ = None;
@@ -9571,17 +10277,17 @@ impl<'de> serde::Deserialize<'de> for DeleteRangeRequest {
                             if key__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("key"));
                             }
-                            key__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            key__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::RangeEnd => {
                             if range_end__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("rangeEnd"));
                             }
-                            range_end__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            range_end__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::PrevKv => {
                             if prev_kv__.is_some() {
@@ -9621,8 +10327,7 @@ impl serde::Serialize for DeleteRangeResponse {
         if !self.prev_kvs.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.DeleteRangeResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.DeleteRangeResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -9643,7 +10348,12 @@ impl<'de> serde::Deserialize<'de> for DeleteRangeResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "deleted", "prev_kvs", "prevKvs"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "deleted",
+            "prev_kvs",
+            "prevKvs",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -9662,10 +10372,7 @@ impl<'de> serde::Deserialize<'de> for DeleteRangeResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -9694,8 +10401,8 @@ impl<'de> serde::Deserialize<'de> for DeleteRangeResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<DeleteRangeResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut deleted__ = None;
@@ -9712,9 +10419,9 @@ impl<'de> serde::Deserialize<'de> for DeleteRangeResponse {
                             if deleted__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("deleted"));
                             }
-                            deleted__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            deleted__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::PrevKvs => {
                             if prev_kvs__.is_some() {
@@ -9734,11 +10441,7 @@ impl<'de> serde::Deserialize<'de> for DeleteRangeResponse {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.DeleteRangeResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.DeleteRangeResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for DowngradeInfo {
@@ -9771,7 +10474,10 @@ impl<'de> serde::Deserialize<'de> for DowngradeInfo {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["enabled", "targetVersion"];
+        const FIELDS: &[&str] = &[
+            "enabled",
+            "targetVersion",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -9789,10 +10495,7 @@ impl<'de> serde::Deserialize<'de> for DowngradeInfo {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -9820,8 +10523,8 @@ impl<'de> serde::Deserialize<'de> for DowngradeInfo {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<DowngradeInfo, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut enabled__ = None;
                 let mut target_version__ = None;
@@ -9869,9 +10572,8 @@ impl serde::Serialize for DowngradeRequest {
         }
         let mut struct_ser = serializer.serialize_struct("etcdserverpb.DowngradeRequest", len)?;
         if self.action != 0 {
-            let v = downgrade_request::DowngradeAction::try_from(self.action).map_err(|_| {
-                serde::ser::Error::custom(format!("Invalid variant {}", self.action))
-            })?;
+            let v = downgrade_request::DowngradeAction::try_from(self.action)
+                .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", self.action)))?;
             struct_ser.serialize_field("action", &v)?;
         }
         if !self.version.is_empty() {
@@ -9886,7 +10588,10 @@ impl<'de> serde::Deserialize<'de> for DowngradeRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["action", "version"];
+        const FIELDS: &[&str] = &[
+            "action",
+            "version",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -9904,10 +10609,7 @@ impl<'de> serde::Deserialize<'de> for DowngradeRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -9935,8 +10637,8 @@ impl<'de> serde::Deserialize<'de> for DowngradeRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<DowngradeRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut action__ = None;
                 let mut version__ = None;
@@ -9946,9 +10648,7 @@ impl<'de> serde::Deserialize<'de> for DowngradeRequest {
                             if action__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("action"));
                             }
-                            action__ = Some(
-                                map_.next_value::<downgrade_request::DowngradeAction>()? as i32,
-                            );
+                            action__ = Some(map_.next_value::<downgrade_request::DowngradeAction>()? as i32);
                         }
                         GeneratedField::Version => {
                             if version__.is_some() {
@@ -9990,7 +10690,11 @@ impl<'de> serde::Deserialize<'de> for downgrade_request::DowngradeAction {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["VALIDATE", "ENABLE", "CANCEL"];
+        const FIELDS: &[&str] = &[
+            "VALIDATE",
+            "ENABLE",
+            "CANCEL",
+        ];
 
         struct GeneratedVisitor;
 
@@ -10007,11 +10711,7 @@ impl<'de> serde::Deserialize<'de> for downgrade_request::DowngradeAction {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into()
-                            .ok()
-                            .or_else(|| Some(downgrade_request::DowngradeAction::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(downgrade_request::DowngradeAction::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Signed(v), &self)
                     })
@@ -10023,11 +10723,7 @@ impl<'de> serde::Deserialize<'de> for downgrade_request::DowngradeAction {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into()
-                            .ok()
-                            .or_else(|| Some(downgrade_request::DowngradeAction::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(downgrade_request::DowngradeAction::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Unsigned(v), &self)
                     })
@@ -10078,7 +10774,10 @@ impl<'de> serde::Deserialize<'de> for DowngradeResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "version"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "version",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -10096,10 +10795,7 @@ impl<'de> serde::Deserialize<'de> for DowngradeResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -10127,8 +10823,8 @@ impl<'de> serde::Deserialize<'de> for DowngradeResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<DowngradeResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut version__ = None;
@@ -10151,7 +10847,10 @@ impl<'de> serde::Deserialize<'de> for DowngradeResponse {
                         }
                     }
                 }
-                Ok(DowngradeResponse { header: header__, version: version__.unwrap_or_default() })
+                Ok(DowngradeResponse {
+                    header: header__,
+                    version: version__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.DowngradeResponse", FIELDS, GeneratedVisitor)
@@ -10183,7 +10882,9 @@ impl<'de> serde::Deserialize<'de> for HashKvRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["revision"];
+        const FIELDS: &[&str] = &[
+            "revision",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -10200,10 +10901,7 @@ impl<'de> serde::Deserialize<'de> for HashKvRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -10230,8 +10928,8 @@ impl<'de> serde::Deserialize<'de> for HashKvRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<HashKvRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut revision__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -10240,16 +10938,18 @@ impl<'de> serde::Deserialize<'de> for HashKvRequest {
                             if revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("revision"));
                             }
-                            revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(HashKvRequest { revision: revision__.unwrap_or_default() })
+                Ok(HashKvRequest {
+                    revision: revision__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.HashKVRequest", FIELDS, GeneratedVisitor)
@@ -10285,18 +10985,12 @@ impl serde::Serialize for HashKvResponse {
         if self.compact_revision != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "compact_revision",
-                ToString::to_string(&self.compact_revision).as_str(),
-            )?;
+            struct_ser.serialize_field("compact_revision", ToString::to_string(&self.compact_revision).as_str())?;
         }
         if self.hash_revision != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "hash_revision",
-                ToString::to_string(&self.hash_revision).as_str(),
-            )?;
+            struct_ser.serialize_field("hash_revision", ToString::to_string(&self.hash_revision).as_str())?;
         }
         struct_ser.end()
     }
@@ -10334,10 +11028,7 @@ impl<'de> serde::Deserialize<'de> for HashKvResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -10349,9 +11040,7 @@ impl<'de> serde::Deserialize<'de> for HashKvResponse {
                         match value {
                             "header" => Ok(GeneratedField::Header),
                             "hash" => Ok(GeneratedField::Hash),
-                            "compactRevision" | "compact_revision" => {
-                                Ok(GeneratedField::CompactRevision)
-                            }
+                            "compactRevision" | "compact_revision" => Ok(GeneratedField::CompactRevision),
                             "hashRevision" | "hash_revision" => Ok(GeneratedField::HashRevision),
                             _ => Ok(GeneratedField::__SkipField__),
                         }
@@ -10369,8 +11058,8 @@ impl<'de> serde::Deserialize<'de> for HashKvResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<HashKvResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut hash__ = None;
@@ -10388,25 +11077,25 @@ impl<'de> serde::Deserialize<'de> for HashKvResponse {
                             if hash__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("hash"));
                             }
-                            hash__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            hash__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::CompactRevision => {
                             if compact_revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("compactRevision"));
                             }
-                            compact_revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            compact_revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::HashRevision => {
                             if hash_revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("hashRevision"));
                             }
-                            hash_revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            hash_revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -10442,7 +11131,8 @@ impl<'de> serde::Deserialize<'de> for HashRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &[];
+        const FIELDS: &[&str] = &[
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -10458,10 +11148,7 @@ impl<'de> serde::Deserialize<'de> for HashRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -10470,7 +11157,7 @@ impl<'de> serde::Deserialize<'de> for HashRequest {
                     where
                         E: serde::de::Error,
                     {
-                        Ok(GeneratedField::__SkipField__)
+                            Ok(GeneratedField::__SkipField__)
                     }
                 }
                 deserializer.deserialize_identifier(GeneratedVisitor)
@@ -10485,13 +11172,14 @@ impl<'de> serde::Deserialize<'de> for HashRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<HashRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 while map_.next_key::<GeneratedField>()?.is_some() {
                     let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                 }
-                Ok(HashRequest {})
+                Ok(HashRequest {
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.HashRequest", FIELDS, GeneratedVisitor)
@@ -10527,7 +11215,10 @@ impl<'de> serde::Deserialize<'de> for HashResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "hash"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "hash",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -10545,10 +11236,7 @@ impl<'de> serde::Deserialize<'de> for HashResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -10576,8 +11264,8 @@ impl<'de> serde::Deserialize<'de> for HashResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<HashResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut hash__ = None;
@@ -10593,16 +11281,19 @@ impl<'de> serde::Deserialize<'de> for HashResponse {
                             if hash__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("hash"));
                             }
-                            hash__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            hash__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(HashResponse { header: header__, hash: hash__.unwrap_or_default() })
+                Ok(HashResponse {
+                    header: header__,
+                    hash: hash__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.HashResponse", FIELDS, GeneratedVisitor)
@@ -10642,7 +11333,10 @@ impl<'de> serde::Deserialize<'de> for LeaseGrantRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["TTL", "ID"];
+        const FIELDS: &[&str] = &[
+            "TTL",
+            "ID",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -10660,10 +11354,7 @@ impl<'de> serde::Deserialize<'de> for LeaseGrantRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -10691,8 +11382,8 @@ impl<'de> serde::Deserialize<'de> for LeaseGrantRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaseGrantRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut ttl__ = None;
                 let mut id__ = None;
@@ -10702,17 +11393,17 @@ impl<'de> serde::Deserialize<'de> for LeaseGrantRequest {
                             if ttl__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("TTL"));
                             }
-                            ttl__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            ttl__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Id => {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -10774,7 +11465,12 @@ impl<'de> serde::Deserialize<'de> for LeaseGrantResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "ID", "TTL", "error"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "ID",
+            "TTL",
+            "error",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -10794,10 +11490,7 @@ impl<'de> serde::Deserialize<'de> for LeaseGrantResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -10827,8 +11520,8 @@ impl<'de> serde::Deserialize<'de> for LeaseGrantResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaseGrantResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut id__ = None;
@@ -10846,17 +11539,17 @@ impl<'de> serde::Deserialize<'de> for LeaseGrantResponse {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Ttl => {
                             if ttl__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("TTL"));
                             }
-                            ttl__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            ttl__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Error => {
                             if error__.is_some() {
@@ -10891,8 +11584,7 @@ impl serde::Serialize for LeaseKeepAliveRequest {
         if self.id != 0 {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.LeaseKeepAliveRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.LeaseKeepAliveRequest", len)?;
         if self.id != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
@@ -10907,7 +11599,9 @@ impl<'de> serde::Deserialize<'de> for LeaseKeepAliveRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["ID"];
+        const FIELDS: &[&str] = &[
+            "ID",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -10924,10 +11618,7 @@ impl<'de> serde::Deserialize<'de> for LeaseKeepAliveRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -10953,12 +11644,9 @@ impl<'de> serde::Deserialize<'de> for LeaseKeepAliveRequest {
                 formatter.write_str("struct etcdserverpb.LeaseKeepAliveRequest")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<LeaseKeepAliveRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaseKeepAliveRequest, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut id__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -10967,23 +11655,21 @@ impl<'de> serde::Deserialize<'de> for LeaseKeepAliveRequest {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(LeaseKeepAliveRequest { id: id__.unwrap_or_default() })
+                Ok(LeaseKeepAliveRequest {
+                    id: id__.unwrap_or_default(),
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.LeaseKeepAliveRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.LeaseKeepAliveRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for LeaseKeepAliveResponse {
@@ -11003,8 +11689,7 @@ impl serde::Serialize for LeaseKeepAliveResponse {
         if self.ttl != 0 {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.LeaseKeepAliveResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.LeaseKeepAliveResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -11027,7 +11712,11 @@ impl<'de> serde::Deserialize<'de> for LeaseKeepAliveResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "ID", "TTL"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "ID",
+            "TTL",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -11046,10 +11735,7 @@ impl<'de> serde::Deserialize<'de> for LeaseKeepAliveResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -11077,12 +11763,9 @@ impl<'de> serde::Deserialize<'de> for LeaseKeepAliveResponse {
                 formatter.write_str("struct etcdserverpb.LeaseKeepAliveResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<LeaseKeepAliveResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaseKeepAliveResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut id__ = None;
@@ -11099,17 +11782,17 @@ impl<'de> serde::Deserialize<'de> for LeaseKeepAliveResponse {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Ttl => {
                             if ttl__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("TTL"));
                             }
-                            ttl__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            ttl__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -11123,11 +11806,7 @@ impl<'de> serde::Deserialize<'de> for LeaseKeepAliveResponse {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.LeaseKeepAliveResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.LeaseKeepAliveResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for LeaseLeasesRequest {
@@ -11148,7 +11827,8 @@ impl<'de> serde::Deserialize<'de> for LeaseLeasesRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &[];
+        const FIELDS: &[&str] = &[
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -11164,10 +11844,7 @@ impl<'de> serde::Deserialize<'de> for LeaseLeasesRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -11176,7 +11853,7 @@ impl<'de> serde::Deserialize<'de> for LeaseLeasesRequest {
                     where
                         E: serde::de::Error,
                     {
-                        Ok(GeneratedField::__SkipField__)
+                            Ok(GeneratedField::__SkipField__)
                     }
                 }
                 deserializer.deserialize_identifier(GeneratedVisitor)
@@ -11191,13 +11868,14 @@ impl<'de> serde::Deserialize<'de> for LeaseLeasesRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaseLeasesRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 while map_.next_key::<GeneratedField>()?.is_some() {
                     let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                 }
-                Ok(LeaseLeasesRequest {})
+                Ok(LeaseLeasesRequest {
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.LeaseLeasesRequest", FIELDS, GeneratedVisitor)
@@ -11217,8 +11895,7 @@ impl serde::Serialize for LeaseLeasesResponse {
         if !self.leases.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.LeaseLeasesResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.LeaseLeasesResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -11234,7 +11911,10 @@ impl<'de> serde::Deserialize<'de> for LeaseLeasesResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "leases"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "leases",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -11252,10 +11932,7 @@ impl<'de> serde::Deserialize<'de> for LeaseLeasesResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -11283,8 +11960,8 @@ impl<'de> serde::Deserialize<'de> for LeaseLeasesResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaseLeasesResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut leases__ = None;
@@ -11307,14 +11984,13 @@ impl<'de> serde::Deserialize<'de> for LeaseLeasesResponse {
                         }
                     }
                 }
-                Ok(LeaseLeasesResponse { header: header__, leases: leases__.unwrap_or_default() })
+                Ok(LeaseLeasesResponse {
+                    header: header__,
+                    leases: leases__.unwrap_or_default(),
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.LeaseLeasesResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.LeaseLeasesResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for LeaseRevokeRequest {
@@ -11343,7 +12019,9 @@ impl<'de> serde::Deserialize<'de> for LeaseRevokeRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["ID"];
+        const FIELDS: &[&str] = &[
+            "ID",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -11360,10 +12038,7 @@ impl<'de> serde::Deserialize<'de> for LeaseRevokeRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -11390,8 +12065,8 @@ impl<'de> serde::Deserialize<'de> for LeaseRevokeRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaseRevokeRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut id__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -11400,16 +12075,18 @@ impl<'de> serde::Deserialize<'de> for LeaseRevokeRequest {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(LeaseRevokeRequest { id: id__.unwrap_or_default() })
+                Ok(LeaseRevokeRequest {
+                    id: id__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.LeaseRevokeRequest", FIELDS, GeneratedVisitor)
@@ -11426,8 +12103,7 @@ impl serde::Serialize for LeaseRevokeResponse {
         if self.header.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.LeaseRevokeResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.LeaseRevokeResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -11440,7 +12116,9 @@ impl<'de> serde::Deserialize<'de> for LeaseRevokeResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -11457,10 +12135,7 @@ impl<'de> serde::Deserialize<'de> for LeaseRevokeResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -11487,8 +12162,8 @@ impl<'de> serde::Deserialize<'de> for LeaseRevokeResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaseRevokeResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -11504,14 +12179,12 @@ impl<'de> serde::Deserialize<'de> for LeaseRevokeResponse {
                         }
                     }
                 }
-                Ok(LeaseRevokeResponse { header: header__ })
+                Ok(LeaseRevokeResponse {
+                    header: header__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.LeaseRevokeResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.LeaseRevokeResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for LeaseStatus {
@@ -11540,7 +12213,9 @@ impl<'de> serde::Deserialize<'de> for LeaseStatus {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["ID"];
+        const FIELDS: &[&str] = &[
+            "ID",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -11557,10 +12232,7 @@ impl<'de> serde::Deserialize<'de> for LeaseStatus {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -11587,8 +12259,8 @@ impl<'de> serde::Deserialize<'de> for LeaseStatus {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaseStatus, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut id__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -11597,16 +12269,18 @@ impl<'de> serde::Deserialize<'de> for LeaseStatus {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(LeaseStatus { id: id__.unwrap_or_default() })
+                Ok(LeaseStatus {
+                    id: id__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.LeaseStatus", FIELDS, GeneratedVisitor)
@@ -11626,8 +12300,7 @@ impl serde::Serialize for LeaseTimeToLiveRequest {
         if self.keys {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.LeaseTimeToLiveRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.LeaseTimeToLiveRequest", len)?;
         if self.id != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
@@ -11645,7 +12318,10 @@ impl<'de> serde::Deserialize<'de> for LeaseTimeToLiveRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["ID", "keys"];
+        const FIELDS: &[&str] = &[
+            "ID",
+            "keys",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -11663,10 +12339,7 @@ impl<'de> serde::Deserialize<'de> for LeaseTimeToLiveRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -11693,12 +12366,9 @@ impl<'de> serde::Deserialize<'de> for LeaseTimeToLiveRequest {
                 formatter.write_str("struct etcdserverpb.LeaseTimeToLiveRequest")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<LeaseTimeToLiveRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaseTimeToLiveRequest, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut id__ = None;
                 let mut keys__ = None;
@@ -11708,9 +12378,9 @@ impl<'de> serde::Deserialize<'de> for LeaseTimeToLiveRequest {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Keys => {
                             if keys__.is_some() {
@@ -11729,11 +12399,7 @@ impl<'de> serde::Deserialize<'de> for LeaseTimeToLiveRequest {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.LeaseTimeToLiveRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.LeaseTimeToLiveRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for LeaseTimeToLiveResponse {
@@ -11759,8 +12425,7 @@ impl serde::Serialize for LeaseTimeToLiveResponse {
         if !self.keys.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.LeaseTimeToLiveResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.LeaseTimeToLiveResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -11777,14 +12442,10 @@ impl serde::Serialize for LeaseTimeToLiveResponse {
         if self.granted_ttl != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("grantedTTL", ToString::to_string(&self.granted_ttl).as_str())?;
+            struct_ser.serialize_field("grantedTTL", ToString::to_string(&self.granted_ttl).as_str())?;
         }
         if !self.keys.is_empty() {
-            struct_ser.serialize_field(
-                "keys",
-                &self.keys.iter().map(pbjson::private::base64::encode).collect::<Vec<_>>(),
-            )?;
+            struct_ser.serialize_field("keys", &self.keys.iter().map(pbjson::private::base64::encode).collect::<Vec<_>>())?;
         }
         struct_ser.end()
     }
@@ -11795,7 +12456,13 @@ impl<'de> serde::Deserialize<'de> for LeaseTimeToLiveResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "ID", "TTL", "grantedTTL", "keys"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "ID",
+            "TTL",
+            "grantedTTL",
+            "keys",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -11816,10 +12483,7 @@ impl<'de> serde::Deserialize<'de> for LeaseTimeToLiveResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -11849,12 +12513,9 @@ impl<'de> serde::Deserialize<'de> for LeaseTimeToLiveResponse {
                 formatter.write_str("struct etcdserverpb.LeaseTimeToLiveResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<LeaseTimeToLiveResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaseTimeToLiveResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut id__ = None;
@@ -11873,36 +12534,34 @@ impl<'de> serde::Deserialize<'de> for LeaseTimeToLiveResponse {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Ttl => {
                             if ttl__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("TTL"));
                             }
-                            ttl__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            ttl__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::GrantedTtl => {
                             if granted_ttl__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("grantedTTL"));
                             }
-                            granted_ttl__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            granted_ttl__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Keys => {
                             if keys__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("keys"));
                             }
-                            keys__ = Some(
-                                map_.next_value::<Vec<::pbjson::private::BytesDeserialize<_>>>()?
-                                    .into_iter()
-                                    .map(|x| x.0)
-                                    .collect(),
-                            );
+                            keys__ = 
+                                Some(map_.next_value::<Vec<::pbjson::private::BytesDeserialize<_>>>()?
+                                    .into_iter().map(|x| x.0).collect())
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -11918,11 +12577,7 @@ impl<'de> serde::Deserialize<'de> for LeaseTimeToLiveResponse {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.LeaseTimeToLiveResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.LeaseTimeToLiveResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for Member {
@@ -11975,7 +12630,13 @@ impl<'de> serde::Deserialize<'de> for Member {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["ID", "name", "peerURLs", "clientURLs", "isLearner"];
+        const FIELDS: &[&str] = &[
+            "ID",
+            "name",
+            "peerURLs",
+            "clientURLs",
+            "isLearner",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -11996,10 +12657,7 @@ impl<'de> serde::Deserialize<'de> for Member {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -12030,8 +12688,8 @@ impl<'de> serde::Deserialize<'de> for Member {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<Member, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut id__ = None;
                 let mut name__ = None;
@@ -12044,9 +12702,9 @@ impl<'de> serde::Deserialize<'de> for Member {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Name => {
                             if name__.is_some() {
@@ -12119,7 +12777,10 @@ impl<'de> serde::Deserialize<'de> for MemberAddRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["peerURLs", "isLearner"];
+        const FIELDS: &[&str] = &[
+            "peerURLs",
+            "isLearner",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -12137,10 +12798,7 @@ impl<'de> serde::Deserialize<'de> for MemberAddRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -12168,8 +12826,8 @@ impl<'de> serde::Deserialize<'de> for MemberAddRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<MemberAddRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut peer_ur_ls__ = None;
                 let mut is_learner__ = None;
@@ -12237,7 +12895,11 @@ impl<'de> serde::Deserialize<'de> for MemberAddResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "member", "members"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "member",
+            "members",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -12256,10 +12918,7 @@ impl<'de> serde::Deserialize<'de> for MemberAddResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -12288,8 +12947,8 @@ impl<'de> serde::Deserialize<'de> for MemberAddResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<MemberAddResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut member__ = None;
@@ -12353,7 +13012,9 @@ impl<'de> serde::Deserialize<'de> for MemberListRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["linearizable"];
+        const FIELDS: &[&str] = &[
+            "linearizable",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -12370,10 +13031,7 @@ impl<'de> serde::Deserialize<'de> for MemberListRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -12400,8 +13058,8 @@ impl<'de> serde::Deserialize<'de> for MemberListRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<MemberListRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut linearizable__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -12417,7 +13075,9 @@ impl<'de> serde::Deserialize<'de> for MemberListRequest {
                         }
                     }
                 }
-                Ok(MemberListRequest { linearizable: linearizable__.unwrap_or_default() })
+                Ok(MemberListRequest {
+                    linearizable: linearizable__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.MemberListRequest", FIELDS, GeneratedVisitor)
@@ -12453,7 +13113,10 @@ impl<'de> serde::Deserialize<'de> for MemberListResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "members"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "members",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -12471,10 +13134,7 @@ impl<'de> serde::Deserialize<'de> for MemberListResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -12502,8 +13162,8 @@ impl<'de> serde::Deserialize<'de> for MemberListResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<MemberListResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut members__ = None;
@@ -12526,7 +13186,10 @@ impl<'de> serde::Deserialize<'de> for MemberListResponse {
                         }
                     }
                 }
-                Ok(MemberListResponse { header: header__, members: members__.unwrap_or_default() })
+                Ok(MemberListResponse {
+                    header: header__,
+                    members: members__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.MemberListResponse", FIELDS, GeneratedVisitor)
@@ -12543,8 +13206,7 @@ impl serde::Serialize for MemberPromoteRequest {
         if self.id != 0 {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.MemberPromoteRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.MemberPromoteRequest", len)?;
         if self.id != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
@@ -12559,7 +13221,9 @@ impl<'de> serde::Deserialize<'de> for MemberPromoteRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["ID"];
+        const FIELDS: &[&str] = &[
+            "ID",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -12576,10 +13240,7 @@ impl<'de> serde::Deserialize<'de> for MemberPromoteRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -12605,12 +13266,9 @@ impl<'de> serde::Deserialize<'de> for MemberPromoteRequest {
                 formatter.write_str("struct etcdserverpb.MemberPromoteRequest")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<MemberPromoteRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<MemberPromoteRequest, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut id__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -12619,23 +13277,21 @@ impl<'de> serde::Deserialize<'de> for MemberPromoteRequest {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(MemberPromoteRequest { id: id__.unwrap_or_default() })
+                Ok(MemberPromoteRequest {
+                    id: id__.unwrap_or_default(),
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.MemberPromoteRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.MemberPromoteRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for MemberPromoteResponse {
@@ -12652,8 +13308,7 @@ impl serde::Serialize for MemberPromoteResponse {
         if !self.members.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.MemberPromoteResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.MemberPromoteResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -12669,7 +13324,10 @@ impl<'de> serde::Deserialize<'de> for MemberPromoteResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "members"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "members",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -12687,10 +13345,7 @@ impl<'de> serde::Deserialize<'de> for MemberPromoteResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -12717,12 +13372,9 @@ impl<'de> serde::Deserialize<'de> for MemberPromoteResponse {
                 formatter.write_str("struct etcdserverpb.MemberPromoteResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<MemberPromoteResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<MemberPromoteResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut members__ = None;
@@ -12751,11 +13403,7 @@ impl<'de> serde::Deserialize<'de> for MemberPromoteResponse {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.MemberPromoteResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.MemberPromoteResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for MemberRemoveRequest {
@@ -12769,8 +13417,7 @@ impl serde::Serialize for MemberRemoveRequest {
         if self.id != 0 {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.MemberRemoveRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.MemberRemoveRequest", len)?;
         if self.id != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
@@ -12785,7 +13432,9 @@ impl<'de> serde::Deserialize<'de> for MemberRemoveRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["ID"];
+        const FIELDS: &[&str] = &[
+            "ID",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -12802,10 +13451,7 @@ impl<'de> serde::Deserialize<'de> for MemberRemoveRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -12832,8 +13478,8 @@ impl<'de> serde::Deserialize<'de> for MemberRemoveRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<MemberRemoveRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut id__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -12842,23 +13488,21 @@ impl<'de> serde::Deserialize<'de> for MemberRemoveRequest {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(MemberRemoveRequest { id: id__.unwrap_or_default() })
+                Ok(MemberRemoveRequest {
+                    id: id__.unwrap_or_default(),
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.MemberRemoveRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.MemberRemoveRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for MemberRemoveResponse {
@@ -12875,8 +13519,7 @@ impl serde::Serialize for MemberRemoveResponse {
         if !self.members.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.MemberRemoveResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.MemberRemoveResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -12892,7 +13535,10 @@ impl<'de> serde::Deserialize<'de> for MemberRemoveResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "members"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "members",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -12910,10 +13556,7 @@ impl<'de> serde::Deserialize<'de> for MemberRemoveResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -12940,12 +13583,9 @@ impl<'de> serde::Deserialize<'de> for MemberRemoveResponse {
                 formatter.write_str("struct etcdserverpb.MemberRemoveResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<MemberRemoveResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<MemberRemoveResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut members__ = None;
@@ -12974,11 +13614,7 @@ impl<'de> serde::Deserialize<'de> for MemberRemoveResponse {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.MemberRemoveResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.MemberRemoveResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for MemberUpdateRequest {
@@ -12995,8 +13631,7 @@ impl serde::Serialize for MemberUpdateRequest {
         if !self.peer_ur_ls.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.MemberUpdateRequest", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.MemberUpdateRequest", len)?;
         if self.id != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
@@ -13014,7 +13649,10 @@ impl<'de> serde::Deserialize<'de> for MemberUpdateRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["ID", "peerURLs"];
+        const FIELDS: &[&str] = &[
+            "ID",
+            "peerURLs",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -13032,10 +13670,7 @@ impl<'de> serde::Deserialize<'de> for MemberUpdateRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -13063,8 +13698,8 @@ impl<'de> serde::Deserialize<'de> for MemberUpdateRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<MemberUpdateRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut id__ = None;
                 let mut peer_ur_ls__ = None;
@@ -13074,9 +13709,9 @@ impl<'de> serde::Deserialize<'de> for MemberUpdateRequest {
                             if id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("ID"));
                             }
-                            id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::PeerUrLs => {
                             if peer_ur_ls__.is_some() {
@@ -13095,11 +13730,7 @@ impl<'de> serde::Deserialize<'de> for MemberUpdateRequest {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.MemberUpdateRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.MemberUpdateRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for MemberUpdateResponse {
@@ -13116,8 +13747,7 @@ impl serde::Serialize for MemberUpdateResponse {
         if !self.members.is_empty() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.MemberUpdateResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.MemberUpdateResponse", len)?;
         if let Some(v) = self.header.as_ref() {
             struct_ser.serialize_field("header", v)?;
         }
@@ -13133,7 +13763,10 @@ impl<'de> serde::Deserialize<'de> for MemberUpdateResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "members"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "members",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -13151,10 +13784,7 @@ impl<'de> serde::Deserialize<'de> for MemberUpdateResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -13181,12 +13811,9 @@ impl<'de> serde::Deserialize<'de> for MemberUpdateResponse {
                 formatter.write_str("struct etcdserverpb.MemberUpdateResponse")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<MemberUpdateResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<MemberUpdateResponse, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut members__ = None;
@@ -13215,11 +13842,7 @@ impl<'de> serde::Deserialize<'de> for MemberUpdateResponse {
                 })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.MemberUpdateResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.MemberUpdateResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for MoveLeaderRequest {
@@ -13237,8 +13860,7 @@ impl serde::Serialize for MoveLeaderRequest {
         if self.target_id != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("targetID", ToString::to_string(&self.target_id).as_str())?;
+            struct_ser.serialize_field("targetID", ToString::to_string(&self.target_id).as_str())?;
         }
         struct_ser.end()
     }
@@ -13249,7 +13871,9 @@ impl<'de> serde::Deserialize<'de> for MoveLeaderRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["targetID"];
+        const FIELDS: &[&str] = &[
+            "targetID",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -13266,10 +13890,7 @@ impl<'de> serde::Deserialize<'de> for MoveLeaderRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -13296,8 +13917,8 @@ impl<'de> serde::Deserialize<'de> for MoveLeaderRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<MoveLeaderRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut target_id__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -13306,16 +13927,18 @@ impl<'de> serde::Deserialize<'de> for MoveLeaderRequest {
                             if target_id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("targetID"));
                             }
-                            target_id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            target_id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(MoveLeaderRequest { target_id: target_id__.unwrap_or_default() })
+                Ok(MoveLeaderRequest {
+                    target_id: target_id__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.MoveLeaderRequest", FIELDS, GeneratedVisitor)
@@ -13345,7 +13968,9 @@ impl<'de> serde::Deserialize<'de> for MoveLeaderResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -13362,10 +13987,7 @@ impl<'de> serde::Deserialize<'de> for MoveLeaderResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -13392,8 +14014,8 @@ impl<'de> serde::Deserialize<'de> for MoveLeaderResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<MoveLeaderResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -13409,7 +14031,9 @@ impl<'de> serde::Deserialize<'de> for MoveLeaderResponse {
                         }
                     }
                 }
-                Ok(MoveLeaderResponse { header: header__ })
+                Ok(MoveLeaderResponse {
+                    header: header__,
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.MoveLeaderResponse", FIELDS, GeneratedVisitor)
@@ -13445,14 +14069,12 @@ impl serde::Serialize for PutRequest {
         if !self.key.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
+            struct_ser.serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
         }
         if !self.value.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("value", pbjson::private::base64::encode(&self.value).as_str())?;
+            struct_ser.serialize_field("value", pbjson::private::base64::encode(&self.value).as_str())?;
         }
         if self.lease != 0 {
             #[allow(clippy::needless_borrow)]
@@ -13509,10 +14131,7 @@ impl<'de> serde::Deserialize<'de> for PutRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -13544,8 +14163,8 @@ impl<'de> serde::Deserialize<'de> for PutRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<PutRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut key__ = None;
                 let mut value__ = None;
@@ -13559,25 +14178,25 @@ impl<'de> serde::Deserialize<'de> for PutRequest {
                             if key__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("key"));
                             }
-                            key__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            key__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Value => {
                             if value__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("value"));
                             }
-                            value__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            value__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Lease => {
                             if lease__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("lease"));
                             }
-                            lease__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            lease__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::PrevKv => {
                             if prev_kv__.is_some() {
@@ -13645,7 +14264,11 @@ impl<'de> serde::Deserialize<'de> for PutResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "prev_kv", "prevKv"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "prev_kv",
+            "prevKv",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -13663,10 +14286,7 @@ impl<'de> serde::Deserialize<'de> for PutResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -13694,8 +14314,8 @@ impl<'de> serde::Deserialize<'de> for PutResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<PutResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut prev_kv__ = None;
@@ -13718,7 +14338,10 @@ impl<'de> serde::Deserialize<'de> for PutResponse {
                         }
                     }
                 }
-                Ok(PutResponse { header: header__, prev_kv: prev_kv__ })
+                Ok(PutResponse {
+                    header: header__,
+                    prev_kv: prev_kv__,
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.PutResponse", FIELDS, GeneratedVisitor)
@@ -13775,16 +14398,12 @@ impl serde::Serialize for RangeRequest {
         if !self.key.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
+            struct_ser.serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
         }
         if !self.range_end.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "range_end",
-                pbjson::private::base64::encode(&self.range_end).as_str(),
-            )?;
+            struct_ser.serialize_field("range_end", pbjson::private::base64::encode(&self.range_end).as_str())?;
         }
         if self.limit != 0 {
             #[allow(clippy::needless_borrow)]
@@ -13797,15 +14416,13 @@ impl serde::Serialize for RangeRequest {
             struct_ser.serialize_field("revision", ToString::to_string(&self.revision).as_str())?;
         }
         if self.sort_order != 0 {
-            let v = range_request::SortOrder::try_from(self.sort_order).map_err(|_| {
-                serde::ser::Error::custom(format!("Invalid variant {}", self.sort_order))
-            })?;
+            let v = range_request::SortOrder::try_from(self.sort_order)
+                .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", self.sort_order)))?;
             struct_ser.serialize_field("sort_order", &v)?;
         }
         if self.sort_target != 0 {
-            let v = range_request::SortTarget::try_from(self.sort_target).map_err(|_| {
-                serde::ser::Error::custom(format!("Invalid variant {}", self.sort_target))
-            })?;
+            let v = range_request::SortTarget::try_from(self.sort_target)
+                .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", self.sort_target)))?;
             struct_ser.serialize_field("sort_target", &v)?;
         }
         if self.serializable {
@@ -13820,34 +14437,22 @@ impl serde::Serialize for RangeRequest {
         if self.min_mod_revision != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "min_mod_revision",
-                ToString::to_string(&self.min_mod_revision).as_str(),
-            )?;
+            struct_ser.serialize_field("min_mod_revision", ToString::to_string(&self.min_mod_revision).as_str())?;
         }
         if self.max_mod_revision != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "max_mod_revision",
-                ToString::to_string(&self.max_mod_revision).as_str(),
-            )?;
+            struct_ser.serialize_field("max_mod_revision", ToString::to_string(&self.max_mod_revision).as_str())?;
         }
         if self.min_create_revision != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "min_create_revision",
-                ToString::to_string(&self.min_create_revision).as_str(),
-            )?;
+            struct_ser.serialize_field("min_create_revision", ToString::to_string(&self.min_create_revision).as_str())?;
         }
         if self.max_create_revision != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "max_create_revision",
-                ToString::to_string(&self.max_create_revision).as_str(),
-            )?;
+            struct_ser.serialize_field("max_create_revision", ToString::to_string(&self.max_create_revision).as_str())?;
         }
         struct_ser.end()
     }
@@ -13910,10 +14515,7 @@ impl<'de> serde::Deserialize<'de> for RangeRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -13932,18 +14534,10 @@ impl<'de> serde::Deserialize<'de> for RangeRequest {
                             "serializable" => Ok(GeneratedField::Serializable),
                             "keysOnly" | "keys_only" => Ok(GeneratedField::KeysOnly),
                             "countOnly" | "count_only" => Ok(GeneratedField::CountOnly),
-                            "minModRevision" | "min_mod_revision" => {
-                                Ok(GeneratedField::MinModRevision)
-                            }
-                            "maxModRevision" | "max_mod_revision" => {
-                                Ok(GeneratedField::MaxModRevision)
-                            }
-                            "minCreateRevision" | "min_create_revision" => {
-                                Ok(GeneratedField::MinCreateRevision)
-                            }
-                            "maxCreateRevision" | "max_create_revision" => {
-                                Ok(GeneratedField::MaxCreateRevision)
-                            }
+                            "minModRevision" | "min_mod_revision" => Ok(GeneratedField::MinModRevision),
+                            "maxModRevision" | "max_mod_revision" => Ok(GeneratedField::MaxModRevision),
+                            "minCreateRevision" | "min_create_revision" => Ok(GeneratedField::MinCreateRevision),
+                            "maxCreateRevision" | "max_create_revision" => Ok(GeneratedField::MaxCreateRevision),
                             _ => Ok(GeneratedField::__SkipField__),
                         }
                     }
@@ -13960,8 +14554,8 @@ impl<'de> serde::Deserialize<'de> for RangeRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<RangeRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut key__ = None;
                 let mut range_end__ = None;
@@ -13982,47 +14576,45 @@ impl<'de> serde::Deserialize<'de> for RangeRequest {
                             if key__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("key"));
                             }
-                            key__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            key__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::RangeEnd => {
                             if range_end__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("rangeEnd"));
                             }
-                            range_end__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            range_end__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Limit => {
                             if limit__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("limit"));
                             }
-                            limit__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            limit__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Revision => {
                             if revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("revision"));
                             }
-                            revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::SortOrder => {
                             if sort_order__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("sortOrder"));
                             }
-                            sort_order__ =
-                                Some(map_.next_value::<range_request::SortOrder>()? as i32);
+                            sort_order__ = Some(map_.next_value::<range_request::SortOrder>()? as i32);
                         }
                         GeneratedField::SortTarget => {
                             if sort_target__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("sortTarget"));
                             }
-                            sort_target__ =
-                                Some(map_.next_value::<range_request::SortTarget>()? as i32);
+                            sort_target__ = Some(map_.next_value::<range_request::SortTarget>()? as i32);
                         }
                         GeneratedField::Serializable => {
                             if serializable__.is_some() {
@@ -14046,33 +14638,33 @@ impl<'de> serde::Deserialize<'de> for RangeRequest {
                             if min_mod_revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("minModRevision"));
                             }
-                            min_mod_revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            min_mod_revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::MaxModRevision => {
                             if max_mod_revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("maxModRevision"));
                             }
-                            max_mod_revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            max_mod_revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::MinCreateRevision => {
                             if min_create_revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("minCreateRevision"));
                             }
-                            min_create_revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            min_create_revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::MaxCreateRevision => {
                             if max_create_revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("maxCreateRevision"));
                             }
-                            max_create_revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            max_create_revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -14119,7 +14711,11 @@ impl<'de> serde::Deserialize<'de> for range_request::SortOrder {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["NONE", "ASCEND", "DESCEND"];
+        const FIELDS: &[&str] = &[
+            "NONE",
+            "ASCEND",
+            "DESCEND",
+        ];
 
         struct GeneratedVisitor;
 
@@ -14136,9 +14732,7 @@ impl<'de> serde::Deserialize<'de> for range_request::SortOrder {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into().ok().or_else(|| Some(range_request::SortOrder::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(range_request::SortOrder::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Signed(v), &self)
                     })
@@ -14150,9 +14744,7 @@ impl<'de> serde::Deserialize<'de> for range_request::SortOrder {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into().ok().or_else(|| Some(range_request::SortOrder::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(range_request::SortOrder::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Unsigned(v), &self)
                     })
@@ -14195,7 +14787,13 @@ impl<'de> serde::Deserialize<'de> for range_request::SortTarget {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["KEY", "VERSION", "CREATE", "MOD", "VALUE"];
+        const FIELDS: &[&str] = &[
+            "KEY",
+            "VERSION",
+            "CREATE",
+            "MOD",
+            "VALUE",
+        ];
 
         struct GeneratedVisitor;
 
@@ -14212,9 +14810,7 @@ impl<'de> serde::Deserialize<'de> for range_request::SortTarget {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into().ok().or_else(|| Some(range_request::SortTarget::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(range_request::SortTarget::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Signed(v), &self)
                     })
@@ -14226,9 +14822,7 @@ impl<'de> serde::Deserialize<'de> for range_request::SortTarget {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into().ok().or_else(|| Some(range_request::SortTarget::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(range_request::SortTarget::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Unsigned(v), &self)
                     })
@@ -14295,7 +14889,12 @@ impl<'de> serde::Deserialize<'de> for RangeResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "kvs", "more", "count"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "kvs",
+            "more",
+            "count",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -14315,10 +14914,7 @@ impl<'de> serde::Deserialize<'de> for RangeResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -14348,8 +14944,8 @@ impl<'de> serde::Deserialize<'de> for RangeResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<RangeResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut kvs__ = None;
@@ -14379,9 +14975,9 @@ impl<'de> serde::Deserialize<'de> for RangeResponse {
                             if count__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("count"));
                             }
-                            count__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            count__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -14410,8 +15006,7 @@ impl serde::Serialize for RangeStreamResponse {
         if self.range_response.is_some() {
             len += 1;
         }
-        let mut struct_ser =
-            serializer.serialize_struct("etcdserverpb.RangeStreamResponse", len)?;
+        let mut struct_ser = serializer.serialize_struct("etcdserverpb.RangeStreamResponse", len)?;
         if let Some(v) = self.range_response.as_ref() {
             struct_ser.serialize_field("range_response", v)?;
         }
@@ -14424,7 +15019,10 @@ impl<'de> serde::Deserialize<'de> for RangeStreamResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["range_response", "rangeResponse"];
+        const FIELDS: &[&str] = &[
+            "range_response",
+            "rangeResponse",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -14441,10 +15039,7 @@ impl<'de> serde::Deserialize<'de> for RangeStreamResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -14471,8 +15066,8 @@ impl<'de> serde::Deserialize<'de> for RangeStreamResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<RangeStreamResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut range_response__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -14488,14 +15083,12 @@ impl<'de> serde::Deserialize<'de> for RangeStreamResponse {
                         }
                     }
                 }
-                Ok(RangeStreamResponse { range_response: range_response__ })
+                Ok(RangeStreamResponse {
+                    range_response: range_response__,
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.RangeStreamResponse",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.RangeStreamResponse", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for RequestOp {
@@ -14564,10 +15157,7 @@ impl<'de> serde::Deserialize<'de> for RequestOp {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -14579,9 +15169,7 @@ impl<'de> serde::Deserialize<'de> for RequestOp {
                         match value {
                             "requestRange" | "request_range" => Ok(GeneratedField::RequestRange),
                             "requestPut" | "request_put" => Ok(GeneratedField::RequestPut),
-                            "requestDeleteRange" | "request_delete_range" => {
-                                Ok(GeneratedField::RequestDeleteRange)
-                            }
+                            "requestDeleteRange" | "request_delete_range" => Ok(GeneratedField::RequestDeleteRange),
                             "requestTxn" | "request_txn" => Ok(GeneratedField::RequestTxn),
                             _ => Ok(GeneratedField::__SkipField__),
                         }
@@ -14599,8 +15187,8 @@ impl<'de> serde::Deserialize<'de> for RequestOp {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<RequestOp, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut request__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -14609,42 +15197,38 @@ impl<'de> serde::Deserialize<'de> for RequestOp {
                             if request__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("requestRange"));
                             }
-                            request__ = map_
-                                .next_value::<::std::option::Option<_>>()?
-                                .map(request_op::Request::RequestRange);
+                            request__ = map_.next_value::<::std::option::Option<_>>()?.map(request_op::Request::RequestRange)
+;
                         }
                         GeneratedField::RequestPut => {
                             if request__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("requestPut"));
                             }
-                            request__ = map_
-                                .next_value::<::std::option::Option<_>>()?
-                                .map(request_op::Request::RequestPut);
+                            request__ = map_.next_value::<::std::option::Option<_>>()?.map(request_op::Request::RequestPut)
+;
                         }
                         GeneratedField::RequestDeleteRange => {
                             if request__.is_some() {
-                                return Err(serde::de::Error::duplicate_field(
-                                    "requestDeleteRange",
-                                ));
+                                return Err(serde::de::Error::duplicate_field("requestDeleteRange"));
                             }
-                            request__ = map_
-                                .next_value::<::std::option::Option<_>>()?
-                                .map(request_op::Request::RequestDeleteRange);
+                            request__ = map_.next_value::<::std::option::Option<_>>()?.map(request_op::Request::RequestDeleteRange)
+;
                         }
                         GeneratedField::RequestTxn => {
                             if request__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("requestTxn"));
                             }
-                            request__ = map_
-                                .next_value::<::std::option::Option<_>>()?
-                                .map(request_op::Request::RequestTxn);
+                            request__ = map_.next_value::<::std::option::Option<_>>()?.map(request_op::Request::RequestTxn)
+;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(RequestOp { request: request__ })
+                Ok(RequestOp {
+                    request: request__,
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.RequestOp", FIELDS, GeneratedVisitor)
@@ -14674,14 +15258,12 @@ impl serde::Serialize for ResponseHeader {
         if self.cluster_id != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("cluster_id", ToString::to_string(&self.cluster_id).as_str())?;
+            struct_ser.serialize_field("cluster_id", ToString::to_string(&self.cluster_id).as_str())?;
         }
         if self.member_id != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("member_id", ToString::to_string(&self.member_id).as_str())?;
+            struct_ser.serialize_field("member_id", ToString::to_string(&self.member_id).as_str())?;
         }
         if self.revision != 0 {
             #[allow(clippy::needless_borrow)]
@@ -14691,8 +15273,7 @@ impl serde::Serialize for ResponseHeader {
         if self.raft_term != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("raft_term", ToString::to_string(&self.raft_term).as_str())?;
+            struct_ser.serialize_field("raft_term", ToString::to_string(&self.raft_term).as_str())?;
         }
         struct_ser.end()
     }
@@ -14731,10 +15312,7 @@ impl<'de> serde::Deserialize<'de> for ResponseHeader {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -14764,8 +15342,8 @@ impl<'de> serde::Deserialize<'de> for ResponseHeader {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<ResponseHeader, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut cluster_id__ = None;
                 let mut member_id__ = None;
@@ -14777,33 +15355,33 @@ impl<'de> serde::Deserialize<'de> for ResponseHeader {
                             if cluster_id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("clusterId"));
                             }
-                            cluster_id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            cluster_id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::MemberId => {
                             if member_id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("memberId"));
                             }
-                            member_id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            member_id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Revision => {
                             if revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("revision"));
                             }
-                            revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::RaftTerm => {
                             if raft_term__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("raftTerm"));
                             }
-                            raft_term__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            raft_term__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -14887,10 +15465,7 @@ impl<'de> serde::Deserialize<'de> for ResponseOp {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -14902,9 +15477,7 @@ impl<'de> serde::Deserialize<'de> for ResponseOp {
                         match value {
                             "responseRange" | "response_range" => Ok(GeneratedField::ResponseRange),
                             "responsePut" | "response_put" => Ok(GeneratedField::ResponsePut),
-                            "responseDeleteRange" | "response_delete_range" => {
-                                Ok(GeneratedField::ResponseDeleteRange)
-                            }
+                            "responseDeleteRange" | "response_delete_range" => Ok(GeneratedField::ResponseDeleteRange),
                             "responseTxn" | "response_txn" => Ok(GeneratedField::ResponseTxn),
                             _ => Ok(GeneratedField::__SkipField__),
                         }
@@ -14922,8 +15495,8 @@ impl<'de> serde::Deserialize<'de> for ResponseOp {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<ResponseOp, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut response__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -14932,42 +15505,38 @@ impl<'de> serde::Deserialize<'de> for ResponseOp {
                             if response__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("responseRange"));
                             }
-                            response__ = map_
-                                .next_value::<::std::option::Option<_>>()?
-                                .map(response_op::Response::ResponseRange);
+                            response__ = map_.next_value::<::std::option::Option<_>>()?.map(response_op::Response::ResponseRange)
+;
                         }
                         GeneratedField::ResponsePut => {
                             if response__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("responsePut"));
                             }
-                            response__ = map_
-                                .next_value::<::std::option::Option<_>>()?
-                                .map(response_op::Response::ResponsePut);
+                            response__ = map_.next_value::<::std::option::Option<_>>()?.map(response_op::Response::ResponsePut)
+;
                         }
                         GeneratedField::ResponseDeleteRange => {
                             if response__.is_some() {
-                                return Err(serde::de::Error::duplicate_field(
-                                    "responseDeleteRange",
-                                ));
+                                return Err(serde::de::Error::duplicate_field("responseDeleteRange"));
                             }
-                            response__ = map_
-                                .next_value::<::std::option::Option<_>>()?
-                                .map(response_op::Response::ResponseDeleteRange);
+                            response__ = map_.next_value::<::std::option::Option<_>>()?.map(response_op::Response::ResponseDeleteRange)
+;
                         }
                         GeneratedField::ResponseTxn => {
                             if response__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("responseTxn"));
                             }
-                            response__ = map_
-                                .next_value::<::std::option::Option<_>>()?
-                                .map(response_op::Response::ResponseTxn);
+                            response__ = map_.next_value::<::std::option::Option<_>>()?.map(response_op::Response::ResponseTxn)
+;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(ResponseOp { response: response__ })
+                Ok(ResponseOp {
+                    response: response__,
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.ResponseOp", FIELDS, GeneratedVisitor)
@@ -14991,7 +15560,8 @@ impl<'de> serde::Deserialize<'de> for SnapshotRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &[];
+        const FIELDS: &[&str] = &[
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -15007,10 +15577,7 @@ impl<'de> serde::Deserialize<'de> for SnapshotRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -15019,7 +15586,7 @@ impl<'de> serde::Deserialize<'de> for SnapshotRequest {
                     where
                         E: serde::de::Error,
                     {
-                        Ok(GeneratedField::__SkipField__)
+                            Ok(GeneratedField::__SkipField__)
                     }
                 }
                 deserializer.deserialize_identifier(GeneratedVisitor)
@@ -15034,13 +15601,14 @@ impl<'de> serde::Deserialize<'de> for SnapshotRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<SnapshotRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 while map_.next_key::<GeneratedField>()?.is_some() {
                     let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                 }
-                Ok(SnapshotRequest {})
+                Ok(SnapshotRequest {
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.SnapshotRequest", FIELDS, GeneratedVisitor)
@@ -15073,16 +15641,12 @@ impl serde::Serialize for SnapshotResponse {
         if self.remaining_bytes != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "remaining_bytes",
-                ToString::to_string(&self.remaining_bytes).as_str(),
-            )?;
+            struct_ser.serialize_field("remaining_bytes", ToString::to_string(&self.remaining_bytes).as_str())?;
         }
         if !self.blob.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("blob", pbjson::private::base64::encode(&self.blob).as_str())?;
+            struct_ser.serialize_field("blob", pbjson::private::base64::encode(&self.blob).as_str())?;
         }
         if !self.version.is_empty() {
             struct_ser.serialize_field("version", &self.version)?;
@@ -15096,7 +15660,13 @@ impl<'de> serde::Deserialize<'de> for SnapshotResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "remaining_bytes", "remainingBytes", "blob", "version"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "remaining_bytes",
+            "remainingBytes",
+            "blob",
+            "version",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -15116,10 +15686,7 @@ impl<'de> serde::Deserialize<'de> for SnapshotResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -15130,9 +15697,7 @@ impl<'de> serde::Deserialize<'de> for SnapshotResponse {
                     {
                         match value {
                             "header" => Ok(GeneratedField::Header),
-                            "remainingBytes" | "remaining_bytes" => {
-                                Ok(GeneratedField::RemainingBytes)
-                            }
+                            "remainingBytes" | "remaining_bytes" => Ok(GeneratedField::RemainingBytes),
                             "blob" => Ok(GeneratedField::Blob),
                             "version" => Ok(GeneratedField::Version),
                             _ => Ok(GeneratedField::__SkipField__),
@@ -15151,8 +15716,8 @@ impl<'de> serde::Deserialize<'de> for SnapshotResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<SnapshotResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut remaining_bytes__ = None;
@@ -15170,17 +15735,17 @@ impl<'de> serde::Deserialize<'de> for SnapshotResponse {
                             if remaining_bytes__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("remainingBytes"));
                             }
-                            remaining_bytes__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            remaining_bytes__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Blob => {
                             if blob__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("blob"));
                             }
-                            blob__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            blob__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Version => {
                             if version__.is_some() {
@@ -15222,7 +15787,8 @@ impl<'de> serde::Deserialize<'de> for StatusRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &[];
+        const FIELDS: &[&str] = &[
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -15238,10 +15804,7 @@ impl<'de> serde::Deserialize<'de> for StatusRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -15250,7 +15813,7 @@ impl<'de> serde::Deserialize<'de> for StatusRequest {
                     where
                         E: serde::de::Error,
                     {
-                        Ok(GeneratedField::__SkipField__)
+                            Ok(GeneratedField::__SkipField__)
                     }
                 }
                 deserializer.deserialize_identifier(GeneratedVisitor)
@@ -15265,13 +15828,14 @@ impl<'de> serde::Deserialize<'de> for StatusRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<StatusRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 while map_.next_key::<GeneratedField>()?.is_some() {
                     let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                 }
-                Ok(StatusRequest {})
+                Ok(StatusRequest {
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.StatusRequest", FIELDS, GeneratedVisitor)
@@ -15344,22 +15908,17 @@ impl serde::Serialize for StatusResponse {
         if self.raft_index != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("raftIndex", ToString::to_string(&self.raft_index).as_str())?;
+            struct_ser.serialize_field("raftIndex", ToString::to_string(&self.raft_index).as_str())?;
         }
         if self.raft_term != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("raftTerm", ToString::to_string(&self.raft_term).as_str())?;
+            struct_ser.serialize_field("raftTerm", ToString::to_string(&self.raft_term).as_str())?;
         }
         if self.raft_applied_index != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "raftAppliedIndex",
-                ToString::to_string(&self.raft_applied_index).as_str(),
-            )?;
+            struct_ser.serialize_field("raftAppliedIndex", ToString::to_string(&self.raft_applied_index).as_str())?;
         }
         if !self.errors.is_empty() {
             struct_ser.serialize_field("errors", &self.errors)?;
@@ -15367,10 +15926,7 @@ impl serde::Serialize for StatusResponse {
         if self.db_size_in_use != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "dbSizeInUse",
-                ToString::to_string(&self.db_size_in_use).as_str(),
-            )?;
+            struct_ser.serialize_field("dbSizeInUse", ToString::to_string(&self.db_size_in_use).as_str())?;
         }
         if self.is_learner {
             struct_ser.serialize_field("isLearner", &self.is_learner)?;
@@ -15381,10 +15937,7 @@ impl serde::Serialize for StatusResponse {
         if self.db_size_quota != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "dbSizeQuota",
-                ToString::to_string(&self.db_size_quota).as_str(),
-            )?;
+            struct_ser.serialize_field("dbSizeQuota", ToString::to_string(&self.db_size_quota).as_str())?;
         }
         if let Some(v) = self.downgrade_info.as_ref() {
             struct_ser.serialize_field("downgradeInfo", v)?;
@@ -15441,10 +15994,7 @@ impl<'de> serde::Deserialize<'de> for StatusResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -15483,8 +16033,8 @@ impl<'de> serde::Deserialize<'de> for StatusResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<StatusResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut version__ = None;
@@ -15517,41 +16067,41 @@ impl<'de> serde::Deserialize<'de> for StatusResponse {
                             if db_size__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("dbSize"));
                             }
-                            db_size__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            db_size__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Leader => {
                             if leader__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("leader"));
                             }
-                            leader__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            leader__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::RaftIndex => {
                             if raft_index__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("raftIndex"));
                             }
-                            raft_index__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            raft_index__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::RaftTerm => {
                             if raft_term__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("raftTerm"));
                             }
-                            raft_term__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            raft_term__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::RaftAppliedIndex => {
                             if raft_applied_index__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("raftAppliedIndex"));
                             }
-                            raft_applied_index__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            raft_applied_index__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Errors => {
                             if errors__.is_some() {
@@ -15563,9 +16113,9 @@ impl<'de> serde::Deserialize<'de> for StatusResponse {
                             if db_size_in_use__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("dbSizeInUse"));
                             }
-                            db_size_in_use__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            db_size_in_use__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::IsLearner => {
                             if is_learner__.is_some() {
@@ -15583,9 +16133,9 @@ impl<'de> serde::Deserialize<'de> for StatusResponse {
                             if db_size_quota__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("dbSizeQuota"));
                             }
-                            db_size_quota__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            db_size_quota__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::DowngradeInfo => {
                             if downgrade_info__.is_some() {
@@ -15654,7 +16204,11 @@ impl<'de> serde::Deserialize<'de> for TxnRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["compare", "success", "failure"];
+        const FIELDS: &[&str] = &[
+            "compare",
+            "success",
+            "failure",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -15673,10 +16227,7 @@ impl<'de> serde::Deserialize<'de> for TxnRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -15705,8 +16256,8 @@ impl<'de> serde::Deserialize<'de> for TxnRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<TxnRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut compare__ = None;
                 let mut success__ = None;
@@ -15782,7 +16333,11 @@ impl<'de> serde::Deserialize<'de> for TxnResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "succeeded", "responses"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "succeeded",
+            "responses",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -15801,10 +16356,7 @@ impl<'de> serde::Deserialize<'de> for TxnResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -15833,8 +16385,8 @@ impl<'de> serde::Deserialize<'de> for TxnResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<TxnResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut succeeded__ = None;
@@ -15900,7 +16452,10 @@ impl<'de> serde::Deserialize<'de> for WatchCancelRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["watch_id", "watchId"];
+        const FIELDS: &[&str] = &[
+            "watch_id",
+            "watchId",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -15917,10 +16472,7 @@ impl<'de> serde::Deserialize<'de> for WatchCancelRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -15947,8 +16499,8 @@ impl<'de> serde::Deserialize<'de> for WatchCancelRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<WatchCancelRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut watch_id__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -15957,16 +16509,18 @@ impl<'de> serde::Deserialize<'de> for WatchCancelRequest {
                             if watch_id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("watchId"));
                             }
-                            watch_id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            watch_id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(WatchCancelRequest { watch_id: watch_id__.unwrap_or_default() })
+                Ok(WatchCancelRequest {
+                    watch_id: watch_id__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.WatchCancelRequest", FIELDS, GeneratedVisitor)
@@ -16008,38 +16562,26 @@ impl serde::Serialize for WatchCreateRequest {
         if !self.key.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
+            struct_ser.serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
         }
         if !self.range_end.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "range_end",
-                pbjson::private::base64::encode(&self.range_end).as_str(),
-            )?;
+            struct_ser.serialize_field("range_end", pbjson::private::base64::encode(&self.range_end).as_str())?;
         }
         if self.start_revision != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "start_revision",
-                ToString::to_string(&self.start_revision).as_str(),
-            )?;
+            struct_ser.serialize_field("start_revision", ToString::to_string(&self.start_revision).as_str())?;
         }
         if self.progress_notify {
             struct_ser.serialize_field("progress_notify", &self.progress_notify)?;
         }
         if !self.filters.is_empty() {
-            let v = self
-                .filters
-                .iter()
-                .cloned()
-                .map(|v| {
-                    watch_create_request::FilterType::try_from(v)
-                        .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", v)))
-                })
-                .collect::<std::result::Result<Vec<_>, _>>()?;
+            let v = self.filters.iter().cloned().map(|v| {
+                watch_create_request::FilterType::try_from(v)
+                    .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", v)))
+                }).collect::<std::result::Result<Vec<_>, _>>()?;
             struct_ser.serialize_field("filters", &v)?;
         }
         if self.prev_kv {
@@ -16100,10 +16642,7 @@ impl<'de> serde::Deserialize<'de> for WatchCreateRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -16116,9 +16655,7 @@ impl<'de> serde::Deserialize<'de> for WatchCreateRequest {
                             "key" => Ok(GeneratedField::Key),
                             "rangeEnd" | "range_end" => Ok(GeneratedField::RangeEnd),
                             "startRevision" | "start_revision" => Ok(GeneratedField::StartRevision),
-                            "progressNotify" | "progress_notify" => {
-                                Ok(GeneratedField::ProgressNotify)
-                            }
+                            "progressNotify" | "progress_notify" => Ok(GeneratedField::ProgressNotify),
                             "filters" => Ok(GeneratedField::Filters),
                             "prevKv" | "prev_kv" => Ok(GeneratedField::PrevKv),
                             "watchId" | "watch_id" => Ok(GeneratedField::WatchId),
@@ -16139,8 +16676,8 @@ impl<'de> serde::Deserialize<'de> for WatchCreateRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<WatchCreateRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut key__ = None;
                 let mut range_end__ = None;
@@ -16156,25 +16693,25 @@ impl<'de> serde::Deserialize<'de> for WatchCreateRequest {
                             if key__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("key"));
                             }
-                            key__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            key__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::RangeEnd => {
                             if range_end__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("rangeEnd"));
                             }
-                            range_end__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            range_end__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::StartRevision => {
                             if start_revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("startRevision"));
                             }
-                            start_revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            start_revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::ProgressNotify => {
                             if progress_notify__.is_some() {
@@ -16186,12 +16723,7 @@ impl<'de> serde::Deserialize<'de> for WatchCreateRequest {
                             if filters__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("filters"));
                             }
-                            filters__ = Some(
-                                map_.next_value::<Vec<watch_create_request::FilterType>>()?
-                                    .into_iter()
-                                    .map(|x| x as i32)
-                                    .collect(),
-                            );
+                            filters__ = Some(map_.next_value::<Vec<watch_create_request::FilterType>>()?.into_iter().map(|x| x as i32).collect());
                         }
                         GeneratedField::PrevKv => {
                             if prev_kv__.is_some() {
@@ -16203,9 +16735,9 @@ impl<'de> serde::Deserialize<'de> for WatchCreateRequest {
                             if watch_id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("watchId"));
                             }
-                            watch_id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            watch_id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Fragment => {
                             if fragment__.is_some() {
@@ -16252,7 +16784,10 @@ impl<'de> serde::Deserialize<'de> for watch_create_request::FilterType {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["NOPUT", "NODELETE"];
+        const FIELDS: &[&str] = &[
+            "NOPUT",
+            "NODELETE",
+        ];
 
         struct GeneratedVisitor;
 
@@ -16269,11 +16804,7 @@ impl<'de> serde::Deserialize<'de> for watch_create_request::FilterType {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into()
-                            .ok()
-                            .or_else(|| Some(watch_create_request::FilterType::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(watch_create_request::FilterType::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Signed(v), &self)
                     })
@@ -16285,11 +16816,7 @@ impl<'de> serde::Deserialize<'de> for watch_create_request::FilterType {
             {
                 i32::try_from(v)
                     .ok()
-                    .and_then(|x| {
-                        x.try_into()
-                            .ok()
-                            .or_else(|| Some(watch_create_request::FilterType::default()))
-                    })
+                    .and_then(|x| x.try_into().ok().or_else(|| Some(watch_create_request::FilterType::default())))
                     .ok_or_else(|| {
                         serde::de::Error::invalid_value(serde::de::Unexpected::Unsigned(v), &self)
                     })
@@ -16327,7 +16854,8 @@ impl<'de> serde::Deserialize<'de> for WatchProgressRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &[];
+        const FIELDS: &[&str] = &[
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -16343,10 +16871,7 @@ impl<'de> serde::Deserialize<'de> for WatchProgressRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -16355,7 +16880,7 @@ impl<'de> serde::Deserialize<'de> for WatchProgressRequest {
                     where
                         E: serde::de::Error,
                     {
-                        Ok(GeneratedField::__SkipField__)
+                            Ok(GeneratedField::__SkipField__)
                     }
                 }
                 deserializer.deserialize_identifier(GeneratedVisitor)
@@ -16369,24 +16894,18 @@ impl<'de> serde::Deserialize<'de> for WatchProgressRequest {
                 formatter.write_str("struct etcdserverpb.WatchProgressRequest")
             }
 
-            fn visit_map<V>(
-                self,
-                mut map_: V,
-            ) -> std::result::Result<WatchProgressRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+            fn visit_map<V>(self, mut map_: V) -> std::result::Result<WatchProgressRequest, V::Error>
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 while map_.next_key::<GeneratedField>()?.is_some() {
                     let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                 }
-                Ok(WatchProgressRequest {})
+                Ok(WatchProgressRequest {
+                })
             }
         }
-        deserializer.deserialize_struct(
-            "etcdserverpb.WatchProgressRequest",
-            FIELDS,
-            GeneratedVisitor,
-        )
+        deserializer.deserialize_struct("etcdserverpb.WatchProgressRequest", FIELDS, GeneratedVisitor)
     }
 }
 impl serde::Serialize for WatchRequest {
@@ -16449,10 +16968,7 @@ impl<'de> serde::Deserialize<'de> for WatchRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -16464,9 +16980,7 @@ impl<'de> serde::Deserialize<'de> for WatchRequest {
                         match value {
                             "createRequest" | "create_request" => Ok(GeneratedField::CreateRequest),
                             "cancelRequest" | "cancel_request" => Ok(GeneratedField::CancelRequest),
-                            "progressRequest" | "progress_request" => {
-                                Ok(GeneratedField::ProgressRequest)
-                            }
+                            "progressRequest" | "progress_request" => Ok(GeneratedField::ProgressRequest),
                             _ => Ok(GeneratedField::__SkipField__),
                         }
                     }
@@ -16483,8 +16997,8 @@ impl<'de> serde::Deserialize<'de> for WatchRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<WatchRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut request_union__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -16493,32 +17007,31 @@ impl<'de> serde::Deserialize<'de> for WatchRequest {
                             if request_union__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("createRequest"));
                             }
-                            request_union__ = map_
-                                .next_value::<::std::option::Option<_>>()?
-                                .map(watch_request::RequestUnion::CreateRequest);
+                            request_union__ = map_.next_value::<::std::option::Option<_>>()?.map(watch_request::RequestUnion::CreateRequest)
+;
                         }
                         GeneratedField::CancelRequest => {
                             if request_union__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("cancelRequest"));
                             }
-                            request_union__ = map_
-                                .next_value::<::std::option::Option<_>>()?
-                                .map(watch_request::RequestUnion::CancelRequest);
+                            request_union__ = map_.next_value::<::std::option::Option<_>>()?.map(watch_request::RequestUnion::CancelRequest)
+;
                         }
                         GeneratedField::ProgressRequest => {
                             if request_union__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("progressRequest"));
                             }
-                            request_union__ = map_
-                                .next_value::<::std::option::Option<_>>()?
-                                .map(watch_request::RequestUnion::ProgressRequest);
+                            request_union__ = map_.next_value::<::std::option::Option<_>>()?.map(watch_request::RequestUnion::ProgressRequest)
+;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(WatchRequest { request_union: request_union__ })
+                Ok(WatchRequest {
+                    request_union: request_union__,
+                })
             }
         }
         deserializer.deserialize_struct("etcdserverpb.WatchRequest", FIELDS, GeneratedVisitor)
@@ -16574,10 +17087,7 @@ impl serde::Serialize for WatchResponse {
         if self.compact_revision != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "compact_revision",
-                ToString::to_string(&self.compact_revision).as_str(),
-            )?;
+            struct_ser.serialize_field("compact_revision", ToString::to_string(&self.compact_revision).as_str())?;
         }
         if !self.cancel_reason.is_empty() {
             struct_ser.serialize_field("cancel_reason", &self.cancel_reason)?;
@@ -16633,10 +17143,7 @@ impl<'de> serde::Deserialize<'de> for WatchResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -16650,9 +17157,7 @@ impl<'de> serde::Deserialize<'de> for WatchResponse {
                             "watchId" | "watch_id" => Ok(GeneratedField::WatchId),
                             "created" => Ok(GeneratedField::Created),
                             "canceled" => Ok(GeneratedField::Canceled),
-                            "compactRevision" | "compact_revision" => {
-                                Ok(GeneratedField::CompactRevision)
-                            }
+                            "compactRevision" | "compact_revision" => Ok(GeneratedField::CompactRevision),
                             "cancelReason" | "cancel_reason" => Ok(GeneratedField::CancelReason),
                             "fragment" => Ok(GeneratedField::Fragment),
                             "events" => Ok(GeneratedField::Events),
@@ -16672,8 +17177,8 @@ impl<'de> serde::Deserialize<'de> for WatchResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<WatchResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut watch_id__ = None;
@@ -16695,9 +17200,9 @@ impl<'de> serde::Deserialize<'de> for WatchResponse {
                             if watch_id__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("watchId"));
                             }
-                            watch_id__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            watch_id__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Created => {
                             if created__.is_some() {
@@ -16715,9 +17220,9 @@ impl<'de> serde::Deserialize<'de> for WatchResponse {
                             if compact_revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("compactRevision"));
                             }
-                            compact_revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            compact_revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::CancelReason => {
                             if cancel_reason__.is_some() {

@@ -25,7 +25,17 @@ pub struct Event {
 }
 /// Nested message and enum types in `Event`.
 pub mod event {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum EventType {
         Put = 0,
@@ -71,9 +81,8 @@ impl serde::Serialize for Event {
         }
         let mut struct_ser = serializer.serialize_struct("mvccpb.Event", len)?;
         if self.r#type != 0 {
-            let v = event::EventType::try_from(self.r#type).map_err(|_| {
-                serde::ser::Error::custom(format!("Invalid variant {}", self.r#type))
-            })?;
+            let v = event::EventType::try_from(self.r#type)
+                .map_err(|_| serde::ser::Error::custom(format!("Invalid variant {}", self.r#type)))?;
             struct_ser.serialize_field("type", &v)?;
         }
         if let Some(v) = self.kv.as_ref() {
@@ -91,7 +100,12 @@ impl<'de> serde::Deserialize<'de> for Event {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["type", "kv", "prev_kv", "prevKv"];
+        const FIELDS: &[&str] = &[
+            "type",
+            "kv",
+            "prev_kv",
+            "prevKv",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -110,10 +124,7 @@ impl<'de> serde::Deserialize<'de> for Event {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -142,8 +153,8 @@ impl<'de> serde::Deserialize<'de> for Event {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<Event, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut r#type__ = None;
                 let mut kv__ = None;
@@ -173,7 +184,11 @@ impl<'de> serde::Deserialize<'de> for Event {
                         }
                     }
                 }
-                Ok(Event { r#type: r#type__.unwrap_or_default(), kv: kv__, prev_kv: prev_kv__ })
+                Ok(Event {
+                    r#type: r#type__.unwrap_or_default(),
+                    kv: kv__,
+                    prev_kv: prev_kv__,
+                })
             }
         }
         deserializer.deserialize_struct("mvccpb.Event", FIELDS, GeneratedVisitor)
@@ -198,7 +213,10 @@ impl<'de> serde::Deserialize<'de> for event::EventType {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["PUT", "DELETE"];
+        const FIELDS: &[&str] = &[
+            "PUT",
+            "DELETE",
+        ];
 
         struct GeneratedVisitor;
 
@@ -277,24 +295,17 @@ impl serde::Serialize for KeyValue {
         if !self.key.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
+            struct_ser.serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
         }
         if self.create_revision != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "create_revision",
-                ToString::to_string(&self.create_revision).as_str(),
-            )?;
+            struct_ser.serialize_field("create_revision", ToString::to_string(&self.create_revision).as_str())?;
         }
         if self.mod_revision != 0 {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser.serialize_field(
-                "mod_revision",
-                ToString::to_string(&self.mod_revision).as_str(),
-            )?;
+            struct_ser.serialize_field("mod_revision", ToString::to_string(&self.mod_revision).as_str())?;
         }
         if self.version != 0 {
             #[allow(clippy::needless_borrow)]
@@ -304,8 +315,7 @@ impl serde::Serialize for KeyValue {
         if !self.value.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("value", pbjson::private::base64::encode(&self.value).as_str())?;
+            struct_ser.serialize_field("value", pbjson::private::base64::encode(&self.value).as_str())?;
         }
         if self.lease != 0 {
             #[allow(clippy::needless_borrow)]
@@ -352,10 +362,7 @@ impl<'de> serde::Deserialize<'de> for KeyValue {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -366,9 +373,7 @@ impl<'de> serde::Deserialize<'de> for KeyValue {
                     {
                         match value {
                             "key" => Ok(GeneratedField::Key),
-                            "createRevision" | "create_revision" => {
-                                Ok(GeneratedField::CreateRevision)
-                            }
+                            "createRevision" | "create_revision" => Ok(GeneratedField::CreateRevision),
                             "modRevision" | "mod_revision" => Ok(GeneratedField::ModRevision),
                             "version" => Ok(GeneratedField::Version),
                             "value" => Ok(GeneratedField::Value),
@@ -389,8 +394,8 @@ impl<'de> serde::Deserialize<'de> for KeyValue {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<KeyValue, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut key__ = None;
                 let mut create_revision__ = None;
@@ -404,49 +409,49 @@ impl<'de> serde::Deserialize<'de> for KeyValue {
                             if key__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("key"));
                             }
-                            key__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            key__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::CreateRevision => {
                             if create_revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("createRevision"));
                             }
-                            create_revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            create_revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::ModRevision => {
                             if mod_revision__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("modRevision"));
                             }
-                            mod_revision__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            mod_revision__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Version => {
                             if version__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("version"));
                             }
-                            version__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            version__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Value => {
                             if value__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("value"));
                             }
-                            value__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            value__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Lease => {
                             if lease__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("lease"));
                             }
-                            lease__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            lease__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;

@@ -67,10 +67,10 @@ pub mod election_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct ElectionClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -98,13 +98,14 @@ pub mod election_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ElectionClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -142,40 +143,70 @@ pub mod election_client {
         pub async fn campaign(
             &mut self,
             request: impl tonic::IntoRequest<super::CampaignRequest>,
-        ) -> std::result::Result<tonic::Response<super::CampaignResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CampaignResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/v3electionpb.Election/Campaign");
+            let path = http::uri::PathAndQuery::from_static(
+                "/v3electionpb.Election/Campaign",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("v3electionpb.Election", "Campaign"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("v3electionpb.Election", "Campaign"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn proclaim(
             &mut self,
             request: impl tonic::IntoRequest<super::ProclaimRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProclaimResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ProclaimResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/v3electionpb.Election/Proclaim");
+            let path = http::uri::PathAndQuery::from_static(
+                "/v3electionpb.Election/Proclaim",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("v3electionpb.Election", "Proclaim"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("v3electionpb.Election", "Proclaim"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn leader(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaderRequest>,
         ) -> std::result::Result<tonic::Response<super::LeaderResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/v3electionpb.Election/Leader");
+            let path = http::uri::PathAndQuery::from_static(
+                "/v3electionpb.Election/Leader",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("v3electionpb.Election", "Leader"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("v3electionpb.Election", "Leader"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn observe(
@@ -185,26 +216,42 @@ pub mod election_client {
             tonic::Response<tonic::codec::Streaming<super::LeaderResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/v3electionpb.Election/Observe");
+            let path = http::uri::PathAndQuery::from_static(
+                "/v3electionpb.Election/Observe",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("v3electionpb.Election", "Observe"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("v3electionpb.Election", "Observe"));
             self.inner.server_streaming(req, path, codec).await
         }
         pub async fn resign(
             &mut self,
             request: impl tonic::IntoRequest<super::ResignRequest>,
         ) -> std::result::Result<tonic::Response<super::ResignResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/v3electionpb.Election/Resign");
+            let path = http::uri::PathAndQuery::from_static(
+                "/v3electionpb.Election/Resign",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("v3electionpb.Election", "Resign"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("v3electionpb.Election", "Resign"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -216,7 +263,7 @@ pub mod election_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ElectionServer.
@@ -225,11 +272,17 @@ pub mod election_server {
         async fn campaign(
             &self,
             request: tonic::Request<super::CampaignRequest>,
-        ) -> std::result::Result<tonic::Response<super::CampaignResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CampaignResponse>,
+            tonic::Status,
+        >;
         async fn proclaim(
             &self,
             request: tonic::Request<super::ProclaimRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProclaimResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ProclaimResponse>,
+            tonic::Status,
+        >;
         async fn leader(
             &self,
             request: tonic::Request<super::LeaderRequest>,
@@ -237,7 +290,8 @@ pub mod election_server {
         /// Server streaming response type for the Observe method.
         type ObserveStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::LeaderResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn observe(
             &self,
@@ -269,7 +323,10 @@ pub mod election_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -324,16 +381,21 @@ pub mod election_server {
                 "/v3electionpb.Election/Campaign" => {
                     #[allow(non_camel_case_types)]
                     struct CampaignSvc<T: Election>(pub Arc<T>);
-                    impl<T: Election> tonic::server::UnaryService<super::CampaignRequest> for CampaignSvc<T> {
+                    impl<T: Election> tonic::server::UnaryService<super::CampaignRequest>
+                    for CampaignSvc<T> {
                         type Response = super::CampaignResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CampaignRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Election>::campaign(&inner, request).await };
+                            let fut = async move {
+                                <T as Election>::campaign(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -362,16 +424,21 @@ pub mod election_server {
                 "/v3electionpb.Election/Proclaim" => {
                     #[allow(non_camel_case_types)]
                     struct ProclaimSvc<T: Election>(pub Arc<T>);
-                    impl<T: Election> tonic::server::UnaryService<super::ProclaimRequest> for ProclaimSvc<T> {
+                    impl<T: Election> tonic::server::UnaryService<super::ProclaimRequest>
+                    for ProclaimSvc<T> {
                         type Response = super::ProclaimResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ProclaimRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Election>::proclaim(&inner, request).await };
+                            let fut = async move {
+                                <T as Election>::proclaim(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -400,15 +467,21 @@ pub mod election_server {
                 "/v3electionpb.Election/Leader" => {
                     #[allow(non_camel_case_types)]
                     struct LeaderSvc<T: Election>(pub Arc<T>);
-                    impl<T: Election> tonic::server::UnaryService<super::LeaderRequest> for LeaderSvc<T> {
+                    impl<T: Election> tonic::server::UnaryService<super::LeaderRequest>
+                    for LeaderSvc<T> {
                         type Response = super::LeaderResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LeaderRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Election>::leader(&inner, request).await };
+                            let fut = async move {
+                                <T as Election>::leader(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -437,18 +510,24 @@ pub mod election_server {
                 "/v3electionpb.Election/Observe" => {
                     #[allow(non_camel_case_types)]
                     struct ObserveSvc<T: Election>(pub Arc<T>);
-                    impl<T: Election> tonic::server::ServerStreamingService<super::LeaderRequest> for ObserveSvc<T> {
+                    impl<
+                        T: Election,
+                    > tonic::server::ServerStreamingService<super::LeaderRequest>
+                    for ObserveSvc<T> {
                         type Response = super::LeaderResponse;
                         type ResponseStream = T::ObserveStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LeaderRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Election>::observe(&inner, request).await };
+                            let fut = async move {
+                                <T as Election>::observe(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -477,15 +556,21 @@ pub mod election_server {
                 "/v3electionpb.Election/Resign" => {
                     #[allow(non_camel_case_types)]
                     struct ResignSvc<T: Election>(pub Arc<T>);
-                    impl<T: Election> tonic::server::UnaryService<super::ResignRequest> for ResignSvc<T> {
+                    impl<T: Election> tonic::server::UnaryService<super::ResignRequest>
+                    for ResignSvc<T> {
                         type Response = super::ResignResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ResignRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Election>::resign(&inner, request).await };
+                            let fut = async move {
+                                <T as Election>::resign(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -511,16 +596,25 @@ pub mod election_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -563,8 +657,7 @@ impl serde::Serialize for CampaignRequest {
         if !self.name.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("name", pbjson::private::base64::encode(&self.name).as_str())?;
+            struct_ser.serialize_field("name", pbjson::private::base64::encode(&self.name).as_str())?;
         }
         if self.lease != 0 {
             #[allow(clippy::needless_borrow)]
@@ -574,8 +667,7 @@ impl serde::Serialize for CampaignRequest {
         if !self.value.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("value", pbjson::private::base64::encode(&self.value).as_str())?;
+            struct_ser.serialize_field("value", pbjson::private::base64::encode(&self.value).as_str())?;
         }
         struct_ser.end()
     }
@@ -586,7 +678,11 @@ impl<'de> serde::Deserialize<'de> for CampaignRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name", "lease", "value"];
+        const FIELDS: &[&str] = &[
+            "name",
+            "lease",
+            "value",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -605,10 +701,7 @@ impl<'de> serde::Deserialize<'de> for CampaignRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -637,8 +730,8 @@ impl<'de> serde::Deserialize<'de> for CampaignRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<CampaignRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 let mut lease__ = None;
@@ -649,25 +742,25 @@ impl<'de> serde::Deserialize<'de> for CampaignRequest {
                             if name__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("name"));
                             }
-                            name__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            name__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Lease => {
                             if lease__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("lease"));
                             }
-                            lease__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            lease__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Value => {
                             if value__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("value"));
                             }
-                            value__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            value__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -714,7 +807,10 @@ impl<'de> serde::Deserialize<'de> for CampaignResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "leader"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "leader",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -732,10 +828,7 @@ impl<'de> serde::Deserialize<'de> for CampaignResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -763,8 +856,8 @@ impl<'de> serde::Deserialize<'de> for CampaignResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<CampaignResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut leader__ = None;
@@ -787,7 +880,10 @@ impl<'de> serde::Deserialize<'de> for CampaignResponse {
                         }
                     }
                 }
-                Ok(CampaignResponse { header: header__, leader: leader__ })
+                Ok(CampaignResponse {
+                    header: header__,
+                    leader: leader__,
+                })
             }
         }
         deserializer.deserialize_struct("v3electionpb.CampaignResponse", FIELDS, GeneratedVisitor)
@@ -817,14 +913,12 @@ impl serde::Serialize for LeaderKey {
         if !self.name.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("name", pbjson::private::base64::encode(&self.name).as_str())?;
+            struct_ser.serialize_field("name", pbjson::private::base64::encode(&self.name).as_str())?;
         }
         if !self.key.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
+            struct_ser.serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
         }
         if self.rev != 0 {
             #[allow(clippy::needless_borrow)]
@@ -845,7 +939,12 @@ impl<'de> serde::Deserialize<'de> for LeaderKey {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name", "key", "rev", "lease"];
+        const FIELDS: &[&str] = &[
+            "name",
+            "key",
+            "rev",
+            "lease",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -865,10 +964,7 @@ impl<'de> serde::Deserialize<'de> for LeaderKey {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -898,8 +994,8 @@ impl<'de> serde::Deserialize<'de> for LeaderKey {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaderKey, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 let mut key__ = None;
@@ -911,33 +1007,33 @@ impl<'de> serde::Deserialize<'de> for LeaderKey {
                             if name__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("name"));
                             }
-                            name__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            name__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Key => {
                             if key__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("key"));
                             }
-                            key__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            key__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Rev => {
                             if rev__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("rev"));
                             }
-                            rev__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            rev__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Lease => {
                             if lease__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("lease"));
                             }
-                            lease__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            lease__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -970,8 +1066,7 @@ impl serde::Serialize for LeaderRequest {
         if !self.name.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("name", pbjson::private::base64::encode(&self.name).as_str())?;
+            struct_ser.serialize_field("name", pbjson::private::base64::encode(&self.name).as_str())?;
         }
         struct_ser.end()
     }
@@ -982,7 +1077,9 @@ impl<'de> serde::Deserialize<'de> for LeaderRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name"];
+        const FIELDS: &[&str] = &[
+            "name",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -999,10 +1096,7 @@ impl<'de> serde::Deserialize<'de> for LeaderRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -1029,8 +1123,8 @@ impl<'de> serde::Deserialize<'de> for LeaderRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaderRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -1039,16 +1133,18 @@ impl<'de> serde::Deserialize<'de> for LeaderRequest {
                             if name__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("name"));
                             }
-                            name__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            name__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(LeaderRequest { name: name__.unwrap_or_default() })
+                Ok(LeaderRequest {
+                    name: name__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("v3electionpb.LeaderRequest", FIELDS, GeneratedVisitor)
@@ -1084,7 +1180,10 @@ impl<'de> serde::Deserialize<'de> for LeaderResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "kv"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "kv",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -1102,10 +1201,7 @@ impl<'de> serde::Deserialize<'de> for LeaderResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -1133,8 +1229,8 @@ impl<'de> serde::Deserialize<'de> for LeaderResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LeaderResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut kv__ = None;
@@ -1157,7 +1253,10 @@ impl<'de> serde::Deserialize<'de> for LeaderResponse {
                         }
                     }
                 }
-                Ok(LeaderResponse { header: header__, kv: kv__ })
+                Ok(LeaderResponse {
+                    header: header__,
+                    kv: kv__,
+                })
             }
         }
         deserializer.deserialize_struct("v3electionpb.LeaderResponse", FIELDS, GeneratedVisitor)
@@ -1184,8 +1283,7 @@ impl serde::Serialize for ProclaimRequest {
         if !self.value.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("value", pbjson::private::base64::encode(&self.value).as_str())?;
+            struct_ser.serialize_field("value", pbjson::private::base64::encode(&self.value).as_str())?;
         }
         struct_ser.end()
     }
@@ -1196,7 +1294,10 @@ impl<'de> serde::Deserialize<'de> for ProclaimRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["leader", "value"];
+        const FIELDS: &[&str] = &[
+            "leader",
+            "value",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -1214,10 +1315,7 @@ impl<'de> serde::Deserialize<'de> for ProclaimRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -1245,8 +1343,8 @@ impl<'de> serde::Deserialize<'de> for ProclaimRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<ProclaimRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut leader__ = None;
                 let mut value__ = None;
@@ -1262,16 +1360,19 @@ impl<'de> serde::Deserialize<'de> for ProclaimRequest {
                             if value__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("value"));
                             }
-                            value__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            value__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(ProclaimRequest { leader: leader__, value: value__.unwrap_or_default() })
+                Ok(ProclaimRequest {
+                    leader: leader__,
+                    value: value__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("v3electionpb.ProclaimRequest", FIELDS, GeneratedVisitor)
@@ -1301,7 +1402,9 @@ impl<'de> serde::Deserialize<'de> for ProclaimResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -1318,10 +1421,7 @@ impl<'de> serde::Deserialize<'de> for ProclaimResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -1348,8 +1448,8 @@ impl<'de> serde::Deserialize<'de> for ProclaimResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<ProclaimResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -1365,7 +1465,9 @@ impl<'de> serde::Deserialize<'de> for ProclaimResponse {
                         }
                     }
                 }
-                Ok(ProclaimResponse { header: header__ })
+                Ok(ProclaimResponse {
+                    header: header__,
+                })
             }
         }
         deserializer.deserialize_struct("v3electionpb.ProclaimResponse", FIELDS, GeneratedVisitor)
@@ -1395,7 +1497,9 @@ impl<'de> serde::Deserialize<'de> for ResignRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["leader"];
+        const FIELDS: &[&str] = &[
+            "leader",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -1412,10 +1516,7 @@ impl<'de> serde::Deserialize<'de> for ResignRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -1442,8 +1543,8 @@ impl<'de> serde::Deserialize<'de> for ResignRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<ResignRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut leader__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -1459,7 +1560,9 @@ impl<'de> serde::Deserialize<'de> for ResignRequest {
                         }
                     }
                 }
-                Ok(ResignRequest { leader: leader__ })
+                Ok(ResignRequest {
+                    leader: leader__,
+                })
             }
         }
         deserializer.deserialize_struct("v3electionpb.ResignRequest", FIELDS, GeneratedVisitor)
@@ -1489,7 +1592,9 @@ impl<'de> serde::Deserialize<'de> for ResignResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -1506,10 +1611,7 @@ impl<'de> serde::Deserialize<'de> for ResignResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -1536,8 +1638,8 @@ impl<'de> serde::Deserialize<'de> for ResignResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<ResignResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -1553,7 +1655,9 @@ impl<'de> serde::Deserialize<'de> for ResignResponse {
                         }
                     }
                 }
-                Ok(ResignResponse { header: header__ })
+                Ok(ResignResponse {
+                    header: header__,
+                })
             }
         }
         deserializer.deserialize_struct("v3electionpb.ResignResponse", FIELDS, GeneratedVisitor)

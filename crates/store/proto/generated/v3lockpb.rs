@@ -30,10 +30,10 @@ pub mod lock_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct LockClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -53,18 +53,22 @@ pub mod lock_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> LockClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> LockClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             LockClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -103,9 +107,14 @@ pub mod lock_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LockRequest>,
         ) -> std::result::Result<tonic::Response<super::LockResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
             let path = http::uri::PathAndQuery::from_static("/v3lockpb.Lock/Lock");
             let mut req = request.into_request();
@@ -116,9 +125,14 @@ pub mod lock_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockRequest>,
         ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::rpc::codec::SmallBufferCodec::default();
             let path = http::uri::PathAndQuery::from_static("/v3lockpb.Lock/Unlock");
             let mut req = request.into_request();
@@ -134,7 +148,7 @@ pub mod lock_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LockServer.
@@ -170,7 +184,10 @@ pub mod lock_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -225,15 +242,21 @@ pub mod lock_server {
                 "/v3lockpb.Lock/Lock" => {
                     #[allow(non_camel_case_types)]
                     struct LockSvc<T: Lock>(pub Arc<T>);
-                    impl<T: Lock> tonic::server::UnaryService<super::LockRequest> for LockSvc<T> {
+                    impl<T: Lock> tonic::server::UnaryService<super::LockRequest>
+                    for LockSvc<T> {
                         type Response = super::LockResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LockRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Lock>::lock(&inner, request).await };
+                            let fut = async move {
+                                <T as Lock>::lock(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -262,15 +285,21 @@ pub mod lock_server {
                 "/v3lockpb.Lock/Unlock" => {
                     #[allow(non_camel_case_types)]
                     struct UnlockSvc<T: Lock>(pub Arc<T>);
-                    impl<T: Lock> tonic::server::UnaryService<super::UnlockRequest> for UnlockSvc<T> {
+                    impl<T: Lock> tonic::server::UnaryService<super::UnlockRequest>
+                    for UnlockSvc<T> {
                         type Response = super::UnlockResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UnlockRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Lock>::unlock(&inner, request).await };
+                            let fut = async move {
+                                <T as Lock>::unlock(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -296,16 +325,25 @@ pub mod lock_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -345,8 +383,7 @@ impl serde::Serialize for LockRequest {
         if !self.name.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("name", pbjson::private::base64::encode(&self.name).as_str())?;
+            struct_ser.serialize_field("name", pbjson::private::base64::encode(&self.name).as_str())?;
         }
         if self.lease != 0 {
             #[allow(clippy::needless_borrow)]
@@ -362,7 +399,10 @@ impl<'de> serde::Deserialize<'de> for LockRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["name", "lease"];
+        const FIELDS: &[&str] = &[
+            "name",
+            "lease",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -380,10 +420,7 @@ impl<'de> serde::Deserialize<'de> for LockRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -411,8 +448,8 @@ impl<'de> serde::Deserialize<'de> for LockRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LockRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut name__ = None;
                 let mut lease__ = None;
@@ -422,17 +459,17 @@ impl<'de> serde::Deserialize<'de> for LockRequest {
                             if name__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("name"));
                             }
-                            name__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            name__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::Lease => {
                             if lease__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("lease"));
                             }
-                            lease__ = Some(
-                                map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0,
-                            );
+                            lease__ = 
+                                Some(map_.next_value::<::pbjson::private::NumberDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
@@ -469,8 +506,7 @@ impl serde::Serialize for LockResponse {
         if !self.key.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
+            struct_ser.serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
         }
         struct_ser.end()
     }
@@ -481,7 +517,10 @@ impl<'de> serde::Deserialize<'de> for LockResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header", "key"];
+        const FIELDS: &[&str] = &[
+            "header",
+            "key",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -499,10 +538,7 @@ impl<'de> serde::Deserialize<'de> for LockResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -530,8 +566,8 @@ impl<'de> serde::Deserialize<'de> for LockResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<LockResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 let mut key__ = None;
@@ -547,16 +583,19 @@ impl<'de> serde::Deserialize<'de> for LockResponse {
                             if key__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("key"));
                             }
-                            key__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            key__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(LockResponse { header: header__, key: key__.unwrap_or_default() })
+                Ok(LockResponse {
+                    header: header__,
+                    key: key__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("v3lockpb.LockResponse", FIELDS, GeneratedVisitor)
@@ -577,8 +616,7 @@ impl serde::Serialize for UnlockRequest {
         if !self.key.is_empty() {
             #[allow(clippy::needless_borrow)]
             #[allow(clippy::needless_borrows_for_generic_args)]
-            struct_ser
-                .serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
+            struct_ser.serialize_field("key", pbjson::private::base64::encode(&self.key).as_str())?;
         }
         struct_ser.end()
     }
@@ -589,7 +627,9 @@ impl<'de> serde::Deserialize<'de> for UnlockRequest {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["key"];
+        const FIELDS: &[&str] = &[
+            "key",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -606,10 +646,7 @@ impl<'de> serde::Deserialize<'de> for UnlockRequest {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -636,8 +673,8 @@ impl<'de> serde::Deserialize<'de> for UnlockRequest {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<UnlockRequest, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut key__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -646,16 +683,18 @@ impl<'de> serde::Deserialize<'de> for UnlockRequest {
                             if key__.is_some() {
                                 return Err(serde::de::Error::duplicate_field("key"));
                             }
-                            key__ = Some(
-                                map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0,
-                            );
+                            key__ = 
+                                Some(map_.next_value::<::pbjson::private::BytesDeserialize<_>>()?.0)
+                            ;
                         }
                         GeneratedField::__SkipField__ => {
                             let _ = map_.next_value::<serde::de::IgnoredAny>()?;
                         }
                     }
                 }
-                Ok(UnlockRequest { key: key__.unwrap_or_default() })
+                Ok(UnlockRequest {
+                    key: key__.unwrap_or_default(),
+                })
             }
         }
         deserializer.deserialize_struct("v3lockpb.UnlockRequest", FIELDS, GeneratedVisitor)
@@ -685,7 +724,9 @@ impl<'de> serde::Deserialize<'de> for UnlockResponse {
     where
         D: serde::Deserializer<'de>,
     {
-        const FIELDS: &[&str] = &["header"];
+        const FIELDS: &[&str] = &[
+            "header",
+        ];
 
         #[allow(clippy::enum_variant_names)]
         enum GeneratedField {
@@ -702,10 +743,7 @@ impl<'de> serde::Deserialize<'de> for UnlockResponse {
                 impl serde::de::Visitor<'_> for GeneratedVisitor {
                     type Value = GeneratedField;
 
-                    fn expecting(
-                        &self,
-                        formatter: &mut std::fmt::Formatter<'_>,
-                    ) -> std::fmt::Result {
+                    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                         write!(formatter, "expected one of: {:?}", &FIELDS)
                     }
 
@@ -732,8 +770,8 @@ impl<'de> serde::Deserialize<'de> for UnlockResponse {
             }
 
             fn visit_map<V>(self, mut map_: V) -> std::result::Result<UnlockResponse, V::Error>
-            where
-                V: serde::de::MapAccess<'de>,
+                where
+                    V: serde::de::MapAccess<'de>,
             {
                 let mut header__ = None;
                 while let Some(k) = map_.next_key()? {
@@ -749,7 +787,9 @@ impl<'de> serde::Deserialize<'de> for UnlockResponse {
                         }
                     }
                 }
-                Ok(UnlockResponse { header: header__ })
+                Ok(UnlockResponse {
+                    header: header__,
+                })
             }
         }
         deserializer.deserialize_struct("v3lockpb.UnlockResponse", FIELDS, GeneratedVisitor)
