@@ -51,7 +51,7 @@ xflags::xflags! {
         cmd dist {
             /// As `uname -m` prints it. Default: x86_64 and aarch64.
             repeated arch: String
-            /// Skip most optimisation and compression.
+            /// Skip link-time optimisation and most compression.
             optional --quick
         }
 
