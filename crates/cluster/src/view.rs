@@ -97,6 +97,45 @@ pub struct KubernetesView {
     pub cluster_cidr: String,
     /// The network of the Services; empty on an agent.
     pub service_cidr: String,
+    /// The state of each component. A node of an earlier release reports none.
+    pub components: Vec<ComponentView>,
+    /// Faults that do not keep the node from running pods, each with advice.
+    pub warnings: Vec<String>,
+}
+
+impl KubernetesView {
+    /// Returns the first component that is not healthy and has crashed repeatedly.
+    pub fn crash_loop(&self) -> Option<&ComponentView> {
+        self.components.iter().find(|it| it.crashes >= 2 && it.problem.is_some())
+    }
+}
+
+/// The names that a built-in node puts, with a colon, before its components' log messages.
+pub const LOG_COMPONENTS: [&str; 8] = [
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+    "kubelet",
+    "kube-proxy",
+    "containerd",
+    "pod-network",
+    "images",
+];
+
+/// One Kubernetes component of a built-in node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ComponentView {
+    /// The component's name, such as `kubelet`.
+    pub name: String,
+    /// The reason that the component is not healthy.
+    pub problem: Option<String>,
+    /// The number of exits since the component last stayed healthy. Exits during an outage of the
+    /// store or the API server that it needs are not counted.
+    pub crashes: u32,
+    /// The status and the component's own error message at the last of these exits.
+    pub last_error: Option<String>,
 }
 
 /// A member of the store.
