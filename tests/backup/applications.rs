@@ -67,7 +67,6 @@ fn populate(lab: &Lab) {
     lab.apply(
         &json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata }).to_string(),
     );
-    define(lab, "Route", false);
 
     lab.kubectl("-n team run bare --image bare:1");
     wait_for_images(lab, "team", &["app:1", "bare:1"]);
@@ -154,6 +153,11 @@ fn a_custom_resource_gets_its_status(lab: &Lab) {
 
 fn an_unserved_version_is_converted(lab: &Lab) {
     lab.kubectl("-n edge delete configmap/owned routes.v1.example.org/main");
+    // Not earlier: the garbage collector may delete an object whose owner's version is not served.
+    define(lab, "Route", false);
+    wait_for("the old version to be gone", || {
+        (!lab.kubectl("get --raw /apis").contains("example.org/v1beta1")).then_some(())
+    });
     assert_has(&restore(lab, "edge"), &["moves from example.org/v1beta1 to example.org/v1"]);
     let owner = &lab.get("-n edge configmap owned")["metadata"]["ownerReferences"][0];
     assert_eq!(owner["uid"], lab.get("-n edge routes.v1.example.org main")["metadata"]["uid"]);
