@@ -43,9 +43,11 @@ impl Traffic {
             curl.arg(format!("https://{}:{path}", fleet.machine("lb1").address));
             curl
         };
+        // As in etcd, a plain `/health` fails while the leadership is being transferred.
+        let health = curl("2379/health?serializable=true");
         let clients = vec![
             ("etcdctl", Client::start(etcdctl, "OK", &over)),
-            ("curl, the store", Client::start(curl("2379/health"), r#""health":"true""#, &over)),
+            ("curl, the store", Client::start(health, r#""health":"true""#, &over)),
             ("curl, the supervisor", Client::start(curl("6443/readyz"), "ok", &over)),
         ];
         Self { over, clients }

@@ -29,6 +29,9 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// The time that a readiness check waits for a quorum.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The time that a load balancer's check waits for a new leader.
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
+
 /// The timeout for a status request to another server.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -146,6 +149,13 @@ impl ServerContext {
     pub(crate) fn supervisor_of(&self, member: &MemberRecord) -> Option<String> {
         let node = self.records.node(&self.node_of_member(member.id, &member.name))?;
         node.supervisor_url.strip_prefix("https://").map(str::to_owned)
+    }
+
+    /// Waits for the result of an election that is in progress, for a limited time.
+    pub(crate) async fn wait_for_election(&self) {
+        let mut status = self.consensus.status();
+        let has_ended = status.wait_for(|status| status.leader.is_some() || status.removed);
+        timeout(ELECTION_WAIT, has_ended).await.ok();
     }
 
     /// Checks that this server is ready: it is a voter, has a leader that a quorum acknowledges,

@@ -99,6 +99,7 @@ pub(crate) struct FakeServer {
     pub(crate) context: Arc<ServerContext>,
     pub(crate) leaves: LeafCertificates,
     pub(crate) token: Token,
+    pub(crate) status: watch::Sender<RaftStatus>,
 }
 
 /// Creates a server with its files in `directory` and the secrets `s3cret` and `ag3nt`.
@@ -125,11 +126,12 @@ pub(crate) async fn fake_server(directory: &Path) -> FakeServer {
     let token = Token::full(authorities.server.certificate(), "server", secret.clone());
     let state = Arc::new(State::new());
     let status = RaftStatus { id: 1, leader: Some(1), voters: vec![1], ..RaftStatus::default() };
+    let status = watch::Sender::new(status);
     let consensus = Arc::new(SingleMemberConsensus {
         state: Arc::clone(&state),
         index: AtomicU64::new(0),
         removed: Mutex::default(),
-        status: watch::Sender::new(status),
+        status: status.clone(),
     });
     consensus.apply(Command::MemberPut(MemberRecord {
         id: 1,
@@ -163,5 +165,5 @@ pub(crate) async fn fake_server(directory: &Path) -> FakeServer {
         kubernetes_keys: None,
     };
     context.records.init_settings(&settings).await.unwrap();
-    FakeServer { context: Arc::new(context), leaves, token }
+    FakeServer { context: Arc::new(context), leaves, token, status }
 }

@@ -150,6 +150,8 @@ async fn cacerts(State(context): ContextState) -> String {
 }
 
 async fn readyz(State(context): ContextState) -> Response {
+    // An election affects all servers at once, so failing now would empty a load balancer's pool.
+    context.wait_for_election().await;
     match context.ready().await {
         Ok(()) => "ok".into_response(),
         Err(reason) => {

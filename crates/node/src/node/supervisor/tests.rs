@@ -127,6 +127,20 @@ async fn request_join(running: &TestSupervisor, request: &JoinRequest) -> (u16, 
 }
 
 #[tokio::test]
+async fn readiness_fails_only_if_an_election_has_no_result() {
+    let running = running().await;
+    let set_leader = |leader| running.server.status.send_modify(|status| status.leader = leader);
+    set_leader(None);
+    let (answer, ()) = tokio::join!(running.get("/readyz", None), async {
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        set_leader(Some(1));
+    });
+    assert_eq!(answer.status, 200);
+    set_leader(None);
+    assert_eq!(running.get("/readyz", None).await.status, 503);
+}
+
+#[tokio::test]
 async fn only_public_paths_allow_anonymous_access() {
     let running = running().await;
     let ca = running.get("/cacerts", None).await;
