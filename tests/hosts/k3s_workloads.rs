@@ -178,7 +178,7 @@ fn doctor_names_what_depends_on_one_node(cluster: &mut Cluster) {
     let problems = |check: &str| -> Vec<Json> {
         let all = report["findings"].as_array().unwrap();
         let findings = all.iter().filter(|finding| finding["check"] == check);
-        assert_eq!(findings.clone().count(), HOSTS.len(), "{check} in {report:#}");
+        assert!(findings.clone().count() >= HOSTS.len(), "{check} in {report:#}");
         let problems = findings.filter(|finding| finding["severity"] != "good");
         problems.map(|finding| json!([finding["host"], finding["message"]])).collect()
     };

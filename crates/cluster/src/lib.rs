@@ -12,6 +12,7 @@ mod compat;
 pub mod decisions;
 pub mod drill;
 pub mod fence;
+pub mod health;
 pub mod k3s;
 pub mod layout;
 pub mod members;

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 
 use crate::client::{FAILOVER_TIME, POLL_INTERVAL, retry};
 use crate::objects::Node;
-use crate::{Client, maintenance, manifests, node_metadata, pod_probe};
+use crate::{Client, health, maintenance, manifests, node_metadata, pod_probe};
 
 /// Answers a query.
 pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiError> {
@@ -31,6 +31,13 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
         ApiQuery::ManifestSet(set) => ApiAnswer::Manifests(manifests::plan(client, &set).await?),
         ApiQuery::NodesReady(names) => {
             return Ok(ReadResult::Ready(check_ready(client, &names).await));
+        }
+        ApiQuery::NodeHealth => ApiAnswer::Health(health::read_nodes(client).await?.into()),
+        ApiQuery::ClusterHealth => {
+            ApiAnswer::Health(Box::pin(health::read_all(client)).await?.into())
+        }
+        ApiQuery::HealthProbes(probes) => {
+            ApiAnswer::HealthProbes(health::run_probes(client, probes).await)
         }
         ApiQuery::SandboxFailures => {
             return Ok(ReadResult::Names(pod_probe::sandbox_failures(client).await));

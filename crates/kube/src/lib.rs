@@ -9,6 +9,7 @@
 mod client;
 pub mod credentials;
 pub mod discovery;
+mod health;
 mod instructions;
 mod local;
 mod maintenance;

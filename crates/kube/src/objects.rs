@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_cluster::health::NodeState;
 use serde::Deserialize;
 
 /// The labels or annotations of an object.
@@ -98,6 +99,14 @@ pub struct NodeSpec {
 pub struct NodeStatus {
     conditions: Vec<Condition>,
     addresses: Vec<NodeAddress>,
+    #[serde(rename = "nodeInfo")]
+    node_info: NodeInfo,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct NodeInfo {
+    kubelet_version: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -118,6 +127,22 @@ impl Node {
         }
     }
 
+    /// Summarizes the node's health.
+    pub(crate) fn state(&self) -> NodeState {
+        let adverse = ["DiskPressure", "MemoryPressure", "PIDPressure", "NetworkUnavailable"];
+        let holds = |kind: &&str| {
+            condition(&self.status.conditions, kind).is_some_and(|it| it.status == "True")
+        };
+        let mut state = NodeState::default();
+        state.name.clone_from(&self.metadata.name);
+        state.problem = self.problem().map(str::to_owned);
+        state.version.clone_from(&self.status.node_info.kubelet_version);
+        state.is_cordoned = self.spec.unschedulable;
+        state.pressures = adverse.into_iter().filter(holds).map(str::to_owned).collect();
+        self.internal_ip().unwrap_or_default().clone_into(&mut state.address);
+        state
+    }
+
     /// Returns the node's first internal address.
     pub fn internal_ip(&self) -> Option<&str> {
         let internal = self.status.addresses.iter().find(|address| address.kind == "InternalIP");
@@ -130,16 +155,54 @@ impl Node {
 pub(crate) struct PodSpec {
     pub(crate) node_name: String,
     pub(crate) restart_policy: String,
+    pub(crate) host_network: bool,
+    pub(crate) runtime_class_name: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PodStatus {
+    pub(crate) phase: String,
+    #[serde(rename = "podIP")]
+    pub(crate) pod_ip: String,
+    conditions: Vec<Condition>,
+    init_container_statuses: Vec<ContainerStatus>,
+    container_statuses: Vec<ContainerStatus>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ContainerStatus {
+    pub(crate) state: ContainerState,
+    pub(crate) last_state: ContainerState,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct PodStatus {
-    pub(crate) phase: String,
-    conditions: Vec<Condition>,
+pub(crate) struct ContainerState {
+    waiting: Option<StateReason>,
+    terminated: Option<StateReason>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct StateReason {
+    pub(crate) reason: String,
+    pub(crate) message: String,
+}
+
+impl ContainerState {
+    /// Returns the reason that the container is not running.
+    pub(crate) fn stopped(&self) -> Option<&StateReason> {
+        self.waiting.as_ref().or(self.terminated.as_ref())
+    }
 }
 
 impl Pod {
+    pub(crate) fn containers(&self) -> impl Iterator<Item = &ContainerStatus> {
+        self.status.init_container_statuses.iter().chain(&self.status.container_statuses)
+    }
+
     /// Returns whether Services send traffic to the pod.
     pub(crate) fn is_ready(&self) -> bool {
         let ready = condition(&self.status.conditions, "Ready");

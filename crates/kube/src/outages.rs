@@ -9,7 +9,7 @@ use crate::Client;
 use crate::objects::{Node, PersistentVolume, Pod, Service, has_labels};
 
 /// The Service of the cluster's DNS, as K3s, kubeadm and the built-in node name it.
-const DNS_SERVICE: &str = "kube-system/kube-dns";
+pub(crate) const DNS_SERVICE: &str = "kube-system/kube-dns";
 
 /// Reads the cluster's workloads, and returns what depends on each node.
 pub async fn survey(client: &Client) -> Result<WorkloadFacts, ApiError> {

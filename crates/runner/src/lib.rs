@@ -27,6 +27,7 @@ mod fact_cache;
 mod fake;
 mod files;
 mod firewall_rules;
+pub mod health;
 pub mod history;
 mod hosts;
 mod inspect;

@@ -50,16 +50,21 @@ pub struct NetworkResult {
 
 /// Returns the findings about the workloads. A finding's host is the name of a Kubernetes node.
 pub fn check(facts: &WorkloadFacts) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for node in &facts.nodes {
-        let mut found = Vec::from_iter(check_scheduling(node));
-        // That everything depends on the only node is no news.
-        if facts.nodes.len() > 1 {
-            found.extend([check_services(node), check_volumes(node)]);
-        }
-        findings.extend(found.into_iter().map(|finding| finding.for_host(&node.node)));
-    }
+    let scheduling = |node: &NodeLoss| Some(check_scheduling(node)?.for_host(&node.node));
+    let mut findings: Vec<Finding> = facts.nodes.iter().filter_map(scheduling).collect();
+    findings.extend(check_applications(facts));
     findings.extend(facts.dns_nodes.as_deref().map(|nodes| check_dns(nodes, facts.nodes.len())));
+    findings
+}
+
+/// Like [`check`], but leaves the Nodes and the cluster's DNS to [`crate::health`].
+pub fn check_applications(facts: &WorkloadFacts) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    // That everything depends on the only node is no news.
+    for node in facts.nodes.iter().filter(|_| facts.nodes.len() > 1) {
+        let found = [check_services(node), check_volumes(node)];
+        findings.extend(found.map(|finding| finding.for_host(&node.node)));
+    }
     let has_dns = facts.dns_nodes.is_some();
     findings.extend(
         facts.network.iter().map(|result| check_network(result, has_dns).for_host(&result.node)),
@@ -142,7 +147,7 @@ fn check_dns(dns_nodes: &[String], node_count: usize) -> Finding {
                 "CoreDNS runs only on {only}; if that node dies, no pod resolves names until it is rescheduled"
             );
             Finding::warning(Check::Dns, "1 node", message)
-                .with_action("to fix: kubectl -n kube-system scale deployment coredns --replicas=2")
+                .with_action("run a ready replica on a second node")
         }
         nodes => Finding::passed(Check::Dns, format!("{} nodes", nodes.len())),
     }
@@ -182,7 +187,8 @@ fn check_network(result: &NetworkResult, has_dns: bool) -> Finding {
     Finding::passed(Check::PodNetwork, "connected")
 }
 
-fn names(all: &[String]) -> String {
+/// Lists the first few of `all`.
+pub(crate) fn names(all: &[String]) -> String {
     match all.split_at_checked(NAMES_MAX) {
         Some((shown, rest)) if !rest.is_empty() => {
             format!("{} and {} more", shown.join(", "), rest.len())

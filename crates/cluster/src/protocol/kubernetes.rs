@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{HostAction, HostAnswer, HostQuery, PodProbe};
+use crate::health::{ClusterObjects, HealthProbe, HealthProbeResult};
 
 /// The means by which the executor on a server reaches the Kubernetes API.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -107,6 +108,12 @@ pub enum ApiQuery {
     ManifestSet(ManifestSet),
     /// Carries a query that does not use the API.
     Host(HostQuery),
+    /// The state of the Nodes and the controllers: [`ApiAnswer::Health`].
+    NodeHealth,
+    /// The state of all objects that show the cluster's health: [`ApiAnswer::Health`].
+    ClusterHealth,
+    /// The results of probes from this host: [`ApiAnswer::HealthProbes`].
+    HealthProbes(Vec<HealthProbe>),
 }
 
 /// A change to the cluster's objects.
@@ -211,6 +218,10 @@ pub enum ApiAnswer {
     Manifests(ManifestReport),
     /// Carries the result of an instruction that does not use the API.
     Host(HostAnswer),
+    /// A summary of the cluster's objects.
+    Health(Box<ClusterObjects>),
+    /// The result of each probe.
+    HealthProbes(Vec<HealthProbeResult>),
 }
 
 /// A disruption of one node.

@@ -37,7 +37,7 @@ pub(crate) async fn examine(inventory: &Inventory, connector: &InventoryConnecto
             }
         }
     }
-    findings.extend(workloads::check(&facts));
+    findings.extend(workloads::check_applications(&facts));
     findings
 }
 

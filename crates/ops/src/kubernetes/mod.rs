@@ -3,9 +3,11 @@
 //! This needs only the SSH connection, and works even if the control node cannot reach the API.
 
 pub(crate) mod doctor;
+pub(crate) mod health;
 pub(crate) mod removed_apis;
 
 use futures::future::BoxFuture;
+pub use health::health;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::protocol::{ApiBody, ApiError, ApiRequest, KubernetesApi};

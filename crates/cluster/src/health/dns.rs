@@ -1,0 +1,183 @@
+//! Judges the cluster's DNS: its objects, each of its pods, and its Service from each node.
+
+use std::collections::BTreeSet;
+
+use super::{
+    Aspect, Assessment, ClusterHealth, ClusterObjects, DnsPod, DnsState, HealthFacts, HealthProbe,
+    HealthProbeResult, HostHealthFacts,
+};
+
+const KUBECTL: &str = "kubectl -n kube-system";
+
+/// `lower` has the assessments of everything that DNS depends on.
+pub(super) fn assess(
+    facts: &HealthFacts,
+    objects: &ClusterObjects,
+    lower: &ClusterHealth,
+) -> Vec<Assessment> {
+    let is_wanted =
+        |dns: &&DnsState| facts.settings.applies_dns || dns.is_addon || dns.service.is_some();
+    let Some(dns) = objects.dns.as_ref().filter(is_wanted).filter(|_| !objects.nodes.is_empty())
+    else {
+        return Vec::new();
+    };
+    if let Some(fault) = missing_objects(facts, dns).or_else(|| no_ready_pod(facts, dns, lower)) {
+        return vec![fault];
+    }
+    let mut all: Vec<Assessment> = facts
+        .dns_pods()
+        .filter(|(_, host)| !has_network_fault(lower, host))
+        .filter_map(|(pod, host)| Some(broken_pod(facts, dns, pod, host)?.on(&host.name)))
+        .collect();
+    if all.is_empty() {
+        for host in facts.working_hosts() {
+            all.extend(service(facts, objects, host, lower).map(|it| it.on(&host.name)));
+        }
+        all.push(redundancy(dns, objects.nodes.len()));
+    }
+    all
+}
+
+fn has_network_fault(lower: &ClusterHealth, host: &HostHealthFacts) -> bool {
+    let mut faults = lower.faults_on(&host.name);
+    faults.any(|it| matches!(it.aspect, Aspect::ServiceRules | Aspect::PodNetwork))
+}
+
+/// Adds the command that applies the manifests again. K3s does that when a server starts.
+fn then_reapply(fault: Assessment, facts: &HealthFacts, dns: &DnsState) -> Assessment {
+    match facts.hosts.iter().find(|host| dns.is_addon && host.serves_api()) {
+        Some(server) => fault.then_restart(&server.name),
+        None => fault.then_run("up"),
+    }
+}
+
+fn missing_objects(facts: &HealthFacts, dns: &DnsState) -> Option<Assessment> {
+    let down =
+        |reason: &str| Assessment::bad(Aspect::Dns, format!("the cluster's DNS is down: {reason}"));
+    let fault = match dns.replicas {
+        _ if dns.service.is_none() => down("the Service kube-system/kube-dns does not exist"),
+        _ if !dns.pods.is_empty() => return None,
+        Some(0) if facts.settings.applies_dns => down("CoreDNS is scaled to 0"),
+        // K3s's manifest leaves the number of replicas to the user.
+        Some(0) => {
+            let step = format!("run `{KUBECTL} scale deployment coredns --replicas=2`");
+            return Some(down("CoreDNS is scaled to 0").advise(step));
+        }
+        Some(_) => down("its Service selects no pod of CoreDNS")
+            .advise(format!("correct any failure to create pods in `{KUBECTL} get events`")),
+        None => down("the Deployment kube-system/coredns does not exist"),
+    };
+    Some(then_reapply(fault, facts, dns))
+}
+
+fn no_ready_pod(facts: &HealthFacts, dns: &DnsState, lower: &ClusterHealth) -> Option<Assessment> {
+    let pod = dns.pods.first().filter(|_| dns.pods.iter().all(|pod| pod.problem.is_some()))?;
+    let message = format!("the cluster's DNS has no ready pod: {}", describe(pod)?);
+    let fault = Assessment::bad(Aspect::Dns, message);
+    let Some(host) = facts.host_of(&pod.node) else {
+        return Some(fault.advise("give CoreDNS a node that is Ready, uncordoned and has room"));
+    };
+    let fault = fault.on(&host.name);
+    if lower.faults_on(&host.name).any(|it| it.aspect != Aspect::Kubelet) {
+        return Some(fault.advise(format!("repair the other faults of {}", host.name)));
+    }
+    let step = format!(
+        "unless it is still starting, correct its image or the error in `{KUBECTL} logs {}`",
+        pod.name
+    );
+    Some(then_reapply(fault.advise(step), facts, dns))
+}
+
+fn describe(pod: &DnsPod) -> Option<String> {
+    Some(format!("the CoreDNS pod {} is not ready ({})", pod.name, pod.problem.as_ref()?))
+}
+
+/// Checks a pod that Kubernetes reports as ready.
+fn broken_pod(
+    facts: &HealthFacts,
+    dns: &DnsState,
+    pod: &DnsPod,
+    host: &HostHealthFacts,
+) -> Option<Assessment> {
+    let passes = |probe: &HealthProbe| facts.has_result(probe, &HealthProbeResult::Passed);
+    let is_wrong = |probe: &HealthProbe| {
+        facts.has_result(probe, &HealthProbeResult::WrongAnswer) && !passes(probe)
+    };
+    let fault = |problem: &str| {
+        Assessment::bad(Aspect::Dns, format!("the CoreDNS pod {} {problem}", pod.name))
+    };
+    let replace = format!("run `{KUBECTL} delete pod {}`", pod.name);
+    let probe = facts.api_name_probe(pod.address?)?;
+    if is_wrong(&probe) {
+        let problem = format!(
+            "does not resolve kubernetes.default.svc.{}; its Corefile may have been changed",
+            facts.settings.domain
+        );
+        return Some(then_reapply(fault(&problem), facts, dns));
+    }
+    // Network policies never apply to traffic from a pod's own node.
+    if let Some(reason) = host.failure(&probe).filter(|_| !passes(&probe)) {
+        let fault = fault(&format!("does not answer DNS queries: {reason}"));
+        let step = format!("allow UDP port 53 in any firewall on {}; then {replace}", host.name);
+        return Some(fault.advise(step));
+    }
+    let (service, _) = dns.newest_service.as_ref()?;
+    is_wrong(&facts.newest_name_probe(pod.address?)?).then(|| {
+        fault(&format!("serves stale DNS data: it does not know the Service {service}"))
+            .advise(replace)
+    })
+}
+
+/// Checks that queries from `host` reach the pods through their Service.
+fn service(
+    facts: &HealthFacts,
+    objects: &ClusterObjects,
+    host: &HostHealthFacts,
+    lower: &ClusterHealth,
+) -> Option<Assessment> {
+    let probe = facts.dns_service_probe()?;
+    let Some(reason) = host.failure(&probe) else {
+        return host.has_passed(&probe).then(|| Assessment::good(Aspect::Dns));
+    };
+    let mut involved = facts.dns_pods().map(|(_, host)| host).chain([host]);
+    if involved.any(|host| has_network_fault(lower, host)) {
+        return None;
+    }
+    let message = format!("the cluster's DNS does not answer this node: {reason}");
+    let has_policy = objects.network_policies.iter().any(|it| it.starts_with("kube-system/"));
+    if host.lacks_kube_proxy
+        || objects.has_policy_controller
+        || (has_policy && facts.enforces_policies())
+    {
+        let message = format!("{message}; it may be open to pods only, which `doctor_image` tests");
+        return Some(Assessment::unknown(Aspect::Dns, message));
+    }
+    let step = format!("allow UDP port 53 from {} to the pod network in any firewall", host.name);
+    let mut fault = Assessment::bad(Aspect::Dns, message).advise(step);
+    if !facts.has_result(&probe, &HealthProbeResult::Passed) {
+        fault = then_reapply(fault, facts, objects.dns.as_ref()?);
+    }
+    Some(fault.then_restart(&host.name))
+}
+
+fn redundancy(dns: &DnsState, node_count: usize) -> Assessment {
+    let ready = || dns.pods.iter().filter(|pod| pod.problem.is_none());
+    let nodes: BTreeSet<&str> = ready().map(|pod| pod.node.as_str()).collect();
+    let Some(only) = ready().next().filter(|_| nodes.len() == 1 && node_count > 1) else {
+        return Assessment::good(Aspect::Dns);
+    };
+    let step = if let Some(problem) = dns.pods.iter().find_map(describe) {
+        format!("get its other replica running: {problem}")
+    } else if ready().count() > 1 {
+        format!("to schedule a replica again, run `{KUBECTL} delete pod {}`", only.name)
+    } else if dns.replicas == Some(1) {
+        format!("run `{KUBECTL} scale deployment coredns --replicas=2`")
+    } else {
+        format!("see why it has no second pod in `{KUBECTL} get events`")
+    };
+    let message = format!(
+        "CoreDNS runs only on {}; if that node dies, no pod resolves names until it is rescheduled",
+        only.node
+    );
+    Assessment::warning(Aspect::Dns, message).advise(step)
+}

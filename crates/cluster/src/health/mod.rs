@@ -1,0 +1,214 @@
+//! The health of a cluster of either distribution, from the store up to the pods.
+//!
+//! The runner collects [`HealthFacts`], and [`assess`] judges them. A fault is reported where its
+//! cause is: what merely follows from another fault is left out.
+
+mod advice;
+mod control_plane;
+mod dns;
+mod facts;
+mod network;
+mod nodes;
+mod objects;
+mod probes;
+#[cfg(test)]
+mod tests;
+
+use advice::Remedy;
+pub use facts::{
+    ClusterObjects, DnsPod, DnsState, HealthFacts, HealthSettings, HostHealthFacts, NodeState,
+    ObjectFault, StartFailureCause,
+};
+pub use probes::{HealthProbe, HealthProbeResult};
+use serde::{Deserialize, Serialize};
+
+use crate::checks::Severity;
+use crate::view::ClusterView;
+
+/// The extent of an observation. Each includes those before it, and takes one more round trip.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum HealthScope {
+    /// The store, and each server's own API server. Only servers are contacted.
+    ControlPlane,
+    /// The Node objects and the controllers. Only servers are contacted.
+    Nodes,
+    /// Kubelets, pods, Services and DNS, from every node.
+    #[default]
+    Full,
+}
+
+/// A part of a cluster's health. Each depends on those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Aspect {
+    /// The control node reaches the host.
+    Reach,
+    /// The store accepts writes.
+    Store,
+    /// The node's service responds and is ready.
+    Service,
+    /// The programs that a built-in node supervises are healthy.
+    Components,
+    /// The server's own API server is ready.
+    ApiServer,
+    /// A controller manager and a scheduler are active.
+    Controllers,
+    /// The Node exists, is Ready and accepts pods.
+    Node,
+    /// The API servers reach the kubelet.
+    Kubelet,
+    /// Nothing on the node keeps pods from starting.
+    Pods,
+    /// The node reaches the address of a Service.
+    ServiceRules,
+    /// Traffic passes between the node's pods and other nodes.
+    PodNetwork,
+    /// The cluster's DNS resolves Services.
+    Dns,
+    /// Admission webhooks and aggregated APIs respond.
+    Extensions,
+    /// Something provides volumes for the claims.
+    Claims,
+    /// Something provides addresses for `LoadBalancer` Services.
+    LoadBalancers,
+    /// Something enforces network policies.
+    NetworkPolicies,
+}
+
+impl Aspect {
+    /// Returns the name, as printed.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Reach => "reach",
+            Self::Store => "store",
+            Self::Service => "service",
+            Self::Components => "components",
+            Self::ApiServer => "api-server",
+            Self::Controllers => "controllers",
+            Self::Node => "node",
+            Self::Kubelet => "kubelet",
+            Self::Pods => "pods",
+            Self::ServiceRules => "service-rules",
+            Self::PodNetwork => "pod-network",
+            Self::Dns => "dns",
+            Self::Extensions => "extensions",
+            Self::Claims => "claims",
+            Self::LoadBalancers => "load-balancers",
+            Self::NetworkPolicies => "network-policies",
+        }
+    }
+}
+
+/// The state of one aspect, on one host or in the whole cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Assessment {
+    /// The host's name in the inventory; `None` for the whole cluster.
+    pub host: Option<String>,
+    /// The aspect.
+    pub aspect: Aspect,
+    /// The severity.
+    pub severity: Severity,
+    /// The problem, or the reason that the aspect was not checked; empty if it is healthy.
+    pub message: String,
+    #[serde(skip)]
+    remedy: Remedy,
+}
+
+impl Assessment {
+    /// Creates an assessment of the whole cluster.
+    pub fn new(aspect: Aspect, severity: Severity, message: impl Into<String>) -> Self {
+        Self { host: None, aspect, severity, message: message.into(), remedy: Remedy::default() }
+    }
+
+    fn good(aspect: Aspect) -> Self {
+        Self::new(aspect, Severity::Good, "")
+    }
+
+    fn unknown(aspect: Aspect, reason: impl Into<String>) -> Self {
+        Self::new(aspect, Severity::Unknown, reason)
+    }
+
+    fn warning(aspect: Aspect, message: impl Into<String>) -> Self {
+        Self::new(aspect, Severity::Warning, message)
+    }
+
+    fn bad(aspect: Aspect, message: impl Into<String>) -> Self {
+        Self::new(aspect, Severity::Bad, message)
+    }
+
+    /// Sets the host.
+    pub fn on(self, host: &str) -> Self {
+        Self { host: Some(host.to_owned()), ..self }
+    }
+
+    /// Formats the message as one line, prefixed with its host.
+    pub fn line(&self) -> String {
+        match &self.host {
+            Some(host) => format!("{host}: {}", self.message),
+            None => self.message.clone(),
+        }
+    }
+}
+
+/// The health of a cluster.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct ClusterHealth {
+    /// The cluster as the best informed server sees it.
+    pub store: Option<ClusterView>,
+    /// The Node objects, if they were read.
+    pub nodes: Option<Vec<NodeState>>,
+    /// The assessments, causes first. An aspect that does not apply has none.
+    pub assessments: Vec<Assessment>,
+}
+
+impl ClusterHealth {
+    /// Returns what is broken, causes first.
+    pub fn faults(&self) -> impl Iterator<Item = &Assessment> {
+        self.assessments.iter().filter(|it| it.severity == Severity::Bad)
+    }
+
+    /// Returns what is broken on `host`, causes first.
+    pub fn faults_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a Assessment> {
+        self.faults().filter(move |it| it.host.as_deref() == Some(host))
+    }
+
+    /// Returns the most severe assessment of `aspect` on `host`.
+    pub fn get(&self, host: &str, aspect: Aspect) -> Option<&Assessment> {
+        let on_host = self.assessments.iter().filter(|it| it.host.as_deref() == Some(host));
+        on_host.filter(|it| it.aspect == aspect).max_by_key(|it| it.severity)
+    }
+
+    /// Returns the Node called `name`.
+    pub fn node(&self, name: &str) -> Option<&NodeState> {
+        self.nodes.iter().flatten().find(|node| node.name == name)
+    }
+
+    /// Returns the hosts whose own API server is ready.
+    pub fn ready_api_servers(&self) -> Vec<&str> {
+        let is_ready =
+            |it: &&Assessment| it.aspect == Aspect::ApiServer && it.severity == Severity::Good;
+        self.assessments.iter().filter(is_ready).filter_map(|it| it.host.as_deref()).collect()
+    }
+}
+
+/// Judges the observations of a cluster.
+pub fn assess(facts: &HealthFacts) -> ClusterHealth {
+    let mut health = ClusterHealth {
+        store: facts.store().cloned(),
+        nodes: facts.objects.as_ref().map(|objects| objects.nodes.clone()),
+        assessments: control_plane::assess(facts),
+    };
+    if let Some(objects) = &facts.objects {
+        health.assessments.extend(nodes::assess(facts, objects));
+        health.assessments.extend(network::assess(facts, objects));
+        let dns = dns::assess(facts, objects, &health);
+        health.assessments.extend(dns);
+        health.assessments.extend(objects::assess(facts, objects));
+    }
+    health.assessments.sort_by_key(|it| it.aspect);
+    health
+}

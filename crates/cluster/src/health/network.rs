@@ -1,0 +1,144 @@
+//! Judges each node's Service rules, and the traffic to its pods.
+
+use super::probes::{BRIDGE_FILTER, IP_FORWARD};
+use super::{
+    Aspect, Assessment, ClusterObjects, HealthFacts, HealthProbe, HealthProbeResult,
+    HostHealthFacts,
+};
+use crate::checks::workloads::names;
+
+/// The outcome of one host's probes of the pods on another, or on itself.
+struct PodPath<'a> {
+    from: &'a HostHealthFacts,
+    to: &'a HostHealthFacts,
+    works: bool,
+    has_route: bool,
+}
+
+pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Assessment> {
+    let hosts: Vec<&HostHealthFacts> = facts.working_hosts().collect();
+    let pairs = hosts.iter().flat_map(|from| hosts.iter().map(move |to| (*from, *to)));
+    let paths: Vec<PodPath<'_>> = pairs.filter_map(|(from, to)| path(objects, from, to)).collect();
+    let mut all = Vec::new();
+    for host in hosts {
+        let network = kernel_settings(host).or_else(|| pod_network(facts, objects, host, &paths));
+        let found = service_rules(facts, objects, host).into_iter().chain(network);
+        all.extend(found.map(|it| it.on(&host.name)));
+    }
+    all
+}
+
+fn service_rules(
+    facts: &HealthFacts,
+    objects: &ClusterObjects,
+    host: &HostHealthFacts,
+) -> Option<Assessment> {
+    let (address, name) = (objects.api_service?, &host.name);
+    let probe = HealthProbe::Connect(address);
+    if let HealthProbeResult::Inconclusive(reason) = host.probes.get(&probe)? {
+        let message = format!("its Services and DNS were not checked: {reason}");
+        return Some(Assessment::unknown(Aspect::ServiceRules, message));
+    }
+    // An endpoint that no host reaches belongs to a server that is down.
+    let blocked = objects.api_endpoints.iter().find(|endpoint| {
+        let probe = HealthProbe::Connect(**endpoint);
+        host.failure(&probe).is_some() && facts.has_result(&probe, &HealthProbeResult::Passed)
+    });
+    if let Some(endpoint) = blocked {
+        let (ip, port) = (endpoint.ip().to_string(), endpoint.port());
+        let server = objects.nodes.iter().find(|it| it.address == ip).map_or(&ip, |it| &it.name);
+        let message = format!("its pods cannot reach the API server on {server}, port {port}");
+        let step = format!("in any firewall, open TCP port {port} from {name} to {server}");
+        return Some(Assessment::bad(Aspect::ServiceRules, message).advise(step));
+    }
+    let Some(reason) = host.failure(&probe) else {
+        return Some(Assessment::good(Aspect::ServiceRules));
+    };
+    let problem =
+        format!("it cannot connect to the Service default/kubernetes ({address}: {reason})");
+    if host.lacks_kube_proxy {
+        let message = format!("kube-proxy is disabled, so Services were not checked: {problem}");
+        return Some(Assessment::unknown(Aspect::ServiceRules, message));
+    }
+    let message = format!("kube-proxy's Service rules are missing or blocked: {problem}");
+    let step = format!("allow the Service network in any firewall on {name}");
+    Some(Assessment::bad(Aspect::ServiceRules, message).advise(step).then_restart(name))
+}
+
+fn kernel_settings(host: &HostHealthFacts) -> Option<Assessment> {
+    let effects = [
+        (IP_FORWARD, "it does not forward the traffic of its pods"),
+        (BRIDGE_FILTER, "its pods cannot use Services whose pods are on the same node"),
+    ];
+    let is_off = |setting: &str| host.failure(&HealthProbe::Sysctl(setting.to_owned())).is_some();
+    let (setting, effect) = effects.into_iter().find(|(setting, _)| is_off(setting))?;
+    let fault = Assessment::bad(Aspect::PodNetwork, format!("{setting} is 0, so {effect}"));
+    let step = format!("remove any {setting}=0 from the sysctl files of {}", host.name);
+    Some(fault.advise(step).then_restart(&host.name))
+}
+
+/// A path works if any pod responds, because a single pod may filter its own traffic.
+fn path<'a>(
+    objects: &ClusterObjects,
+    from: &'a HostHealthFacts,
+    to: &'a HostHealthFacts,
+) -> Option<PodPath<'a>> {
+    let addresses = objects.pod_addresses.get(&to.node_name)?.iter();
+    let results: Vec<&HealthProbeResult> = addresses
+        .filter_map(|address| from.probes.get(&HealthProbe::Pod(*address)))
+        .filter(|result| !matches!(result, HealthProbeResult::Inconclusive(_)))
+        .collect();
+    let works = results.contains(&&HealthProbeResult::Passed);
+    let has_route = !results.contains(&&HealthProbeResult::NoRoute);
+    (!results.is_empty()).then_some(PodPath { from, to, works, has_route })
+}
+
+fn pod_network(
+    facts: &HealthFacts,
+    objects: &ClusterObjects,
+    host: &HostHealthFacts,
+    paths: &[PodPath<'_>],
+) -> Option<Assessment> {
+    let name = &host.name;
+    // A broken path is its target's fault if no other node reaches that either.
+    let is_target_at_fault = |path: &PodPath<'_>| {
+        let mut inbound = paths.iter().filter(|it| it.to.name == path.to.name);
+        path.has_route && !inbound.any(|it| it.works && it.from.name != it.to.name)
+    };
+    let broken = || paths.iter().filter(|path| !path.works);
+    let sources = broken().filter(|path| path.to.name == *name && is_target_at_fault(path));
+    let sources: Vec<String> = sources.map(|path| path.from.name.clone()).collect();
+    let outbound = || broken().filter(|path| path.from.name == *name && !is_target_at_fault(path));
+    let targets: Vec<String> = outbound().map(|path| path.to.name.clone()).collect();
+    let (message, peers) = if outbound().any(|path| !path.has_route) {
+        (format!("it has no route to the pods on {}", names(&targets)), Vec::new())
+    } else if !sources.is_empty() {
+        (format!("its pods cannot be reached from {}", names(&sources)), sources)
+    } else if !targets.is_empty() {
+        (format!("it cannot reach the pods on {}", names(&targets)), targets)
+    } else {
+        let is_tested = paths.iter().any(|path| path.works && path.from.name == *name);
+        return is_tested.then(|| Assessment::good(Aspect::PodNetwork));
+    };
+    if objects.has_policy_controller {
+        let message = format!("{message}, which a policy of the CNI plugin may intend");
+        let step = "to test from inside pods, set `doctor_image`";
+        return Some(Assessment::warning(Aspect::PodNetwork, message).advise(step));
+    }
+    let fault = Assessment::bad(Aspect::PodNetwork, message);
+    if facts.settings.has_custom_network {
+        return Some(fault.advise(format!(
+            "allow the CNI plugin's traffic in any firewall, and restart the plugin's pod on {name}"
+        )));
+    }
+    if peers.is_empty() {
+        return Some(fault.then_restart(name));
+    }
+    let overlay = facts.settings.distribution.profile().overlay_port;
+    let overlay = overlay.map(|port| format!(" and UDP port {port}")).unwrap_or_default();
+    let step = format!(
+        "in the firewalls of {name} and {}, allow the pod network's traffic (FORWARD){overlay}",
+        names(&peers)
+    );
+    Some(fault.advise(step).then_restart(name))
+}

@@ -1,0 +1,173 @@
+//! Judges each Node, its kubelet, and whether it can start pods.
+
+use std::collections::BTreeMap;
+
+use k3sup_rs_core::limits::KUBELET_PORT;
+
+use super::{
+    Aspect, Assessment, ClusterObjects, HealthFacts, HealthProbe, HealthProbeResult, HealthScope,
+    HostHealthFacts, NodeState, ObjectFault, StartFailureCause,
+};
+use crate::checks::workloads::names;
+use crate::layout::Distribution;
+
+pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Assessment> {
+    let mut all = Vec::from_iter(versions(objects));
+    for host in &facts.hosts {
+        let mut found = match objects.node(&host.node_name) {
+            Some(node) => conditions(facts, host, node),
+            None => Vec::from_iter(missing_node(host)),
+        };
+        if facts.scope == HealthScope::Full && facts.is_working(host) {
+            found.extend(kubelet(facts, host));
+            found.extend(pods(objects, host));
+        } else if facts.scope == HealthScope::Full && objects.node(&host.node_name).is_some() {
+            let reason = "its kubelet, pods, Services and DNS are checked once its node works";
+            found.push(Assessment::unknown(Aspect::Kubelet, reason));
+        }
+        all.extend(found.into_iter().map(|it| it.on(&host.name)));
+    }
+    let unlisted = objects.nodes.iter().filter(|node| facts.host_of(&node.name).is_none());
+    all.extend(unlisted.filter_map(|node| unlisted_node(facts, node)));
+    all
+}
+
+fn missing_node(host: &HostHealthFacts) -> Option<Assessment> {
+    let fault = Assessment::bad(Aspect::Node, format!("Kubernetes has no Node {}", host.node_name));
+    // A kubelet registers only when it starts.
+    let fault = if host.is_down() { fault.then_run("up") } else { fault.then_restart(&host.name) };
+    host.has_kubelet.then_some(fault)
+}
+
+fn unlisted_node(facts: &HealthFacts, node: &NodeState) -> Option<Assessment> {
+    let (name, problem) = (&node.name, node.problem.as_ref()?);
+    let message = format!("Kubernetes reports the node {name} as not Ready: {problem}");
+    // An adopted Node may have another name than its host, which only the host can tell.
+    if facts.hosts.iter().any(|host| host.contact != Some(Ok(()))) {
+        return Some(Assessment::warning(Aspect::Node, message));
+    }
+    Some(Assessment::bad(Aspect::Node, message).advise(format!(
+        "start that machine, which is not in the inventory, or run `kubectl delete node {name}`"
+    )))
+}
+
+fn conditions(facts: &HealthFacts, host: &HostHealthFacts, node: &NodeState) -> Vec<Assessment> {
+    let mut all = Vec::new();
+    match &node.problem {
+        _ if host.is_down() => {}
+        Some(problem) => {
+            let message = format!("Kubernetes reports the node as not Ready: {problem}");
+            let fault = Assessment::bad(Aspect::Node, message);
+            let lacks_plugin = problem.contains("NetworkPluginNotReady");
+            all.push(if lacks_plugin && facts.settings.has_custom_network {
+                fault.advise("add a CNI plugin to `manifests`, or repair its pod").then_run("up")
+            } else {
+                fault.then_restart(&host.name)
+            });
+        }
+        None if node.pressures.is_empty() => all.push(Assessment::good(Aspect::Node)),
+        None => all.extend(node.pressures.iter().map(|it| pressure(&host.name, it))),
+    }
+    if node.is_cordoned {
+        let message = "the node is cordoned, so it cannot take over the pods of another";
+        let step = format!("once its maintenance is over, run `kubectl uncordon {}`", node.name);
+        all.push(Assessment::warning(Aspect::Node, message).advise(step));
+    }
+    all
+}
+
+fn pressure(host: &str, condition: &str) -> Assessment {
+    let step = match condition {
+        "DiskPressure" => "free disk space",
+        "MemoryPressure" => "free memory",
+        "PIDPressure" => "end surplus processes",
+        _ => "repair the CNI plugin",
+    };
+    let message = format!("the node has the condition {condition}, so it turns pods away");
+    // Without a restart, a kubelet keeps the condition for five more minutes.
+    Assessment::bad(Aspect::Node, message).advise(format!("{step} on {host}")).then_restart(host)
+}
+
+fn versions(objects: &ClusterObjects) -> Option<Assessment> {
+    let mut nodes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for node in objects.nodes.iter().filter(|node| node.problem.is_none()) {
+        nodes.entry(&node.version).or_default().push(node.name.clone());
+    }
+    let groups: Vec<String> =
+        nodes.iter().map(|(version, nodes)| format!("{version} on {}", names(nodes))).collect();
+    let message = format!("the kubelets have different versions: {}", groups.join("; "));
+    let warning = Assessment::warning(Aspect::Node, message);
+    (groups.len() > 1).then(|| warning.advise("set the newest in the inventory").then_run("up"))
+}
+
+fn kubelet(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment> {
+    let probe = HealthProbe::Kubelet(host.node_name.clone());
+    let Some(reason) = facts.hosts.iter().find_map(|server| server.failure(&probe)) else {
+        return Some(match facts.hosts.iter().find_map(|server| server.probes.get(&probe))? {
+            HealthProbeResult::Inconclusive(reason) => Assessment::unknown(
+                Aspect::Kubelet,
+                format!("its kubelet was not checked: {reason}"),
+            ),
+            _ => Assessment::good(Aspect::Kubelet),
+        });
+    };
+    let servers = facts.hosts.iter().filter(|server| server.failure(&probe).is_some());
+    let servers = names(&servers.map(|server| server.name.clone()).collect::<Vec<_>>());
+    let name = &host.name;
+    let (tunnel, tunnel_port) = match facts.settings.distribution {
+        Distribution::K3s => {
+            (" through K3s's tunnel", ", and the API's port in the other direction")
+        }
+        Distribution::Embedded => ("", ""),
+    };
+    let message = format!(
+        "the API server on {servers} cannot reach its kubelet on port {KUBELET_PORT}{tunnel}: {reason}"
+    );
+    let step = format!(
+        "in any firewall, open TCP port {KUBELET_PORT} from {servers} to {name}{tunnel_port}"
+    );
+    Some(Assessment::bad(Aspect::Kubelet, message).advise(step).then_restart(name))
+}
+
+fn pods(objects: &ClusterObjects, host: &HostHealthFacts) -> Option<Assessment> {
+    let failures = objects.faults.iter().filter_map(|fault| match fault {
+        ObjectFault::PodStart { node, pod, cause, message } if *node == host.node_name => {
+            Some((pod.clone(), (*cause, message)))
+        }
+        _ => None,
+    });
+    let (pods, causes): (Vec<_>, Vec<_>) = failures.unzip();
+    let Some((cause, message)) = causes.first() else {
+        let is_read = !objects.unread.contains_key(&Aspect::Pods);
+        return is_read.then(|| Assessment::good(Aspect::Pods));
+    };
+    let name = &host.name;
+    let fault = |cause: &str| {
+        let pods = names(&pods);
+        Assessment::bad(Aspect::Pods, format!("{cause}, so it cannot start {pods}: {message}"))
+    };
+    Some(match cause {
+        StartFailureCause::MemoryCgroup => fault("its kernel has no memory cgroup")
+            .advise(format!(
+                "on the kernel command line of {name}, remove cgroup_disable=memory and add \
+                 cgroup_enable=memory"
+            ))
+            .then_run(&format!("reboot --all --limit {name}")),
+        StartFailureCause::DiskSpace => {
+            fault("its disk is full").advise(format!("free disk space on {name}"))
+        }
+        StartFailureCause::PauseImage => fault("it lacks the pause image")
+            .advise(format!(
+                "make sure that the image is in a registry that {name} reaches, or in the \
+                 inventory's image archives"
+            ))
+            .then_run("up")
+            .then_restart(name),
+        StartFailureCause::Network => fault("its CNI plugin fails")
+            .advise(format!("repair or reinstall the CNI plugins on {name}"))
+            .then_restart(name),
+        StartFailureCause::Runtime => fault("its container runtime fails")
+            .advise(format!("repair or reinstall the runtime (containerd and runc) on {name}"))
+            .then_restart(name),
+    })
+}

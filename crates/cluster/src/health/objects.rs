@@ -1,0 +1,67 @@
+//! Judges the API's extensions, and the objects that nothing implements.
+
+use super::{Aspect, Assessment, ClusterObjects, HealthFacts, ObjectFault};
+use crate::checks::Severity;
+use crate::checks::workloads::names;
+use crate::layout::Distribution;
+
+pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Assessment> {
+    let (mut all, mut claims, mut balancers) = (Vec::new(), Vec::new(), Vec::new());
+    for fault in &objects.faults {
+        match fault {
+            ObjectFault::Webhook { configuration, name, reason } => {
+                let message = format!(
+                    "the admission webhook {name} of {configuration} is down, so the requests that \
+                     it covers are rejected: {reason}"
+                );
+                all.push(extension(Severity::Bad, message, configuration));
+            }
+            ObjectFault::ApiService { name, reason, is_starting } => {
+                let message = format!(
+                    "the APIService {name} is unavailable, so namespaces cannot be deleted: {reason}"
+                );
+                let severity = if *is_starting { Severity::Warning } else { Severity::Bad };
+                all.push(extension(severity, message, &format!("apiservice/{name}")));
+            }
+            ObjectFault::Claim(name) => claims.push(name.clone()),
+            ObjectFault::LoadBalancer(name) => balancers.push(name.clone()),
+            ObjectFault::PodStart { .. } => {}
+        }
+    }
+    let mut warn = |aspect, problem: &str, objects: &[String], step: &str| {
+        if !objects.is_empty() {
+            let message = format!("{problem}: {}", names(objects));
+            all.push(Assessment::warning(aspect, message).advise(step));
+        }
+    };
+    warn(
+        Aspect::Claims,
+        "nothing provides volumes for these PersistentVolumeClaims",
+        &claims,
+        "install a storage provisioner with the claims' StorageClass, or create PersistentVolumes",
+    );
+    warn(
+        Aspect::LoadBalancers,
+        "nothing has given these LoadBalancer Services an address",
+        &balancers,
+        "install an implementation with free addresses, such as MetalLB, or use their node ports",
+    );
+    if !facts.enforces_policies() {
+        let step = match facts.settings.distribution {
+            Distribution::K3s => "remove `disable-network-policy` from the servers' settings",
+            Distribution::Embedded => "install a policy controller, such as kube-network-policies",
+        };
+        let problem = "nothing enforces a NetworkPolicy, so all traffic passes despite";
+        warn(Aspect::NetworkPolicies, problem, &objects.network_policies, step);
+    }
+    all.extend(objects.unread.iter().map(|(aspect, reason)| {
+        Assessment::unknown(*aspect, format!("the check `{}` did not run: {reason}", aspect.name()))
+    }));
+    all
+}
+
+fn extension(severity: Severity, message: String, object: &str) -> Assessment {
+    Assessment::new(Aspect::Extensions, severity, message).advise(format!(
+        "get its server running or, if that was uninstalled, run `kubectl delete {object}`"
+    ))
+}

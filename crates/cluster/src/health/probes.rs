@@ -1,0 +1,138 @@
+//! Decides which connections each host tries.
+
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+use super::{DnsPod, HealthFacts, HostHealthFacts};
+
+/// The number of nodes whose pods each node probes, which bounds the cost on a large cluster.
+const TARGETS_MAX: usize = 6;
+
+pub(super) const IP_FORWARD: &str = "net.ipv4.ip_forward";
+pub(super) const BRIDGE_FILTER: &str = "net.bridge.bridge-nf-call-iptables";
+
+/// A test that a host runs, and that changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum HealthProbe {
+    /// The host's API server reaches the kubelet of this Node.
+    Kubelet(String),
+    /// This kernel setting is on.
+    Sysctl(String),
+    /// This address accepts a TCP connection.
+    Connect(SocketAddr),
+    /// Packets reach the pod with this address, and return.
+    Pod(IpAddr),
+    /// A DNS server resolves a name.
+    Resolve {
+        /// The DNS server.
+        server: SocketAddr,
+        /// The name.
+        name: String,
+        /// The correct answer.
+        address: IpAddr,
+    },
+}
+
+/// The result of a [`HealthProbe`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum HealthProbeResult {
+    /// An attempt succeeded.
+    Passed,
+    /// All attempts failed, for this reason.
+    Failed(String),
+    /// The pod did not respond, and the host has only its default route to it.
+    NoRoute,
+    /// The DNS server responded, but not with the correct address.
+    WrongAnswer,
+    /// The probe says nothing about its target, for this reason.
+    Inconclusive(String),
+}
+
+impl HealthFacts {
+    /// Returns the probes for `host`, once the objects have been read. Nodes that are known to be
+    /// down are left out, so that no time is spent waiting for them.
+    pub fn probes(&self, host: &HostHealthFacts) -> Vec<HealthProbe> {
+        let mut probes = Vec::new();
+        let Some(objects) = self.objects.as_ref().filter(|_| !host.is_lab) else { return probes };
+        if host.serves_api() {
+            let nodes = self.working_hosts().map(|it| it.node_name.clone());
+            probes.extend(nodes.map(HealthProbe::Kubelet));
+        }
+        let Some(api_service) = objects.api_service.filter(|_| self.is_working(host)) else {
+            return probes;
+        };
+        probes.push(HealthProbe::Sysctl(IP_FORWARD.to_owned()));
+        if !self.settings.has_custom_network {
+            probes.push(HealthProbe::Sysctl(BRIDGE_FILTER.to_owned()));
+        }
+        probes.push(HealthProbe::Connect(api_service));
+        probes.extend(objects.api_endpoints.iter().copied().map(HealthProbe::Connect));
+        // Each host starts with itself, so that together they cover all nodes.
+        let is_other = |it: &&HostHealthFacts| it.name != host.name;
+        let following = self.hosts.iter().skip_while(is_other);
+        let targets = following.chain(self.hosts.iter().take_while(is_other));
+        let pods = targets
+            .filter(|it| self.is_working(it))
+            .filter_map(|it| objects.pod_addresses.get(&it.node_name));
+        probes.extend(pods.take(TARGETS_MAX).flatten().copied().map(HealthProbe::Pod));
+        for server in self.dns_pods().take(TARGETS_MAX).filter_map(|(pod, _)| pod.address) {
+            probes.extend(self.api_name_probe(server));
+            probes.extend(self.newest_name_probe(server));
+        }
+        probes.extend(self.dns_service_probe().filter(|_| self.dns_pods().next().is_some()));
+        probes
+    }
+
+    /// Returns the ready DNS pods on working hosts, with those hosts.
+    pub(super) fn dns_pods(&self) -> impl Iterator<Item = (&DnsPod, &HostHealthFacts)> {
+        let pods = self.objects.iter().flat_map(|it| &it.dns).flat_map(|dns| &dns.pods);
+        pods.filter(|pod| pod.problem.is_none())
+            .filter_map(|pod| Some((pod, self.host_of(&pod.node)?)))
+            .filter(|(_, host)| self.is_working(host))
+    }
+
+    pub(super) fn dns_service_probe(&self) -> Option<HealthProbe> {
+        self.api_name_probe(self.objects.as_ref()?.dns.as_ref()?.service?)
+    }
+
+    /// Asks for the Service that every cluster has from its start.
+    pub(super) fn api_name_probe(&self, server: SocketAddr) -> Option<HealthProbe> {
+        let address = self.objects.as_ref()?.api_service?.ip();
+        Some(self.name_probe(server, "kubernetes.default", address))
+    }
+
+    /// Asks for the Service that a DNS server misses first when it stops watching the API.
+    pub(super) fn newest_name_probe(&self, server: SocketAddr) -> Option<HealthProbe> {
+        let (service, address) = self.objects.as_ref()?.dns.as_ref()?.newest_service.as_ref()?;
+        Some(self.name_probe(server, service, *address))
+    }
+
+    fn name_probe(&self, server: SocketAddr, service: &str, address: IpAddr) -> HealthProbe {
+        let name = format!("{service}.svc.{}", self.settings.domain);
+        HealthProbe::Resolve { server, name, address }
+    }
+
+    /// Returns whether `probe` has had `result` on any host.
+    pub(super) fn has_result(&self, probe: &HealthProbe, result: &HealthProbeResult) -> bool {
+        self.hosts.iter().any(|host| host.probes.get(probe) == Some(result))
+    }
+}
+
+impl HostHealthFacts {
+    pub(super) fn has_passed(&self, probe: &HealthProbe) -> bool {
+        self.probes.get(probe) == Some(&HealthProbeResult::Passed)
+    }
+
+    /// Returns the reason if `probe` has failed on this host.
+    pub(super) fn failure(&self, probe: &HealthProbe) -> Option<&str> {
+        match self.probes.get(probe)? {
+            HealthProbeResult::Failed(reason) => Some(reason),
+            HealthProbeResult::NoRoute => Some("no route"),
+            HealthProbeResult::WrongAnswer => Some("wrong answer"),
+            HealthProbeResult::Passed | HealthProbeResult::Inconclusive(_) => None,
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Checks that the leaders of the controller manager and the scheduler renew their Leases.
+
+use std::time::Duration;
+
+use k3sup_rs_cluster::protocol::ApiError;
+use serde_json::Value as Json;
+
+use super::{age, text};
+use crate::Client;
+
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+
+/// The time that another server gets to take over an expired Lease.
+const TAKEOVER_TIME: Duration = Duration::from_secs(45);
+
+/// A leader renews its Lease every two seconds by default.
+const RENEWAL_TIME: Duration = Duration::from_secs(5);
+
+/// Returns the components that have no active leader.
+pub(super) async fn idle(client: &Client) -> Result<Vec<String>, ApiError> {
+    let checks = ["kube-controller-manager", "kube-scheduler"].map(|name| check(client, name));
+    Ok(futures::future::try_join_all(checks).await?.into_iter().flatten().collect())
+}
+
+async fn check(client: &Client, name: &str) -> Result<Option<String>, ApiError> {
+    let path = format!("{LEASES}/{name}");
+    let Some(lease) = client.find::<Json>(&path).await? else { return Ok(None) };
+    let seconds = lease.pointer("/spec/leaseDurationSeconds").and_then(Json::as_u64);
+    let duration = Duration::from_secs(seconds.unwrap_or_default());
+    if age(text(&lease, "/spec/renewTime")) < duration.saturating_add(TAKEOVER_TIME) {
+        return Ok(None);
+    }
+    // The leader's clock may just be behind this host's.
+    tokio::time::sleep(RENEWAL_TIME).await;
+    Ok((client.find(&path).await? == Some(lease)).then(|| name.to_owned()))
+}

@@ -1,0 +1,69 @@
+//! Reads the objects of the cluster's DNS.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use k3sup_rs_cluster::health::{DnsPod, DnsState};
+use k3sup_rs_cluster::protocol::ApiError;
+use serde_json::Value as Json;
+
+use super::{address, age, array, named, selected_pods, text};
+use crate::Client;
+use crate::objects::Pod;
+use crate::outages::DNS_SERVICE;
+
+const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/kube-system/deployments/coredns";
+
+/// K3s deletes this object when `CoreDNS` is disabled (`pkg/deploy/controller.go`).
+const ADDON: &str = "/apis/k3s.cattle.io/v1/namespaces/kube-system/addons/coredns";
+
+const PORT: u16 = 53;
+
+/// A query for a younger Service could leave a negative answer in the DNS server's cache.
+const SERVICE_AGE_MIN: Duration = Duration::from_secs(3);
+
+pub(super) async fn read(
+    client: &Client,
+    services: &[Json],
+    pods: &[Pod],
+) -> Result<DnsState, ApiError> {
+    let (deployment, addon) =
+        futures::try_join!(client.find::<Json>(DEPLOYMENT), client.find::<Json>(ADDON))?;
+    let mut dns = DnsState::default();
+    dns.is_addon = addon.is_some_and(|addon| addon.get("spec").is_some());
+    dns.replicas =
+        deployment.and_then(|it| it.pointer("/spec/replicas")?.as_u64()?.try_into().ok());
+    dns.newest_service = newest_service(services);
+    let Some(service) = named(services, DNS_SERVICE) else { return Ok(dns) };
+    let default_port = Json::from(PORT);
+    dns.service = address(text(service, "/spec/clusterIP"), &default_port);
+    let port = array(service, "/spec/ports").iter().find(|it| text(it, "/protocol") == "UDP");
+    let port = port.and_then(|it| it.get("targetPort")).unwrap_or(&default_port);
+    let describe = |pod: &Pod| {
+        let mut state = DnsPod::default();
+        state.name.clone_from(&pod.metadata.name);
+        state.node.clone_from(&pod.spec.node_name);
+        state.address = address(&pod.status.pod_ip, port);
+        state.problem = (!pod.is_ready()).then(|| problem(pod).to_owned());
+        state
+    };
+    dns.pods = selected_pods(service, pods).into_iter().flatten().map(describe).collect();
+    Ok(dns)
+}
+
+fn problem(pod: &Pod) -> &str {
+    let stopped = pod.containers().find_map(|container| container.state.stopped());
+    let reason = stopped.map(|state| state.reason.as_str()).or(pod.scheduling_problem());
+    reason.unwrap_or("it has not passed its readiness probe")
+}
+
+fn newest_service(services: &[Json]) -> Option<(String, IpAddr)> {
+    let candidates = services.iter().filter_map(|service| {
+        let address: IpAddr = text(service, "/spec/clusterIP").parse().ok()?;
+        let age = age(text(service, "/metadata/creationTimestamp"));
+        (age >= SERVICE_AGE_MIN).then_some((age, service, address))
+    });
+    let (_, service, address) = candidates.min_by_key(|(age, ..)| *age)?;
+    let (name, namespace) = (text(service, "/metadata/name"), text(service, "/metadata/namespace"));
+    Some((format!("{name}.{namespace}"), address))
+}

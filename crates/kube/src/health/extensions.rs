@@ -1,0 +1,143 @@
+//! Finds admission webhooks and aggregated APIs that do not respond.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use k3sup_rs_cluster::health::ObjectFault;
+use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
+use serde_json::{Value as Json, json};
+
+use super::{age, array, list, named, selected_pods, text};
+use crate::Client;
+use crate::objects::Pod;
+
+/// The timeout of a dry run, which exceeds a webhook's default timeout of ten seconds.
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The time that a new pod gets to pull its image and become ready.
+const START_TIME: Duration = Duration::from_secs(300);
+
+/// Returns the fail-closed webhooks that have no pod, or that fail in a dry run.
+pub(super) async fn dead_webhooks(
+    client: &Client,
+    services: &[Json],
+    pods: &[Pod],
+) -> Result<Vec<ObjectFault>, ApiError> {
+    let mut webhooks = Vec::new();
+    for kind in ["mutatingwebhookconfiguration", "validatingwebhookconfiguration"] {
+        for object in
+            list(client, &format!("/apis/admissionregistration.k8s.io/v1/{kind}s")).await?
+        {
+            let configuration = format!("{kind}/{}", text(&object, "/metadata/name"));
+            let closed = array(&object, "/webhooks").iter().filter(|it| is_fail_closed(it));
+            webhooks.extend(closed.map(|webhook| {
+                let name = text(webhook, "/name").to_owned();
+                (configuration.clone(), name, missing_backend(webhook, services, pods))
+            }));
+        }
+    }
+    let needs_call = webhooks.iter().any(|(.., reason)| reason.is_none());
+    let errors = if needs_call { dry_runs(client).await } else { Vec::new() };
+    let mut faults = Vec::new();
+    for (configuration, name, reason) in webhooks {
+        // The API server names the webhook only in the text of its error.
+        let prefix = format!("failed calling webhook \"{name}\": ");
+        let failure =
+            errors.iter().find_map(|it| Some(it.message.split_once(&prefix)?.1.to_owned()));
+        if let Some(reason) = reason.or(failure) {
+            faults.push(ObjectFault::Webhook { configuration, name, reason });
+        }
+    }
+    match errors.into_iter().find(|error| error.reason.is_none()) {
+        Some(error) if faults.is_empty() => Err(error),
+        _ => Ok(faults),
+    }
+}
+
+fn is_fail_closed(webhook: &Json) -> bool {
+    text(webhook, "/failurePolicy") != "Ignore" && !array(webhook, "/rules").is_empty()
+}
+
+fn service_name(reference: &Json) -> String {
+    format!("{}/{}", text(reference, "/namespace"), text(reference, "/name"))
+}
+
+fn missing_backend(webhook: &Json, services: &[Json], pods: &[Pod]) -> Option<String> {
+    let name = service_name(webhook.pointer("/clientConfig/service")?);
+    let Some(service) = named(services, &name) else {
+        return Some(format!("its Service {name} does not exist"));
+    };
+    let is_served = selected_pods(service, pods)?.into_iter().any(Pod::is_ready);
+    (!is_served).then(|| format!("its Service {name} has no ready pod"))
+}
+
+/// Has the API server admit common objects without storing them, and returns its errors.
+async fn dry_runs(client: &Client) -> Vec<ApiError> {
+    let labels = json!({ "app": "k3sup-rs-probe" });
+    let metadata = json!({ "generateName": "k3sup-rs-probe-", "labels": labels });
+    let spec = json!({ "containers": [{ "name": "probe", "image": "probe.invalid/none:0" }] });
+    let pod = json!({ "metadata": metadata, "spec": spec });
+    let deployment = json!({ "selector": { "matchLabels": labels }, "template": pod });
+    let requests = [
+        dry_run(client, "api/v1", "configmaps", json!({ "metadata": metadata })),
+        dry_run(client, "api/v1", "secrets", json!({ "metadata": metadata })),
+        dry_run(client, "api/v1", "pods", pod),
+        dry_run(
+            client,
+            "apis/apps/v1",
+            "deployments",
+            json!({ "metadata": metadata, "spec": deployment }),
+        ),
+    ];
+    join_all(requests).await.into_iter().flatten().collect()
+}
+
+async fn dry_run(client: &Client, api: &str, resource: &str, object: Json) -> Option<ApiError> {
+    let path = format!("/{api}/namespaces/default/{resource}?dryRun=All");
+    match tokio::time::timeout(DRY_RUN_TIMEOUT, client.write(ApiVerb::Create, &path, &object)).await
+    {
+        Ok(result) => result.err(),
+        Err(_) => Some(ApiError::other(format!("the admission webhooks for {resource} timed out"))),
+    }
+}
+
+pub(super) async fn unavailable_apis(
+    client: &Client,
+    services: &[Json],
+    pods: &[Pod],
+) -> Result<Vec<ObjectFault>, ApiError> {
+    let apis = list(client, "/apis/apiregistration.k8s.io/v1/apiservices").await?;
+    Ok(apis.iter().filter_map(|api| unavailable_api(api, services, pods)).collect())
+}
+
+fn unavailable_api(api: &Json, services: &[Json], pods: &[Pod]) -> Option<ObjectFault> {
+    let is_failure =
+        |it: &&Json| text(it, "/type") == "Available" && text(it, "/status") == "False";
+    let condition = array(api, "/status/conditions").iter().find(is_failure)?;
+    let service = named(services, &service_name(api.pointer("/spec/service")?));
+    let has_pods = service.and_then(|it| selected_pods(it, pods)).is_some_and(|it| !it.is_empty());
+    Some(ObjectFault::ApiService {
+        name: text(api, "/metadata/name").to_owned(),
+        reason: text(condition, "/message").to_owned(),
+        is_starting: has_pods && age(text(condition, "/lastTransitionTime")) < START_TIME,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::objects::samples::pod;
+
+    #[test]
+    fn a_webhook_needs_its_service_and_a_ready_pod() {
+        let name = json!({ "namespace": "shop", "name": "hook" });
+        let webhook = json!({ "clientConfig": { "service": name } });
+        let services = [json!({ "metadata": name, "spec": { "selector": { "app": "hook" } } })];
+        let reason = |services, name| missing_backend(&webhook, services, &[pod(name, "a", None)]);
+        assert_eq!(reason(&services, "hook-1"), None);
+        assert_eq!(reason(&services, "web-1").unwrap(), "its Service shop/hook has no ready pod");
+        assert_eq!(reason(&[], "hook-1").unwrap(), "its Service shop/hook does not exist");
+        let without_selector = [json!({ "metadata": name })];
+        assert_eq!(missing_backend(&webhook, &without_selector, &[]), None);
+    }
+}

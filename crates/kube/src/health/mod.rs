@@ -1,0 +1,135 @@
+//! Observes what [`k3sup_rs_cluster::health`] judges. Nothing in the cluster is changed.
+//!
+//! This runs on a server, so only a summary of the objects travels to the control node.
+
+mod controllers;
+mod dns;
+mod extensions;
+mod pods;
+mod probes;
+mod unimplemented;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use k3sup_rs_cluster::health::{Aspect, ClusterObjects};
+use k3sup_rs_cluster::protocol::ApiError;
+pub(crate) use probes::run_probes;
+use serde_json::Value as Json;
+
+use crate::Client;
+use crate::objects::{Node, Pod};
+
+/// Reads the Nodes, and whether the controllers are active.
+pub(crate) async fn read_nodes(client: &Client) -> Result<ClusterObjects, ApiError> {
+    let (nodes, idle) =
+        futures::join!(client.list::<Node>("/api/v1/nodes"), controllers::idle(client));
+    let mut objects = ClusterObjects::default();
+    objects.nodes = nodes?.iter().map(Node::state).collect();
+    objects.idle_controllers = record(&mut objects, Aspect::Controllers, idle).unwrap_or_default();
+    Ok(objects)
+}
+
+/// Reads all objects that show the cluster's health.
+pub(crate) async fn read_all(client: &Client) -> Result<ClusterObjects, ApiError> {
+    let workloads = async {
+        futures::try_join!(
+            client.list::<Pod>("/api/v1/pods"),
+            list(client, "/api/v1/services"),
+            list(client, "/apis/networking.k8s.io/v1/networkpolicies"),
+            client.find::<Json>("/api/v1/namespaces/default/endpoints/kubernetes"),
+        )
+    };
+    let (objects, workloads) = futures::join!(read_nodes(client), workloads);
+    let mut objects = objects?;
+    let (mut pods, services, policies, endpoints) = match workloads {
+        Ok(workloads) => workloads,
+        Err(error) => {
+            let aspects = [Aspect::Pods, Aspect::ServiceRules, Aspect::Dns, Aspect::Extensions];
+            objects.unread.extend(aspects.map(|aspect| (aspect, error.to_string())));
+            return Ok(objects);
+        }
+    };
+    pods.retain(|pod| !pod.has_finished() && pod.metadata.deletion_timestamp.is_none());
+    objects.api_service = named(&services, "default/kubernetes")
+        .and_then(|it| address(text(it, "/spec/clusterIP"), it.pointer("/spec/ports/0/port")?));
+    for subset in endpoints.iter().flat_map(|it| array(it, "/subsets")) {
+        let endpoint = |it| address(text(it, "/ip"), subset.pointer("/ports/0/port")?);
+        objects.api_endpoints.extend(array(subset, "/addresses").iter().filter_map(endpoint));
+    }
+    objects.pod_addresses = pods::sample_addresses(&pods, &policies);
+    objects.network_policies = policies.iter().map(qualified_name).collect();
+    objects.has_policy_controller = pods.iter().any(unimplemented::is_policy_controller);
+    objects.faults = unimplemented::load_balancers(&services);
+    let (dns, starts, webhooks, apis, claims) = futures::join!(
+        dns::read(client, &services, &pods),
+        pods::start_failures(client, &pods),
+        extensions::dead_webhooks(client, &services, &pods),
+        extensions::unavailable_apis(client, &services, &pods),
+        unimplemented::claims(client),
+    );
+    objects.dns = record(&mut objects, Aspect::Dns, dns);
+    for (aspect, faults) in [
+        (Aspect::Pods, starts),
+        (Aspect::Extensions, webhooks),
+        (Aspect::Extensions, apis),
+        (Aspect::Claims, claims),
+    ] {
+        let faults = record(&mut objects, aspect, faults);
+        objects.faults.extend(faults.into_iter().flatten());
+    }
+    Ok(objects)
+}
+
+/// Returns the value of `result`, or records that `aspect` could not be read.
+fn record<T>(
+    objects: &mut ClusterObjects,
+    aspect: Aspect,
+    result: Result<T, ApiError>,
+) -> Option<T> {
+    result.map_err(|error| objects.unread.insert(aspect, error.to_string())).ok()
+}
+
+/// Lists a collection. An API that is switched off has no objects.
+async fn list(client: &Client, path: &str) -> Result<Vec<Json>, ApiError> {
+    match client.list(path).await {
+        Err(error) if error.is("NotFound") => Ok(Vec::new()),
+        other => other,
+    }
+}
+
+fn text<'a>(object: &'a Json, path: &str) -> &'a str {
+    object.pointer(path).and_then(Json::as_str).unwrap_or_default()
+}
+
+fn array<'a>(object: &'a Json, path: &str) -> &'a [Json] {
+    object.pointer(path).and_then(Json::as_array).map(Vec::as_slice).unwrap_or_default()
+}
+
+fn qualified_name(object: &Json) -> String {
+    format!("{}/{}", text(object, "/metadata/namespace"), text(object, "/metadata/name"))
+}
+
+fn named<'a>(objects: &'a [Json], name: &str) -> Option<&'a Json> {
+    objects.iter().find(|object| qualified_name(object) == name)
+}
+
+fn address(ip: &str, port: &Json) -> Option<SocketAddr> {
+    Some(SocketAddr::new(ip.parse().ok()?, port.as_u64()?.try_into().ok()?))
+}
+
+/// Returns the time since `timestamp` by this host's clock, or zero if it is invalid or ahead.
+fn age(timestamp: &str) -> Duration {
+    humantime::parse_rfc3339(timestamp).ok().and_then(|it| it.elapsed().ok()).unwrap_or_default()
+}
+
+/// Returns the pods of `service`, or `None` if it has no selector.
+fn selected_pods<'a>(service: &Json, pods: &'a [Pod]) -> Option<Vec<&'a Pod>> {
+    let selector = service.pointer("/spec/selector")?.as_object()?;
+    let is_selected = |pod: &&Pod| {
+        let labels = &pod.metadata.labels;
+        pod.metadata.namespace == text(service, "/metadata/namespace")
+            && selector.iter().all(|(key, value)| labels.get(key).is_some_and(|it| value == it))
+    };
+    Some(pods.iter().filter(is_selected).collect())
+}

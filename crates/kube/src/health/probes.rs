@@ -1,0 +1,162 @@
+//! Tries connections from this host to kubelets, Services, pods and DNS servers.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use k3sup_rs_cluster::health::HealthProbeResult::{
+    Failed, Inconclusive, NoRoute, Passed, WrongAnswer,
+};
+use k3sup_rs_cluster::health::{HealthProbe, HealthProbeResult};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::{Client, escape};
+
+/// The time after which a probe has failed.
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The time over which a probe's attempts are spread.
+const ATTEMPT_WINDOW: Duration = Duration::from_secs(6);
+
+const PROBES_AT_ONCE: usize = 128;
+
+/// The port of the discard protocol. A pod's kernel refuses the connection, which shows that packets
+/// pass both ways without involving the application.
+const CLOSED_PORT: u16 = 9;
+
+/// The header of a recursive DNS query with one question (RFC 1035, section 4.1).
+const QUERY_HEADER: [u8; 12] = [0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+
+/// Returns the results of `probes`, in their order.
+pub(crate) async fn run_probes(
+    client: &Client,
+    probes: Vec<HealthProbe>,
+) -> Vec<HealthProbeResult> {
+    futures::stream::iter(probes).map(|it| run(client, it)).buffered(PROBES_AT_ONCE).collect().await
+}
+
+/// Starts further attempts while earlier ones still wait, so that neither a slow host nor a lost
+/// packet counts as a fault.
+async fn run(client: &Client, probe: HealthProbe) -> HealthProbeResult {
+    let count: u32 = match probe {
+        HealthProbe::Sysctl(_) => 1,
+        HealthProbe::Kubelet(_) | HealthProbe::Pod(_) => 3,
+        // A Service picks an endpoint at random, which may be on a node that has just died.
+        _ => 12,
+    };
+    let (probe, deadline) = (&probe, Instant::now() + TIMEOUT);
+    let delayed = |index: u32| async move {
+        sleep(ATTEMPT_WINDOW / count * index).await;
+        attempt(client, probe).await.unwrap_or_else(|error| Failed(error.kind().to_string()))
+    };
+    let mut attempts: FuturesUnordered<_> = (0..count).map(delayed).collect();
+    let mut failure = Failed(format!("no response within {} s", TIMEOUT.as_secs()));
+    while let Ok(Some(result)) = timeout_at(deadline, attempts.next()).await {
+        if matches!(result, Passed | Inconclusive(_)) {
+            return result;
+        }
+        failure = result;
+    }
+    if let HealthProbe::Pod(IpAddr::V4(pod)) = probe
+        && std::fs::read_to_string("/proc/net/route").is_ok_and(|table| !has_route(&table, *pod))
+    {
+        return NoRoute;
+    }
+    failure
+}
+
+async fn attempt(client: &Client, probe: &HealthProbe) -> io::Result<HealthProbeResult> {
+    Ok(match probe {
+        HealthProbe::Kubelet(node) => {
+            match client.text(&format!("/api/v1/nodes/{}/proxy/healthz", escape(node))).await {
+                Ok(_) => Passed,
+                Err(error) if error.is("NotFound") || error.is("Forbidden") => {
+                    Inconclusive(error.message)
+                }
+                Err(error) => Failed(error.message.replace('\n', "; ")),
+            }
+        }
+        HealthProbe::Sysctl(name) => {
+            match std::fs::read_to_string(format!("/proc/sys/{}", name.replace('.', "/"))) {
+                Ok(value) if value.trim() == "0" => Failed("it is 0".to_owned()),
+                Ok(_) => Passed,
+                Err(error) => Inconclusive(error.to_string()),
+            }
+        }
+        HealthProbe::Connect(address) => TcpStream::connect(address).await.map(|_| Passed)?,
+        HealthProbe::Pod(address) => match TcpStream::connect((*address, CLOSED_PORT)).await {
+            Err(error) if error.kind() != ErrorKind::ConnectionRefused => return Err(error),
+            _ => Passed,
+        },
+        HealthProbe::Resolve { server, name, address } => resolve(*server, name, *address).await?,
+        _ => Inconclusive("the probe is not implemented".to_owned()),
+    })
+}
+
+async fn resolve(server: SocketAddr, name: &str, address: IpAddr) -> io::Result<HealthProbeResult> {
+    // A record of type A or AAAA ends with the length of the address, and the address.
+    let (record_type, record_end) = match address {
+        IpAddr::V4(address) => (1, [&[0, 4][..], &address.octets()].concat()),
+        IpAddr::V6(address) => (28, [&[0, 16][..], &address.octets()].concat()),
+    };
+    let mut query = QUERY_HEADER.to_vec();
+    for label in name.split_terminator('.') {
+        query.push(u8::try_from(label.len()).map_err(|_| ErrorKind::InvalidInput)?);
+        query.extend(label.bytes());
+    }
+    query.extend([0, 0, record_type, 0, 1]);
+    let local: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((local, 0)).await?;
+    socket.connect(server).await?;
+    socket.send(&query).await?;
+    let mut response = [0; 512];
+    let length = socket.recv(&mut response).await?;
+    let records = response.get(query.len()..length).unwrap_or_default();
+    let has_address = records.windows(record_end.len()).any(|bytes| bytes == record_end);
+    Ok(if has_address { Passed } else { WrongAnswer })
+}
+
+/// Returns whether `table`, the text of `/proc/net/route`, has a route to `address` through an
+/// interface, other than the default route.
+fn has_route(table: &str, address: Ipv4Addr) -> bool {
+    let address = u32::from_ne_bytes(address.octets());
+    table.lines().filter(|line| !line.starts_with('*')).any(|line| {
+        let column = |index| u32::from_str_radix(line.split_whitespace().nth(index)?, 16).ok();
+        column(1)
+            .zip(column(7))
+            .is_some_and(|(network, mask)| mask != 0 && address & mask == network)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_route_does_not_lead_to_pods() {
+        let table = "eth0 00000000 0100000A 0003 0 0 0 00000000\n\
+                     eth0 00012A0A 0200000A 0003 0 0 0 00FFFFFF";
+        assert!(has_route(table, [10, 42, 1, 7].into()));
+        assert!(!has_route(table, [10, 42, 2, 7].into()));
+    }
+
+    #[tokio::test]
+    async fn a_dns_answer_must_have_the_address_of_the_service() {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let server = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut query = [0; 512];
+            while let Ok((length, peer)) = socket.recv_from(&mut query).await {
+                let record = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4, 10, 43, 0, 1];
+                socket.send_to(&[&query[..length], &record].concat(), peer).await.unwrap();
+            }
+        });
+        for (last, expected) in [(1, Passed), (2, WrongAnswer)] {
+            assert_eq!(resolve(server, "a.b", [10, 43, 0, last].into()).await.unwrap(), expected);
+        }
+    }
+}
