@@ -5,6 +5,17 @@ use super::{SnapshotName, SnapshotView};
 /// The time by which a snapshot may be ahead of the clock and still count as taken in the past.
 const CLOCK_TOLERANCE_S: u64 = 3600;
 
+impl SnapshotView {
+    /// Returns whether the snapshot only seems newer than `other` because a clock was ahead: it is
+    /// dated in the future, although `other` has a later revision of the same cluster.
+    pub fn is_misdated(&self, other: &Self, now: std::time::SystemTime) -> bool {
+        let now = now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+        self.created_unix_s > now.as_secs().saturating_add(CLOCK_TOLERANCE_S)
+            && self.cluster_id == other.cluster_id
+            && (1..other.revision).contains(&self.revision)
+    }
+}
+
 /// Like [`expired`], but only usable snapshots count towards `keep`. A damaged one expires with the
 /// next intact one. One that is dated after `now_unix_s` stays, and displaces no new snapshot.
 pub fn expired_snapshots<'a>(
@@ -57,6 +68,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_snapshot_from_the_future_yields_only_to_a_later_revision() {
+        let view = |created_unix_s, revision| SnapshotView {
+            revision,
+            created_unix_s,
+            ..SnapshotView::default()
+        };
+        let is_misdated = |it: SnapshotView| it.is_misdated(&view(0, 5), std::time::UNIX_EPOCH);
+        assert_eq!(
+            [view(9000, 4), view(9000, 6), view(9, 4)].map(is_misdated),
+            [true, false, false]
+        );
+    }
 
     #[test]
     fn keeps_the_newest_and_ignores_other_nodes() {

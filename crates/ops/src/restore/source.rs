@@ -229,7 +229,7 @@ async fn find_snapshot(
         "latest" => view.problem.is_none() && !is_safety_snapshot(&view.name),
         name => view.name == name,
     };
-    let mut candidates: Vec<((u64, bool), SnapshotLocation)> = Vec::new();
+    let mut candidates: Vec<(SnapshotView, SnapshotLocation)> = Vec::new();
     for server in &mut servers.connected {
         if job.is_left_out(&server.name)
             || preferred_server.is_some_and(|preferred_server| preferred_server != server.name)
@@ -242,7 +242,7 @@ async fn find_snapshot(
         for view in views.iter().filter(|view| is_match(view)) {
             let location =
                 SnapshotLocation::OnServer(server.name.clone(), format!("{dir}/{}", view.name));
-            candidates.push(((view.created_unix_s, true), location));
+            candidates.push((view.clone(), location));
         }
     }
     let mut s3_error_note = String::new();
@@ -253,7 +253,7 @@ async fn find_snapshot(
                 views
                     .into_iter()
                     .filter(is_match)
-                    .map(|view| ((view.created_unix_s, false), SnapshotLocation::InS3(view.name))),
+                    .map(|view| (view.clone(), SnapshotLocation::InS3(view.name))),
             ),
             // An S3 failure is not fatal if a server has the snapshot.
             Err(error) => {
@@ -262,7 +262,12 @@ async fn find_snapshot(
             }
         },
     }
-    let newest = candidates.into_iter().max_by_key(|(sort_key, _)| *sort_key);
+    let views: Vec<SnapshotView> = candidates.iter().map(|(view, _)| view.clone()).collect();
+    let now = std::time::SystemTime::now();
+    candidates.retain(|(view, _)| !views.iter().any(|other| view.is_misdated(other, now)));
+    let newest = candidates.into_iter().max_by_key(|(view, location)| {
+        (view.created_unix_s, matches!(location, SnapshotLocation::OnServer(..)))
+    });
     newest.map(|(_, candidates)| candidates).ok_or_else(|| {
         let searched_locations = if bucket.is_some() {
             "it is not a local file, on any server, or in S3"

@@ -122,6 +122,9 @@ pub(super) fn select_snapshot(
         "latest" => stored.view.problem.is_none() && !is_safety_snapshot(&stored.view.name),
         name => stored.view.name == name,
     });
+    let (others, now) = (usable.clone(), std::time::SystemTime::now());
+    let usable =
+        usable.filter(|it| !others.clone().any(|other| it.view.is_misdated(&other.view, now)));
     let selected = usable.max_by_key(|stored| {
         let verified = stored.view.verified_unix_s.is_some();
         (stored.view.problem.is_none(), stored.view.created_unix_s, verified, stored.place != S3)

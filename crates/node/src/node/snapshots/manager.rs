@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use k3sup_rs_cluster::snapshots::{
     ServerSnapshotStatus, SnapshotName, SnapshotView, check_base, check_file_name,
@@ -97,7 +98,7 @@ pub struct SnapshotManager {
     pub(super) config: SnapshotConfig,
     pub(super) dir: PathBuf,
     metadata: PathBuf,
-    started_unix_s: u64,
+    started_at: Instant,
     busy: Mutex<()>,
     pub(super) snapshot_status: Lock<ServerSnapshotStatus>,
     /// The names of the snapshots that still have to be uploaded to S3.
@@ -127,7 +128,7 @@ impl SnapshotManager {
             dir,
             metadata: data.snapshot_notes(),
             config,
-            started_unix_s: unix_now(),
+            started_at: Instant::now(),
             busy: Mutex::new(()),
             snapshot_status: Lock::new(snapshot_status),
             pending_uploads: Lock::default(),
@@ -152,7 +153,13 @@ impl SnapshotManager {
         if let Some(schedule) = &self.config.schedule {
             let now = unix_now();
             snapshot_status.next_unix_s = super::schedule::next(schedule, now);
-            let since = snapshot_status.last_unix_s.unwrap_or(0).max(self.started_unix_s);
+            // The clock may have been wrong at the start, or at the last snapshot.
+            let started = now.saturating_sub(self.started_at.elapsed().as_secs());
+            let since = snapshot_status
+                .last_unix_s
+                .filter(|last| *last <= now + 60)
+                .unwrap_or(0)
+                .max(started);
             snapshot_status.overdue = super::schedule::is_overdue(schedule, since, now);
         }
         snapshot_status.problem =

@@ -1,7 +1,7 @@
 //! Takes scheduled snapshots: K3s's cron in local time, with jitter, and never two at once.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use chrono::{DateTime, Local};
 use k3sup_rs_cluster::snapshots::schedule::Schedule;
@@ -16,8 +16,8 @@ const JITTER_MS: u64 = 5000;
 /// The interval at which the clock is checked, because it may be adjusted.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The delay before a failed S3 upload is retried, in seconds.
-const UPLOAD_RETRY_SECONDS: u64 = 600;
+/// The delay before a failed S3 upload is retried.
+const UPLOAD_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// The time that a snapshot may take before it counts as overdue, in seconds.
 const GRACE_SECONDS: u64 = 600;
@@ -42,19 +42,21 @@ pub(crate) async fn run_schedule(manager: Arc<SnapshotManager>, consensus: Arc<d
     let Some(schedule) = manager.config().schedule.clone() else { return };
     // Upload any snapshots that the server did not upload before it stopped.
     manager.retry_uploads().await;
-    let mut next_retry = unix_now() + UPLOAD_RETRY_SECONDS;
+    let mut next_retry = Instant::now() + UPLOAD_RETRY_DELAY;
     loop {
-        let Some(due) = next(&schedule, unix_now()) else {
+        let Some(mut due) = next(&schedule, unix_now()) else {
             tracing::warn!("the snapshot schedule {schedule} has no future occurrence");
             return;
         };
         while unix_now() < due {
-            if manager.has_pending_uploads() && unix_now() >= next_retry {
+            if manager.has_pending_uploads() && Instant::now() >= next_retry {
                 manager.retry_uploads().await;
-                next_retry = unix_now() + UPLOAD_RETRY_SECONDS;
+                next_retry = Instant::now() + UPLOAD_RETRY_DELAY;
             }
             let remaining = Duration::from_secs(due.saturating_sub(unix_now()));
             tokio::time::sleep(remaining.min(CLOCK_POLL_INTERVAL)).await;
+            // A clock that was ahead may have been set back.
+            due = next(&schedule, unix_now()).map_or(due, |next| next.min(due));
         }
         let jitter = rand::random_range(0..JITTER_MS);
         tokio::time::sleep(Duration::from_millis(jitter)).await;
