@@ -6,3 +6,4 @@ mod interrupted_up;
 mod linearizability;
 mod power_loss;
 mod server_failures;
+mod wrong_clocks;

@@ -10,7 +10,7 @@ use rcgen::{
 use time::{Duration, OffsetDateTime};
 
 use super::PkiError;
-use super::inspect::CertificateInfo;
+use super::inspect::{CertificateInfo, validity};
 use crate::secret::Secret;
 
 /// The validity of a CA: ten years, as in K3s.
@@ -123,7 +123,8 @@ impl Authority {
         params.distinguished_name = subject(&leaf.common_name, leaf.organization.as_deref());
         params.subject_alt_names =
             leaf.sans.iter().map(|name| parse_san(name)).collect::<Result<_, _>>()?;
-        params.not_before = now - BACKDATE;
+        // A leaf is valid from the start of its CA, so it stays valid when a clock is set back.
+        params.not_before = self.valid_from().unwrap_or(now).min(now - BACKDATE);
         params.not_after = now + Duration::days(LEAF_DAYS);
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -136,6 +137,11 @@ impl Authority {
         };
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(key, &self.issuer()?)?.pem())
+    }
+
+    fn valid_from(&self) -> Option<OffsetDateTime> {
+        let start = i64::try_from(validity(self.certificate())?.start).ok()?;
+        OffsetDateTime::from_unix_timestamp(start).ok()
     }
 
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, PkiError> {

@@ -73,6 +73,16 @@ impl CertificateInfo {
     }
 }
 
+/// Returns the period in which the first certificate in a PEM string is valid, in seconds since the
+/// Unix epoch.
+pub fn validity(pem: &str) -> Option<std::ops::Range<u64>> {
+    let der = first_der(pem).ok()?;
+    let (_, certificate) = X509Certificate::from_der(&der).ok()?;
+    let [start, end] = [certificate.validity().not_before, certificate.validity().not_after]
+        .map(|time| u64::try_from(time.timestamp()).unwrap_or(0));
+    Some(start..end)
+}
+
 /// Returns all organizations in the subject of a DER certificate, which Kubernetes reads as groups.
 pub fn organizations(der: &[u8]) -> Vec<String> {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else { return Vec::new() };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::authority::{Authority, CertificatePurpose, KeyPairPem, LeafSpec};
-use super::inspect::CertificateInfo;
+use super::inspect::{CertificateInfo, validity};
 use super::{PkiError, files};
 use crate::member::MemberId;
 use crate::pki::inspect::CertificateView;
@@ -348,7 +348,10 @@ fn is_reusable(pair: &KeyPairPem, authority: &Authority, leaf: &LeafSpec) -> boo
     };
     let mut sans = leaf.sans.clone();
     sans.sort();
+    // If the CA is not valid yet either, the clock is behind and a new leaf would not help.
+    let has_started = |pem: &str| validity(pem).is_some_and(|period| period.start <= unix_now());
     info.issuer == issuer.common_name
+        && (has_started(&pair.certificate) || !has_started(authority.certificate()))
         && info.common_name == leaf.common_name
         && info.organization == leaf.organization.clone().unwrap_or_default()
         && info.sans == sans

@@ -116,7 +116,8 @@ impl ServerContext {
         let now = unix_now();
         let mut last_seen = self.last_seen.lock();
         last_seen.insert(self.node_name.clone(), now);
-        last_seen.retain(|_, time| now.saturating_sub(*time) < FORGET_SECONDS);
+        // A heartbeat from a clock that was ahead would keep a dead node ready.
+        last_seen.retain(|_, time| now.abs_diff(*time) < FORGET_SECONDS);
         last_seen.clone()
     }
 

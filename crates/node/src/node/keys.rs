@@ -5,10 +5,8 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use k3sup_rs_core::error::chain;
 use k3sup_rs_core::pki::policy::ServerPolicy;
 use k3sup_rs_core::pki::rollover::TrustedCas;
 use k3sup_rs_core::pki::tls::TrustRoots;
@@ -24,9 +22,6 @@ use super::config::ServerConfig;
 use super::identity::DataDir;
 use super::join::token_password;
 use super::kubernetes::cross_certificates;
-
-/// The interval at which certificate expiry is checked.
-const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// An error from replacing certificates.
 #[derive(Debug, thiserror::Error)]
@@ -198,23 +193,8 @@ impl ServerKeys {
         Ok((server, tls::client_with_roots(Arc::clone(roots), Some(Arc::clone(certificate)), &[])?))
     }
 
-    /// Renews certificates as needed, checking once a day until the future is dropped.
-    pub(super) async fn run_renewal(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
-            let keys = Arc::clone(&self);
-            match tokio::task::spawn_blocking(move || keys.renew()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => {
-                    tracing::error!("certificates cannot be renewed: {}", chain(&error));
-                }
-                Err(error) => tracing::error!(%error, "certificates cannot be renewed"),
-            }
-        }
-    }
-
     /// Reissues the certificates that expire soon, and leaves the others unchanged.
-    fn renew(&self) -> Result<(), KeysError> {
+    pub(super) fn renew(&self) -> Result<(), KeysError> {
         let _guard = self.change_lock.lock();
         let leaves = self.tree().leaves(&self.authorities(), &self.owner)?;
         self.install_leaves(&leaves)

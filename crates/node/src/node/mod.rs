@@ -37,6 +37,7 @@ pub mod kubernetes;
 #[doc(hidden)]
 pub use crate::compat::ports;
 pub mod records;
+mod renewal;
 pub mod reset;
 pub mod secrets;
 pub mod server;

@@ -139,7 +139,8 @@ impl Server {
             kubernetes.start_server(&config, &server.context);
         }
         let stop = server.stop.clone();
-        server.tasks.spawn(async move { stop.run_until_cancelled(keys.run_renewal()).await });
+        let renewal = super::renewal::run(Arc::clone(&server.context));
+        server.tasks.spawn(async move { stop.run_until_cancelled(renewal).await });
         let stop = server.stop.clone();
         server.tasks.spawn(async move { stop.run_until_cancelled(scheduled).await });
         server.tasks.spawn(tasks::run_background_tasks(

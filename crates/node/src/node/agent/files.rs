@@ -3,12 +3,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_core::pki::inspect::CertificateInfo;
+use k3sup_rs_core::pki::inspect::{CertificateInfo, validity};
 use k3sup_rs_core::pki::{KeyPairPem, files, token};
 use k3sup_rs_core::secret::Secret;
 
 use crate::node::client::LOCAL_TOKEN_FILE;
 use crate::node::identity::DataDir;
+use crate::node::records::unix_now;
 
 const CA: &str = "server-ca.crt";
 const CERTIFICATE: &str = "client.crt";
@@ -68,6 +69,13 @@ impl AgentFiles {
         files::write_private(&self.dir.join(CA), ca.as_bytes())?;
         files::write_private(&self.dir.join(KEY), pair.key.expose().as_bytes())?;
         files::write_private(&self.dir.join(CERTIFICATE), pair.certificate.as_bytes())
+    }
+
+    /// Returns whether the certificate has expired or is not valid yet. Servers then end the TLS
+    /// handshake, and give no response that would say so.
+    pub(super) fn has_invalid_certificate(&self) -> bool {
+        let pem = std::fs::read_to_string(self.dir.join(CERTIFICATE)).unwrap_or_default();
+        validity(&pem).is_some_and(|period| !period.contains(&unix_now()))
     }
 
     /// Parses the certificate, for the status.

@@ -212,7 +212,7 @@ impl AgentState {
         self.pool.candidates().iter().map(|host| authority(host, self.port)).collect()
     }
 
-    /// Registers again after the node was deleted while running.
+    /// Registers again with the token, after the node was deleted or its certificate expired.
     async fn reregister(&self) -> Result<(), Failure> {
         let servers = self.authorities();
         let ca = self.ca.lock().clone();
@@ -274,6 +274,9 @@ impl AgentState {
 
     async fn send_heartbeat(&self) -> Result<(), String> {
         let response = self.request("POST", "/v1-k3sup/heartbeat", b"").await;
+        if response.is_err() && self.files.has_invalid_certificate() {
+            return self.reregister().await.map_err(|failure| failure.message);
+        }
         let response = response.map_err(|error| error.to_string())?;
         match response.status {
             200 => {

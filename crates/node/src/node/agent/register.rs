@@ -87,7 +87,7 @@ pub(super) async fn register(
     }
 }
 
-/// Registers again with the token, for a node that was deleted while running.
+/// Registers again with the token, for a node that was deleted or whose certificate has expired.
 pub(super) async fn reregister(
     config: &AgentConfig,
     files: &AgentFiles,
@@ -95,7 +95,8 @@ pub(super) async fn reregister(
     servers: &[String],
 ) -> Result<AgentRegistration, Failure> {
     let Some(token) = token(config)? else {
-        let message = "the cluster does not know this node any more, and there is no token";
+        let message =
+            "the cluster no longer accepts this node's certificate, and there is no token";
         return Err(Failure::new(ExitCode::Error, message).hint("set --token-file"));
     };
     let credentials =
@@ -180,8 +181,19 @@ async fn register_at_server(
 ) -> Result<AgentRegistration, RegisterAttemptError> {
     if let Some(credentials) = saved_credentials {
         match send(config, files, authority, credentials).await {
-            // The node was deleted or its certificate has expired, but the token may still work.
+            // The node was deleted, but the token may still work.
             Err(RegisterAttemptError::Fatal(_)) if token.is_some() => {}
+            Err(RegisterAttemptError::Retryable(reason)) if files.has_invalid_certificate() => {
+                let token = token.ok_or_else(|| {
+                    RegisterAttemptError::Retryable(format!(
+                        "{reason}; the agent's certificate is not valid now: correct the clock, or \
+                         set --token-file"
+                    ))
+                })?;
+                let credentials = token_credentials(credentials.ca.clone(), token)
+                    .map_err(|error| to_failure(&error))?;
+                return send(config, files, authority, &credentials).await;
+            }
             other => return other,
         }
     }
