@@ -1,4 +1,4 @@
-# Copies the image archives of `kubernetes_images`, which the node imports when it starts.
+# Copies the image archives of `kubernetes_images`, which the node imports, and deletes those that it no longer lists.
 
 - name: Create the image directory
   file:
@@ -6,6 +6,25 @@
     state: directory
     mode: "0700"
   when: kubernetes_source.images | length > 0
+# Archives that were put there in another way are not on this list, and stay.
+- name: Read the list of copied image archives
+  slurp:
+    src: "{{ layout.data_dir }}/agent/copied-images"
+  register: copied_images
+  failed_when: false
+- name: Delete the image archives that are no longer listed
+  file:
+    path: "{{ layout.data_dir }}/agent/images/{{ item }}"
+    state: absent
+  loop: >-
+    {{ (copied_images.content | default('') | b64decode).splitlines() | select('match', '[^./][^/]*$')
+    | difference(kubernetes_source.images | map('basename') | list) }}
+- name: Write the list of copied image archives
+  copy:
+    content: "{{ kubernetes_source.images | map('basename') | join('\n') }}\n"
+    dest: "{{ layout.data_dir }}/agent/copied-images"
+    mode: "0600"
+  when: kubernetes_source.images | length > 0 or copied_images.content is defined
 - name: Copy the image archives
   copy:
     src: "{{ item }}"
