@@ -12,7 +12,7 @@ pub use {
     k3sup_rs_cluster::protocol::Vitals,
     k3sup_rs_cluster::restore::{RestoreIntent, RestoreStep},
     k3sup_rs_cluster::snapshots::{ServerSnapshotStatus, SnapshotFormat, SnapshotView},
-    k3sup_rs_cluster::view::{ClusterView, KubernetesView, MemberView, NodeView},
+    k3sup_rs_cluster::view::{ClusterView, ComponentView, KubernetesView, MemberView, NodeView},
     k3sup_rs_core::error::{ExitCode, Failure},
     k3sup_rs_core::pki::{Token, inspect::CertificateView},
     k3sup_rs_core::secret::Secret,

@@ -63,6 +63,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     };
     tracing::info!("k3sup-rs agent is up and running");
     host::notify(&[NotifyState::Ready]);
+    host::start_watchdog();
     signals.wait().await;
     host::notify(&[NotifyState::Stopping]);
     agent.stop().await;

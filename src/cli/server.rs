@@ -246,5 +246,6 @@ async fn serve(server: &Server) -> Result<(), Failure> {
     server.ready().await?;
     tracing::info!("k3sup-rs is up and running");
     host::notify_ready();
+    host::start_watchdog();
     Err(server.wait_for_failure().await)
 }

@@ -19,7 +19,7 @@ const HELP: [(&str, &str, &str); 18] = [
     ("disable-kube-proxy", "BOOL", "Run no kube-proxy"),
     ("cni", "bridge|none", "Pod network: a bridge with host routes, or your own plugin [default: bridge]"),
     ("container-runtime-endpoint", "SOCKET", "Use this container runtime instead of running containerd"),
-    ("pause-image", "IMAGE", "Image of the pod sandboxes [default: containerd's]"),
+    ("pause-image", "IMAGE", "Image of the pod sandboxes [default: containerd's at the first start]"),
     ("snapshotter", "NAME", "Snapshotter of containerd [default: overlayfs]"),
     ("resolv-conf", "FILE", "Upstream name servers of the pods [default: the host's]"),
     ("kube-apiserver-arg", "NAME=VALUE", "Extra argument of kube-apiserver; may be repeated"),

@@ -5,6 +5,7 @@ pub mod cluster;
 mod removal;
 mod rotation;
 mod total_loss;
+mod unattended;
 
 use serde_json::{Value as Json, json};
 
@@ -26,6 +27,7 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
     let cluster = &mut cluster;
     crate::scenarios![
         labels_change_without_a_restart(cluster),
+        unattended::archives_are_imported_pinned_and_released(cluster),
         restart_leaves_the_pods_running(cluster),
         a_blocked_drain_is_predicted_and_undone(cluster),
         the_pod_of_an_operator_is_awaited(cluster),
@@ -33,6 +35,7 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
         reboots(cluster),
         upgrades(cluster),
         cluster.stop_clients(),
+        unattended::a_node_repairs_itself(cluster),
         doctor_predicts_what_a_power_cut_does(cluster),
         services_recover_from_a_power_cut(cluster),
         replaces_the_server(cluster),

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use rustix::fs::Mode;
@@ -13,6 +14,12 @@ use super::config::NodeConfig;
 use super::wire::NodeInfo;
 #[doc(hidden)]
 pub use crate::compat::node_host::*;
+
+/// The silence after which systemd restarts the node.
+const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The time that the node's own shutdown may take, as in its unit.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the binary's version, as shown for nodes.
 pub fn version() -> String {
@@ -85,6 +92,49 @@ pub fn notify(states: &[sd_notify::NotifyState<'_>]) {
 pub fn notify_ready() {
     notify(&[sd_notify::NotifyState::Ready]);
     k3sup_rs_allocator::release_unused();
+}
+
+/// Has systemd restart the node if its tasks stop running, after the unit's `WatchdogSec` if it has one.
+///
+/// The node enables the watchdog itself, which lasts until the service next starts. A setting in the
+/// unit would also apply after a rollback to a release that sends no notifications.
+pub fn start_watchdog() {
+    let timeout = sd_notify::watchdog_enabled().unwrap_or(WATCHDOG_TIMEOUT);
+    let micros = microseconds(timeout);
+    notify(&[sd_notify::NotifyState::WatchdogUsec(micros)]);
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(Duration::from_micros(micros.into()) / 8).await;
+            // The call blocks while the service manager does not read.
+            let _ =
+                tokio::task::spawn_blocking(|| notify(&[sd_notify::NotifyState::Watchdog])).await;
+        }
+    });
+}
+
+/// Asks systemd for `more` time to stop than usual.
+pub(crate) fn extend_stop_timeout(more: Duration) {
+    notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(microseconds(STOP_TIMEOUT + more))]);
+}
+
+fn microseconds(duration: Duration) -> u32 {
+    u32::try_from(duration.as_micros()).unwrap_or(u32::MAX)
+}
+
+/// Returns whether systemd is rebooting or powering off the host.
+pub(crate) async fn is_shutting_down() -> bool {
+    let mut command = tokio::process::Command::new("systemctl");
+    let output = command.arg("is-system-running").env_remove("NOTIFY_SOCKET").output().await;
+    output.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping")
+}
+
+/// Makes the kernel kill pods before the node and its components, which inherit the score. Pods do
+/// not, because the runtime sets that of each container.
+pub(crate) fn protect_from_oom_killer() {
+    // A host that is itself a container may lack the privilege.
+    if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "-999") {
+        tracing::info!("the node runs without protection from the OOM killer: {error}");
+    }
 }
 
 /// SIGTERM and SIGINT, which shut the node down gracefully.

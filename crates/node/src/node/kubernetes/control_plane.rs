@@ -23,6 +23,9 @@ use crate::node::http::Connector;
 
 pub(super) const API_SERVER: &str = "kube-apiserver";
 
+/// The condition that this server's store has a quorum.
+const STORE: &str = "the store";
+
 /// The user of the front proxy's certificate.
 const FRONT_PROXY: &str = "system:auth-proxy";
 
@@ -30,6 +33,9 @@ const AUTHORIZATION_MODE: &str = "Node,RBAC";
 
 /// The interval at which a starting server checks whether its store is ready.
 const STORE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The interval at which a running server checks [`STORE`].
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The interval at which other API servers are probed while this server's own is not ready.
 const PEER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +48,7 @@ pub(super) async fn run(
     health: &Health,
     stop: &CancellationToken,
 ) -> Result<(), String> {
-    kubernetes.read_version(API_SERVER).await?;
+    kubernetes.read_version(API_SERVER).await.inspect_err(|_| health.count_local_failure())?;
     let store_ready = async {
         while context.records.settings().is_none() || context.ready().await.is_err() {
             tokio::time::sleep(STORE_POLL_INTERVAL).await;
@@ -72,9 +78,16 @@ pub(super) async fn run(
             let _ = tokio::time::timeout(PEER_PROBE_INTERVAL, changed).await;
         }
     };
+    let watch_store = async {
+        loop {
+            health.set_condition(STORE, context.ready().await.is_ok());
+            tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
+        }
+    };
     tokio::select! {
         _ = join_all(components.iter().map(|component| component.supervise(health, stop))) => Ok(()),
         result = route => result,
+        result = watch_store => result,
     }
 }
 
@@ -249,7 +262,7 @@ impl<'a> ControlPlane<'a> {
             program: self.config.dir.join(API_SERVER),
             arguments: arguments.to_command_line(),
             check: self.check(self.own_endpoint(), "/readyz"),
-            after: None,
+            needs: &[STORE],
         })
     }
 
@@ -319,7 +332,7 @@ impl<'a> ControlPlane<'a> {
             arguments: arguments.to_command_line(),
             check: endpoint
                 .map_or(HealthCheck::Running, |endpoint| self.check(endpoint, "/healthz")),
-            after: Some(API_SERVER),
+            needs: &[STORE, API_SERVER],
         })
     }
 }

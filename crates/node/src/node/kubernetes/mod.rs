@@ -13,12 +13,19 @@ mod cluster_keys;
 mod containerd;
 mod control_plane;
 mod credentials;
+mod cri;
 pub(crate) mod cross_certificates;
 mod dns;
 mod health;
+mod images;
 mod key_set;
+mod liveness;
+mod packet_filter;
+mod pause_image;
 mod pod_network;
 mod process;
+mod resolver;
+mod routes;
 mod worker;
 
 use std::sync::Arc;
@@ -39,6 +46,7 @@ use self::health::Health;
 pub(crate) use self::worker::WorkerAccess;
 use super::config::{KubernetesConfig, NodeConfig, ServerConfig};
 use super::context::ServerContext;
+use super::{host, renewal};
 
 /// The delay before a group of components starts over after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -66,6 +74,9 @@ pub(crate) struct Kubernetes {
 
 impl Kubernetes {
     pub(crate) fn new(config: KubernetesConfig, generation: watch::Receiver<u64>) -> Arc<Self> {
+        if config.runs_pods {
+            host::protect_from_oom_killer();
+        }
         Arc::new(Self {
             config,
             generation,
@@ -110,9 +121,12 @@ impl Kubernetes {
         self.spawn(move |kubernetes, health, stop| {
             let (node, access) = (node.clone(), Arc::clone(&access));
             Box::pin(async move {
-                kubernetes.read_version("kubelet").await?;
+                let count = |_: &String| health.count_local_failure();
+                kubernetes.read_version("kubelet").await.inspect_err(count)?;
                 let Some(access) = stop.run_until_cancelled(access()).await else { return Ok(()) };
-                worker::run(&kubernetes.config, &node, &access?, &health, &stop).await
+                Box::pin(worker::run(&kubernetes.config, &node, &access?, &health, &stop))
+                    .await
+                    .inspect_err(count)
             })
         });
     }
@@ -136,6 +150,11 @@ impl Kubernetes {
                     result = &mut running => result,
                     Ok(()) = generation.changed() => {
                         tracing::info!("the node's credentials have changed: restarting Kubernetes components");
+                        stop.cancel();
+                        running.await
+                    }
+                    () = renewal::wait_until_aged() => {
+                        tracing::info!("restarting Kubernetes components to renew their certificates");
                         stop.cancel();
                         running.await
                     }
@@ -208,7 +227,9 @@ impl Kubernetes {
         let generation = *self.generation.borrow();
         let mut view = KubernetesView::default();
         view.version.clone_from(&self.version.lock());
-        view.problem = self.groups.lock().iter().find_map(|health| health.problem(generation));
+        for health in self.groups.lock().iter() {
+            health.report(generation, &mut view);
+        }
         if is_server {
             view.cluster_cidr.clone_from(&self.config.network.cluster_cidr);
             view.service_cidr.clone_from(&self.config.network.service_cidr);
@@ -216,7 +237,7 @@ impl Kubernetes {
         view
     }
 
-    /// Stops all components. Containers keep running.
+    /// Stops all components. Containers keep running, unless the host shuts down.
     pub(crate) async fn stop(&self) {
         self.stop.cancel();
         self.tasks.close();

@@ -2,7 +2,6 @@
 //!
 //! With `cni: none`, the user's own plugin does this, and the node only watches its registration.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -12,14 +11,21 @@ use k3sup_rs_kube::Client;
 use k3sup_rs_kube::objects::Node;
 use serde::Deserialize;
 use serde_json::json;
+use tokio::sync::watch;
 
+use super::containerd;
 use super::credentials::ComponentFiles;
 use super::health::Health;
+use super::packet_filter::{self, REPAIR_INTERVAL};
 use super::process::output;
+use super::routes::{self, BRIDGE, Topology};
 use super::worker::KUBELET;
 use crate::node::config::{ClusterNetwork, KubernetesConfig, NodeConfig};
 
 pub(super) const NAME: &str = "the pod network";
+
+/// The condition that the API responds, and has this node.
+pub(super) const REGISTERED: &str = "the registration";
 
 /// The directory in which CNI plugins that run as pods install themselves.
 const SHARED_PLUGIN_DIR: &str = "/opt/cni/bin";
@@ -32,16 +38,12 @@ const BRIDGE_FILTER: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 /// The length of one watch in seconds, and thus the longest delay before a new node gets its route.
 const WATCH_SECONDS: u32 = 2;
 
-/// The interval at which routes and rules that something else has removed are restored.
-const REPAIR_INTERVAL: Duration = Duration::from_secs(30);
-
 /// The time for which a healthy kubelet's Node may be missing. A kubelet registers only when it starts.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(45);
 
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+const NOT_REGISTERED: &str = "the kubelet has not registered the node yet";
 
-/// The pod network and the address of each node, as far as they are known.
-type Topology = BTreeMap<String, (Option<Ipv4Net>, Option<Ipv4Addr>)>;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) struct PodNetwork {
     pub(super) plugin_dir: PathBuf,
@@ -65,15 +67,7 @@ impl PodNetwork {
         let packaged = packaged.ok_or_else(|| {
             format!("the CNI plugins are not installed in any of {}", PLUGIN_DIRS.join(", "))
         })?;
-        if !Path::new(BRIDGE_FILTER).exists() {
-            output(Path::new("modprobe"), &["br_netfilter"]).await?;
-        }
-        for setting in [BRIDGE_FILTER, "/proc/sys/net/ipv4/ip_forward"] {
-            if !std::fs::read_to_string(setting).is_ok_and(|value| value.trim() == "1") {
-                std::fs::write(setting, "1")
-                    .map_err(|error| format!("cannot set {setting}: {error}"))?;
-            }
-        }
+        enable_forwarding().await?;
         // Another runtime reads only the usual directories.
         let is_private = config.has_bridge && config.runtime_endpoint.is_none();
         if !config.has_bridge {
@@ -100,22 +94,44 @@ impl PodNetwork {
 
     /// Keeps the network in step with the cluster's nodes. Returns only if the worker must start over.
     pub(super) async fn maintain(&self, client: &Client, health: &Health) -> String {
-        let mut watch = NodeWatch::default();
-        let (mut applied, mut last_seen) = (None, Instant::now());
-        loop {
-            let is_registered = watch.topology.contains_key(&self.name);
-            if let Err(error) =
-                watch.advance(client, if is_registered { WATCH_SECONDS } else { 1 }).await
-            {
-                // Routes that are in place keep working without the API.
-                if applied.is_none() {
-                    health.set(NAME, Err(format!("cannot list the nodes: {error}")));
-                }
-                last_seen = Instant::now();
-                tokio::time::sleep(RETRY_DELAY).await;
-                continue;
+        let (sender, mut topology) = watch::channel(Topology::new());
+        // Repairs use the last known nodes, and so go on without the API.
+        let repair = async {
+            health.wait_until(REGISTERED, true).await;
+            loop {
+                let current = topology.borrow_and_update().clone();
+                let result = self.apply(&current, health).await;
+                let delay = if result.is_ok() { REPAIR_INTERVAL } else { RETRY_DELAY };
+                health.set(NAME, result);
+                let _ = tokio::time::timeout(delay, topology.changed()).await;
             }
-            if watch.topology.contains_key(&self.name) || !health.is_healthy(KUBELET) {
+        };
+        tokio::select! {
+            reason = self.watch_nodes(client, health, &sender) => reason,
+            reason = repair => reason,
+        }
+    }
+
+    async fn watch_nodes(
+        &self,
+        client: &Client,
+        health: &Health,
+        topology: &watch::Sender<Topology>,
+    ) -> String {
+        let (mut nodes, mut last_seen) = (NodeWatch::default(), Instant::now());
+        loop {
+            let seconds = if health.is_healthy(REGISTERED) { WATCH_SECONDS } else { 1 };
+            let result = nodes.advance(client, seconds).await;
+            let is_registered = nodes.topology.contains_key(&self.name);
+            if *topology.borrow() != nodes.topology {
+                topology.send_replace(nodes.topology.clone());
+            }
+            health.set_condition(REGISTERED, is_registered && result.is_ok());
+            if !is_registered {
+                let reason = result.as_ref().err().map(|it| format!("cannot list the nodes: {it}"));
+                health.set(NAME, Err(reason.unwrap_or_else(|| NOT_REGISTERED.to_owned())));
+            }
+            if is_registered || result.is_err() || !health.is_healthy(KUBELET) {
                 last_seen = Instant::now();
             } else if last_seen.elapsed() > REGISTRATION_TIMEOUT {
                 return format!(
@@ -123,27 +139,29 @@ impl PodNetwork {
                     self.name
                 );
             }
-            let is_current = |(topology, time): &(Topology, Instant)| {
-                *topology == watch.topology && time.elapsed() < REPAIR_INTERVAL
-            };
-            if !applied.as_ref().is_some_and(is_current) {
-                let result = self.apply(&watch.topology).await;
-                applied = result.is_ok().then(|| (watch.topology.clone(), Instant::now()));
-                health.set(NAME, result);
+            if result.is_err() {
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    async fn apply(&self, topology: &Topology) -> Result<(), String> {
-        let (own_network, _) =
-            topology.get(&self.name).ok_or("the kubelet has not registered the node yet")?;
+    async fn apply(&self, topology: &Topology, health: &Health) -> Result<(), String> {
+        let (own_network, _) = topology.get(&self.name).ok_or(NOT_REGISTERED)?;
+        enable_forwarding().await?;
+        if !self.config_dir.exists() {
+            std::fs::create_dir_all(&self.config_dir)
+                .map_err(|error| format!("{}: {error}", self.config_dir.display()))?;
+            health
+                .request_restart(containerd::NAME, "the CNI directory that it watched was deleted");
+        }
         if !self.has_bridge {
             return Ok(());
         }
         let own_network =
             own_network.ok_or("the controller manager has not assigned it a network yet")?;
-        self.ensure_rules().await?;
-        let routed = self.ensure_routes(topology).await;
+        packet_filter::ensure_pod_rules(&self.cluster_cidr).await?;
+        let warnings = routes::ensure(&self.cluster_cidr, &self.name, topology).await?;
+        health.set_warnings("pod-network", warnings);
         // This comes last, because it makes the node Ready.
         let (path, text) = (
             self.config_dir.join("10-k3sup.conflist"),
@@ -153,60 +171,21 @@ impl PodNetwork {
             k3sup_rs_core::fs::write_atomic(&path, text.as_bytes())
                 .map_err(|error| error.to_string())?;
         }
-        routed
-    }
-
-    /// Admits the pods' traffic where Docker or a firewall drops forwarded packets, and gives traffic
-    /// that leaves the pod network the node's address.
-    async fn ensure_rules(&self) -> Result<(), String> {
-        let pods = self.cluster_cidr.as_str();
-        let rules: [(&str, &str, &[&str]); 3] = [
-            ("filter", "FORWARD", &["-s", pods, "-j", "ACCEPT"]),
-            ("filter", "FORWARD", &["-d", pods, "-j", "ACCEPT"]),
-            ("nat", "POSTROUTING", &["-s", pods, "!", "-d", pods, "-j", "MASQUERADE"]),
-        ];
-        for (table, chain, rule) in rules {
-            let command = |verb| {
-                [
-                    &["-w", "-t", table, verb, chain, "-m", "comment", "--comment", "k3sup-pods"],
-                    rule,
-                ]
-                .concat()
-            };
-            if output(Path::new("iptables"), &command("-C")).await.is_err() {
-                output(Path::new("iptables"), &command("-A")).await?;
-            }
-        }
         Ok(())
     }
+}
 
-    async fn ensure_routes(&self, topology: &Topology) -> Result<(), String> {
-        let ip = Path::new("ip");
-        let mut stale =
-            parse_routes(&output(ip, &["-4", "route", "show", "root", &self.cluster_cidr]).await?);
-        let mut result = Ok(());
-        for (name, (network, address)) in topology.iter().filter(|(name, _)| **name != self.name) {
-            let Some((network, address)) = network.zip(*address) else { continue };
-            if stale.remove(&network) != Some(address) {
-                let added = output(
-                    ip,
-                    &["route", "replace", &network.to_string(), "via", &address.to_string()],
-                )
-                .await;
-                let explain = |reason| {
-                    format!(
-                        "no route to the pods of {name}; nodes must share a subnet, or use another CNI plugin: {reason}"
-                    )
-                };
-                result = result.and(added.map(drop).map_err(explain));
-            }
-        }
-        for (network, address) in stale {
-            output(ip, &["route", "del", &network.to_string(), "via", &address.to_string()])
-                .await?;
-        }
-        result
+async fn enable_forwarding() -> Result<(), String> {
+    if !Path::new(BRIDGE_FILTER).exists() {
+        output(Path::new("modprobe"), &["br_netfilter"]).await?;
     }
+    for setting in [BRIDGE_FILTER, "/proc/sys/net/ipv4/ip_forward"] {
+        if !std::fs::read_to_string(setting).is_ok_and(|value| value.trim() == "1") {
+            std::fs::write(setting, "1")
+                .map_err(|error| format!("cannot set {setting}: {error}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// The cluster's nodes, kept current with short watches.
@@ -265,19 +244,10 @@ fn topology_entry(node: &Node) -> (String, (Option<Ipv4Net>, Option<Ipv4Addr>)) 
     )
 }
 
-/// Reads the routes through a gateway from the output of `ip route`.
-fn parse_routes(text: &str) -> BTreeMap<Ipv4Net, Ipv4Addr> {
-    let route = |line: &str| match line.split_whitespace().collect::<Vec<_>>().as_slice() {
-        [network, "via", gateway, ..] => Some((network.parse().ok()?, gateway.parse().ok()?)),
-        _ => None,
-    };
-    text.lines().filter_map(route).collect()
-}
-
 fn bridge_config(network: Ipv4Net, mtu: u32) -> String {
     let bridge = json!({
         "type": "bridge",
-        "bridge": "cni0",
+        "bridge": BRIDGE,
         "isDefaultGateway": true,
         "forceAddress": true,
         "hairpinMode": true,
@@ -316,20 +286,4 @@ fn share_plugins(packaged: &Path) -> std::io::Result<()> {
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_route_of_the_own_bridge_is_never_considered() {
-        let routes = parse_routes(
-            "10.42.0.0/24 dev cni0 proto kernel scope link src 10.42.0.1\n10.42.1.0/24 via 10.0.0.2 dev eth0 \n",
-        );
-        assert_eq!(
-            Vec::from_iter(routes),
-            [("10.42.1.0/24".parse().unwrap(), Ipv4Addr::new(10, 0, 0, 2))]
-        );
-    }
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
@@ -11,8 +11,10 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::cri;
 use super::health::Health;
-use crate::node::http::Connector;
+use super::liveness::{CheckOutcome, HangDetector, ProcessActivity};
+use crate::node::http::{Connector, HttpError};
 
 /// Starts a program so that it is killed if the node dies, which closes the pipe on its standard
 /// input. The service manager cannot do that, because it must leave containers running. The node's
@@ -20,9 +22,13 @@ use crate::node::http::Connector;
 const LAUNCHER: &str = r#"umask 022; exec 3<&0; (read -r _ <&3 || kill -KILL $$) >/dev/null 2>&1 & exec "$0" "$@" 3<&- </dev/null 2>&1"#;
 
 /// The node's own variables. Components would signal readiness in its place, or expose its secrets.
-const PRIVATE_VARIABLES: [&str; 3] = ["NOTIFY_SOCKET", "K3S_TOKEN", "K3S_AGENT_TOKEN"];
+const PRIVATE_VARIABLES: [&str; 4] =
+    ["NOTIFY_SOCKET", "WATCHDOG_USEC", "K3S_TOKEN", "K3S_AGENT_TOKEN"];
 
 const RESTART_DELAY: Duration = Duration::from_secs(2);
+
+/// The time for which a component must be healthy before its crashes are forgotten.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The time that a component gets to exit by itself.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,8 +48,22 @@ pub(super) struct Component {
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<String>,
     pub(super) check: HealthCheck,
-    /// The component that must be healthy before this one starts.
-    pub(super) after: Option<&'static str>,
+    /// The components and conditions without which this one neither starts nor is at fault.
+    pub(super) needs: &'static [&'static str],
+}
+
+/// A failed health check.
+pub(super) struct CheckFailure {
+    has_responded: bool,
+    reason: String,
+}
+
+/// The way in which a run of a component ended.
+#[derive(Debug)]
+enum RunEnd {
+    Exited(std::io::Result<ExitStatus>),
+    Restarted(&'static str),
+    Stopped,
 }
 
 /// The way to tell whether a component is healthy.
@@ -51,20 +71,26 @@ pub(super) struct Component {
 pub(super) enum HealthCheck {
     /// A request succeeds.
     Http { connector: Connector, authority: String, path: &'static str },
-    /// A Unix socket accepts connections.
-    Socket(PathBuf),
+    /// The container runtime at this socket responds.
+    Runtime(PathBuf),
     /// The process runs. The user has turned its health endpoint off.
     Running,
 }
 
 impl HealthCheck {
-    pub(super) async fn run(&self) -> Result<(), String> {
+    pub(super) async fn run(&self) -> Result<(), CheckFailure> {
         match self {
             Self::Http { connector, authority, path } => {
-                let response = connector
-                    .ask(authority, "GET", path, None, b"")
-                    .await
-                    .map_err(|error| error.to_string())?;
+                let response =
+                    connector.ask(authority, "GET", path, None, b"").await.map_err(|error| {
+                        CheckFailure {
+                            has_responded: !matches!(
+                                error,
+                                HttpError::Connect(_) | HttpError::Timeout(_)
+                            ),
+                            reason: error.to_string(),
+                        }
+                    })?;
                 if response.status == 200 {
                     return Ok(());
                 }
@@ -73,16 +99,17 @@ impl HealthCheck {
                     .lines()
                     .filter_map(|line| line.strip_prefix("[-]")?.split(' ').next())
                     .collect();
-                Err(if failed.is_empty() {
+                let reason = if failed.is_empty() {
                     format!("status {}", response.status)
                 } else {
                     format!("failing checks: {}", failed.join(", "))
-                })
+                };
+                Err(CheckFailure { has_responded: true, reason })
             }
-            Self::Socket(path) => tokio::net::UnixStream::connect(path)
-                .await
-                .map(drop)
-                .map_err(|error| format!("{}: {error}", path.display())),
+            Self::Runtime(socket) => cri::check(socket).await.map_err(|error| CheckFailure {
+                has_responded: error.kind() == std::io::ErrorKind::Other,
+                reason: format!("{}: {error}", socket.display()),
+            }),
             Self::Running => Ok(()),
         }
     }
@@ -93,10 +120,10 @@ impl Component {
     pub(super) async fn supervise(&self, health: &Health, stop: &CancellationToken) {
         let mut last_exit = None;
         while !stop.is_cancelled() {
-            if let Some(dependency) = self.after
-                && stop.run_until_cancelled(health.wait_until(dependency, true)).await.is_none()
-            {
-                return;
+            for need in self.needs {
+                if stop.run_until_cancelled(health.wait_until(need, true)).await.is_none() {
+                    return;
+                }
             }
             let Err(reason) = self.run_once(health, stop, last_exit).await else { return };
             tracing::warn!("{}: {reason}", self.name);
@@ -104,6 +131,10 @@ impl Component {
             last_exit = Some(reason);
             stop.run_until_cancelled(sleep(RESTART_DELAY)).await;
         }
+    }
+
+    fn is_blocked(&self, health: &Health) -> bool {
+        !self.needs.iter().all(|need| health.is_healthy(need))
     }
 
     /// Runs the component until it is stopped, or else returns why it ended.
@@ -122,16 +153,17 @@ impl Component {
         let mut child = child.map_err(|error| format!("cannot start it: {error}"))?;
         let (lifeline, last_error) = (child.stdin.take(), Mutex::new(String::new()));
         let log = self.forward_log(child.stdout.take(), &last_error);
+        let pid = child.id().unwrap_or_default();
         let run = async {
             tokio::select! {
-                status = child.wait() => Some(status),
-                () = self.monitor(health, last_exit) => None,
-                () = stop.cancelled() => None,
+                status = child.wait() => RunEnd::Exited(status),
+                reason = self.monitor(pid, health, last_exit) => RunEnd::Restarted(reason),
+                () = stop.cancelled() => RunEnd::Stopped,
             }
         };
         tokio::pin!(log);
-        let status = with_log(run, &mut log).await;
-        if status.is_none() {
+        let end = with_log(run, &mut log).await;
+        if !matches!(end, RunEnd::Exited(_)) {
             health.set(self.name, Err("it is stopping".to_owned()));
             with_log(terminate(&mut child), &mut log).await;
         }
@@ -139,19 +171,50 @@ impl Component {
             // If the launcher is gone already, there is nothing to call off.
             let _ = lifeline.write_all(b"\n").await;
         }
-        let Some(status) = status else { return Ok(()) };
+        let status = match end {
+            RunEnd::Exited(status) => status,
+            RunEnd::Restarted(reason) => return Err(format!("it was restarted because {reason}")),
+            RunEnd::Stopped => return Ok(()),
+        };
         with_log(sleep(LOG_TIMEOUT), &mut log).await;
-        Err(describe_exit(status, &last_error.lock()))
+        let reason = describe_exit(status, &last_error.lock());
+        if !self.is_blocked(health) {
+            health.count_crash(self.name, &reason);
+        }
+        Err(reason)
     }
 
     /// Publishes the result of the health check. Until that first succeeds, the reason for which the
-    /// component last exited says more than a refused connection.
-    async fn monitor(&self, health: &Health, mut last_exit: Option<String>) {
+    /// component last exited says more than a refused connection. Returns a reason to restart it.
+    async fn monitor(
+        &self,
+        pid: u32,
+        health: &Health,
+        mut last_exit: Option<String>,
+    ) -> &'static str {
+        let mut detector = HangDetector::default();
+        let (mut checked_at, mut failed_at) = (Instant::now(), Instant::now());
         loop {
             let result = self.check.run().await;
+            let outcome = match &result {
+                Ok(()) => CheckOutcome::Passed,
+                Err(_) if self.is_blocked(health) => CheckOutcome::Blocked,
+                Err(failure) if failure.has_responded => CheckOutcome::Failed,
+                Err(_) => CheckOutcome::Silent,
+            };
+            let elapsed = std::mem::replace(&mut checked_at, Instant::now()).elapsed();
+            let hung = detector.observe(outcome, ProcessActivity::read(pid), elapsed);
+            if let Some(reason) = health.take_restart_request(self.name).or(hung) {
+                return reason;
+            }
+            if result.is_err() {
+                failed_at = checked_at;
+            } else if failed_at.elapsed() >= STABLE_AFTER {
+                health.forget_crashes(self.name);
+            }
             let interval = if result.is_ok() { CHECK_INTERVALS.1 } else { CHECK_INTERVALS.0 };
             last_exit = last_exit.filter(|_| result.is_err());
-            health.set(self.name, result.map_err(|reason| last_exit.clone().unwrap_or(reason)));
+            health.set(self.name, result.map_err(|it| last_exit.clone().unwrap_or(it.reason)));
             sleep(interval).await;
         }
     }
@@ -164,7 +227,7 @@ impl Component {
                 let line = String::from_utf8_lossy(&line);
                 tracing::info!("{}: {line}", self.name);
                 if is_error(&line) {
-                    *last_error.lock() = line.into_owned();
+                    *last_error.lock() = k3sup_rs_cluster::logs::mask_credentials(&line);
                 }
             }
         }
@@ -186,8 +249,8 @@ async fn with_log<T>(
 
 async fn terminate(child: &mut Child) {
     if let Some(pid) = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
-        // The process may have just exited.
-        let _ = kill_process(pid, Signal::TERM);
+        // The process may have just exited. A stopped one handles no signal until it continues.
+        let _ = kill_process(pid, Signal::TERM).and_then(|()| kill_process(pid, Signal::CONT));
     }
     if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
         let _ = child.kill().await;
@@ -237,7 +300,7 @@ mod tests {
             program: "/bin/sh".into(),
             arguments,
             check: HealthCheck::Running,
-            after: None,
+            needs: &[],
         }
     }
 
@@ -254,6 +317,21 @@ mod tests {
                 && is_error("E1226 10:00:00 run.go:72] failed")
                 && !is_error("Examples:")
         );
+    }
+
+    #[tokio::test]
+    async fn crashes_count_only_while_the_component_has_what_it_needs() {
+        let component = Component { needs: &["store"], ..shell("exit 3") };
+        let (health, stop) = (Health::default(), CancellationToken::new());
+        health.expect(["test"]);
+        for (has_store, crashes) in [(false, 0), (true, 1), (true, 2)] {
+            health.set_condition("store", has_store);
+            health.set("test", component.run_once(&health, &stop, None).await);
+            let mut view = k3sup_rs_cluster::view::KubernetesView::default();
+            health.report(0, &mut view);
+            assert_eq!(view.components[0].crashes, crashes);
+            assert_eq!(view.crash_loop().is_some(), crashes == 2);
+        }
     }
 
     #[tokio::test]

@@ -18,15 +18,15 @@ use super::credentials::ComponentFiles;
 use super::health::Health;
 use super::pod_network::{self, PodNetwork};
 use super::process::{CHECK_TIMEOUT, Component, HealthCheck};
-use super::{Kubernetes, WorkerCertificates, WorkerRequest};
+use super::resolver::PodResolver;
+use super::{Kubernetes, WorkerCertificates, WorkerRequest, cri, images, packet_filter};
 use crate::node::config::{KubernetesConfig, NodeConfig, ServerConfig};
 use crate::node::context::ServerContext;
+use crate::node::host;
 use crate::node::http::Connector;
 
 pub(super) const KUBELET: &str = "kubelet";
-
-/// The upstream name servers of systemd-resolved, whose own address pods cannot reach.
-const RESOLVED_CONF: &str = "/run/systemd/resolve/resolv.conf";
+pub(super) const KUBE_PROXY: &str = "kube-proxy";
 
 /// A worker's credentials, and its way to the API.
 pub(crate) struct WorkerAccess {
@@ -82,41 +82,79 @@ pub(super) async fn run(
         )
     };
     kubeconfig(KUBELET, &certificates.kubelet_client)?;
-    let proxy_kubeconfig = kubeconfig("kube-proxy", &certificates.kube_proxy)?;
+    let proxy_kubeconfig = kubeconfig(KUBE_PROXY, &certificates.kube_proxy)?;
     let network = PodNetwork::prepare(config, node, &certificates.network, &files).await?;
     let containerd = match &config.runtime_endpoint {
         Some(_) => None,
-        None => Some(Containerd::prepare(config, node, &files, &network)?),
+        None => Some(Containerd::prepare(config, node, &files, &network).await?),
     };
-    let mut components = Vec::from_iter(containerd.as_ref().map(Containerd::component));
-    components.push(kubelet(config, node, access, &files)?);
+    let resolver = PodResolver {
+        path: config.resolv_conf.as_ref().map_or_else(|| files.path("resolv.conf"), Into::into),
+        is_custom: config.resolv_conf.is_some(),
+        node_address: node.ip(),
+        cluster_dns: certificates.network.dns_address.into(),
+    };
+    let mut components = vec![kubelet(config, node, access, &files, &resolver.path)?];
     components.extend(
         config.runs_kube_proxy.then(|| kube_proxy(config, node, access, &proxy_kubeconfig)),
     );
-    let names = components.iter().map(|component| component.name);
-    let names = names
-        .flat_map(|name| [Some(name), (name == containerd::NAME).then_some(containerd::IMAGES)])
-        .flatten();
-    health.expect(names.chain([pod_network::NAME]));
+    // kube-proxy waits for the registration, whose failure the pod network explains.
+    let names = containerd.iter().flat_map(|_| [containerd::NAME, images::NAME]);
+    health.expect(
+        names
+            .chain([KUBELET, pod_network::NAME])
+            .chain(config.runs_kube_proxy.then_some(KUBE_PROXY)),
+    );
 
     // Only kube-proxy's role may list all nodes.
     let api =
         KubernetesApi { kubeconfig: proxy_kubeconfig.to_string_lossy().into_owned(), k3s: None };
     let client = Client::new(LocalTransport::open(&api));
-    let stop = stop.child_token();
-    let maintain = async {
-        if let Some(containerd) = &containerd {
-            containerd.import_images(health).await;
+    let (stop, stop_runtime) = (stop.child_token(), CancellationToken::new());
+    let import = async {
+        match &containerd {
+            Some(containerd) => containerd.images.maintain(health).await,
+            None => std::future::pending().await,
         }
-        network.maintain(&client, health).await
     };
     let maintain = async {
-        let reason = stop.run_until_cancelled(maintain).await;
+        let reason = tokio::select! {
+            reason = import => Some(reason),
+            reason = network.maintain(&client, health) => Some(reason),
+            () = resolver.maintain(health) => None,
+            () = packet_filter::watch_service_rules(health) => None,
+            () = stop.cancelled() => None,
+        };
         stop.cancel();
         reason
     };
-    let supervise = join_all(components.iter().map(|component| component.supervise(health, &stop)));
-    futures::join!(maintain, supervise).0.map_or(Ok(()), Err)
+    let supervise = async {
+        join_all(components.iter().map(|component| component.supervise(health, &stop))).await;
+        stop_pods_at_shutdown(config).await;
+        stop_runtime.cancel();
+    };
+    let runtime = async {
+        if let Some(containerd) = &containerd {
+            containerd.component().supervise(health, &stop_runtime).await;
+        }
+    };
+    futures::join!(maintain, supervise, runtime).0.map_or(Ok(()), Err)
+}
+
+/// Stops the pods if the host shuts down, while it still has its network and mounts. The kubelet must
+/// have ended, or it would start them again.
+async fn stop_pods_at_shutdown(config: &KubernetesConfig) {
+    if host::is_shutting_down().await {
+        tracing::info!("the host is shutting down: stopping the pods");
+        host::extend_stop_timeout(cri::STOP_PODS_TIMEOUT);
+        if let Err(error) = cri::stop_pods(Path::new(runtime_socket(config))).await {
+            tracing::warn!("cannot stop the pods: {error}");
+        }
+    }
+}
+
+fn runtime_socket(config: &KubernetesConfig) -> &str {
+    config.runtime_endpoint.as_deref().unwrap_or(containerd::SOCKET).trim_start_matches("unix://")
 }
 
 fn kubelet(
@@ -124,17 +162,11 @@ fn kubelet(
     node: &NodeConfig,
     access: &WorkerAccess,
     files: &ComponentFiles,
+    resolv_conf: &Path,
 ) -> Result<Component, String> {
     let (certificates, network) = (&access.certificates, &access.certificates.network);
     let serving =
         files.write_pair("kubelet-serving", &access.pair(&certificates.kubelet_serving))?;
-    let runtime = config
-        .runtime_endpoint
-        .as_deref()
-        .unwrap_or(containerd::SOCKET)
-        .trim_start_matches("unix://");
-    let usual_resolv_conf =
-        if Path::new(RESOLVED_CONF).exists() { RESOLVED_CONF } else { "/etc/resolv.conf" };
     let settings = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
@@ -143,10 +175,20 @@ fn kubelet(
         "tlsPrivateKeyFile": serving,
         "clusterDNS": [network.dns_address],
         "clusterDomain": network.domain,
-        "resolvConf": config.resolv_conf.as_deref().unwrap_or(usual_resolv_conf),
-        "containerRuntimeEndpoint": format!("unix://{runtime}"),
+        "resolvConf": resolv_conf.to_string_lossy(),
+        "containerRuntimeEndpoint": format!("unix://{}", runtime_socket(config)),
         "cgroupDriver": if containerd::uses_systemd_cgroups() { "systemd" } else { "cgroupfs" },
         "failSwapOn": false,
+        "evictionHard": {
+            // K3s's thresholds. Upstream's would evict pods before `doctor` warns about the disk.
+            "imagefs.available": "5%",
+            "nodefs.available": "5%",
+            // Upstream's defaults, which the kubelet drops once any threshold is set.
+            "memory.available": "100Mi",
+            "imagefs.inodesFree": "5%",
+            "nodefs.inodesFree": "5%",
+        },
+        "evictionMinimumReclaim": { "imagefs.available": "10%", "nodefs.available": "10%" },
     });
     let addresses: Vec<String> = node.ips.iter().map(ToString::to_string).collect();
     let labels: Vec<String> =
@@ -171,7 +213,11 @@ fn kubelet(
         program: config.dir.join(KUBELET),
         arguments: arguments.to_command_line(),
         check: plain_check(listener.local_endpoint("address", "port"), "/healthz"),
-        after: config.runtime_endpoint.is_none().then_some(containerd::IMAGES),
+        needs: if config.runtime_endpoint.is_none() {
+            &[images::NAME, containerd::NAME]
+        } else {
+            &[]
+        },
     })
 }
 
@@ -186,16 +232,16 @@ fn kube_proxy(
         .with("hostname-override", &node.name)
         .with("cluster-cidr", &access.certificates.network.cluster_cidr)
         .with("healthz-bind-address", "127.0.0.1:10256")
-        .customized(config, "kube-proxy");
+        .customized(config, KUBE_PROXY);
     let address = arguments.get("healthz-bind-address").unwrap_or_default();
     let address = address.parse().or_else(|_| format!("{address}:10256").parse()).ok();
     Component {
-        name: "kube-proxy",
-        program: config.dir.join("kube-proxy"),
+        name: KUBE_PROXY,
+        program: config.dir.join(KUBE_PROXY),
         arguments: arguments.to_command_line(),
         check: plain_check(address.map(local_endpoint), "/livez"),
         // It reads its Node, which exists by then.
-        after: Some(pod_network::NAME),
+        needs: &[pod_network::REGISTERED],
     }
 }
 

@@ -1,0 +1,129 @@
+//! The few calls of the Container Runtime Interface that the node makes itself.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use http_body_util::{BodyExt as _, Full};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
+
+use super::process::CHECK_TIMEOUT;
+
+/// The longest grace period at a shutdown, in seconds. systemd gives other processes as long.
+const GRACE_SECONDS_MAX: u64 = 90;
+
+/// The timeout of a call, in addition to any grace period.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest time that [`stop_pods`] takes.
+pub(super) const STOP_PODS_TIMEOUT: Duration =
+    Duration::from_secs(GRACE_SECONDS_MAX + 4 * CALL_TIMEOUT.as_secs());
+
+/// The length of the compression flag and the size that precede a gRPC message.
+const PREFIX_BYTES: usize = 5;
+
+/// The shared fields of `ListContainersResponse` and `ListPodSandboxResponse`.
+#[derive(Message)]
+struct ListResponse {
+    #[prost(message, repeated, tag = "1")]
+    items: Vec<ListItem>,
+}
+
+/// A `Container`, or the ID of a `PodSandbox`.
+#[derive(Message)]
+struct ListItem {
+    #[prost(string, tag = "1")]
+    id: String,
+    #[prost(map = "string, string", tag = "9")]
+    annotations: HashMap<String, String>,
+}
+
+/// A `StopContainerRequest` or, without a timeout, a `StopPodSandboxRequest`.
+#[derive(Message)]
+struct StopRequest {
+    #[prost(string, tag = "1")]
+    id: String,
+    #[prost(uint64, tag = "2")]
+    timeout: u64,
+}
+
+impl ListItem {
+    /// Returns the pod's grace period, which the kubelet records on each container.
+    fn grace_seconds(&self) -> u64 {
+        let seconds = self.annotations.get("io.kubernetes.pod.terminationGracePeriod");
+        seconds.and_then(|seconds| seconds.parse().ok()).unwrap_or(30).min(GRACE_SECONDS_MAX)
+    }
+}
+
+/// Checks that the runtime has loaded its state and responds.
+pub(super) async fn check(socket: &Path) -> io::Result<()> {
+    call(socket, "Version", &[], CHECK_TIMEOUT).await.map(drop)
+}
+
+/// Stops all containers, each with its own stop signal and grace period, and then their sandboxes.
+pub(super) async fn stop_pods(socket: &Path) -> io::Result<()> {
+    let containers = list(socket, "ListContainers").await?;
+    join_all(containers.iter().map(|it| stop(socket, "StopContainer", it, it.grace_seconds())))
+        .await;
+    let sandboxes = list(socket, "ListPodSandbox").await?;
+    join_all(sandboxes.iter().map(|it| stop(socket, "StopPodSandbox", it, 0))).await;
+    Ok(())
+}
+
+async fn list(socket: &Path, method: &str) -> io::Result<Vec<ListItem>> {
+    Ok(ListResponse::decode(call(socket, method, &[], CALL_TIMEOUT).await?)?.items)
+}
+
+async fn stop(socket: &Path, method: &str, item: &ListItem, seconds: u64) {
+    let request = StopRequest { id: item.id.clone(), timeout: seconds }.encode_to_vec();
+    let timeout = CALL_TIMEOUT + Duration::from_secs(seconds);
+    if let Err(error) = call(socket, method, &request, timeout).await {
+        tracing::warn!("containerd: cannot stop {}: {error}", item.id);
+    }
+}
+
+async fn call(socket: &Path, method: &str, message: &[u8], timeout: Duration) -> io::Result<Bytes> {
+    let size = u32::try_from(message.len()).map_err(io::Error::other)?.to_be_bytes();
+    let request =
+        http::Request::post(format!("http://localhost/runtime.v1.RuntimeService/{method}"))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .body(Full::new(Bytes::from([&[0], size.as_slice(), message].concat())))
+            .map_err(io::Error::other)?;
+    let exchange = async {
+        let stream = TokioIo::new(tokio::net::UnixStream::connect(socket).await?);
+        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream);
+        let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
+        // The connection ends once the sender is dropped.
+        tokio::spawn(connection);
+        let (head, body) =
+            sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+        let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
+        if body.len() < PREFIX_BYTES {
+            let reason = head.headers.get("grpc-message").and_then(|text| text.to_str().ok());
+            return Err(io::Error::other(reason.unwrap_or("the response is empty").to_owned()));
+        }
+        Ok(body.slice(PREFIX_BYTES..))
+    };
+    tokio::time::timeout(timeout, exchange).await.map_err(|_| {
+        io::Error::new(io::ErrorKind::TimedOut, format!("no response within {timeout:?}"))
+    })?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_gets_its_pods_grace_period_up_to_a_limit() {
+        for (given, expected) in [("7", 7), ("3600", 90), ("", 30)] {
+            let annotation = ("io.kubernetes.pod.terminationGracePeriod".into(), given.into());
+            let container = ListItem { id: String::new(), annotations: [annotation].into() };
+            assert_eq!(container.grace_seconds(), expected);
+        }
+    }
+}

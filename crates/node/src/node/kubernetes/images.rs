@@ -1,0 +1,221 @@
+//! Keeps the images of the archives in `agent/images` in containerd.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+
+use super::containerd::{self, SOCKET};
+use super::health::Health;
+use super::pause_image::PauseImage;
+use super::process;
+
+/// The name under which the first import reports its health.
+pub(super) const NAME: &str = "the image import";
+
+/// The label that exempts an image from the kubelet's garbage collection.
+const PINNED: &str = "io.cri-containerd.pinned";
+
+/// The label that tells the node's pins from those of others.
+const PINNED_BY_NODE: &str = "k3sup.io/pinned";
+
+const CTR_ARGUMENTS: [&str; 5] = ["--address", SOCKET, "--namespace", "k8s.io", "images"];
+
+/// The interval at which the directory is read.
+const SCAN_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The interval at which deleted images are imported again. Early releases of containerd 1.6 and 1.7
+/// ignore pins.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A failed import is retried after this multiple of its duration, which bounds its share of the CPU.
+const RETRY_FACTOR: u32 = 20;
+
+/// The longest time that the kubelet waits for the first import.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// The path, size and modification time of an archive.
+type ArchiveVersion = (PathBuf, u64, SystemTime);
+
+enum ImportOutcome {
+    Images(BTreeSet<String>),
+    Failed { warning: String, retry_at: Instant },
+}
+
+pub(super) struct ImageImporter {
+    pub(super) directory: PathBuf,
+    pub(super) snapshotter: String,
+    pub(super) pause: PauseImage,
+}
+
+impl ImageImporter {
+    /// Follows the directory. Returns only if the worker must start over.
+    pub(super) async fn maintain(&self, health: &Health) -> String {
+        let mut following = std::pin::pin!(self.follow(health));
+        if let Ok(reason) = tokio::time::timeout(STARTUP_TIMEOUT, &mut following).await {
+            return reason;
+        }
+        health.set(NAME, Ok(()));
+        following.await
+    }
+
+    async fn follow(&self, health: &Health) -> String {
+        let mut outcomes = BTreeMap::new();
+        loop {
+            health.wait_until(containerd::NAME, true).await;
+            let archives = self.archives();
+            self.import_missing(&archives, &mut outcomes).await;
+            let (mut images, mut warnings) = (BTreeSet::new(), Vec::new());
+            for outcome in outcomes.values() {
+                match outcome {
+                    ImportOutcome::Images(names) => images.extend(names.iter().cloned()),
+                    ImportOutcome::Failed { warning, .. } => warnings.push(warning.clone()),
+                }
+            }
+            if let Some(image) = self.pause.adopt(&images) {
+                return format!("containerd is restarted to use the imported image {image}");
+            }
+            // The images of an archive that cannot be read are unknown, and so stay pinned.
+            if let Err(error) = self.pin(&images, warnings.is_empty()).await
+                && !images.is_empty()
+            {
+                tracing::warn!("images: cannot pin the imported images: {error}");
+            }
+            health.set_warnings("images", warnings);
+            health.set(NAME, Ok(()));
+            let finished_at = Instant::now();
+            while self.archives() == archives && finished_at.elapsed() < REPAIR_INTERVAL {
+                tokio::time::sleep(SCAN_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Lists the archives. A hidden file is an unfinished copy.
+    fn archives(&self) -> BTreeSet<ArchiveVersion> {
+        let version = |path: PathBuf| {
+            let metadata = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
+            Some((path, metadata.len(), metadata.modified().ok()?))
+        };
+        let entries = std::fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        let visible = entries.filter(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
+        visible.filter_map(|entry| version(entry.path())).collect()
+    }
+
+    async fn import_missing(
+        &self,
+        archives: &BTreeSet<ArchiveVersion>,
+        outcomes: &mut BTreeMap<ArchiveVersion, ImportOutcome>,
+    ) {
+        outcomes.retain(|archive, _| archives.contains(archive));
+        let present = if outcomes.is_empty() { None } else { list("name").await.ok() };
+        outcomes.retain(|_, outcome| match outcome {
+            ImportOutcome::Images(names) => present.as_ref().is_none_or(|it| names.is_subset(it)),
+            ImportOutcome::Failed { retry_at, .. } => Instant::now() < *retry_at,
+        });
+        let missing: Vec<_> = archives.iter().filter(|it| !outcomes.contains_key(*it)).collect();
+        for archive in missing {
+            let started_at = Instant::now();
+            let outcome = match self.import(&archive.0).await {
+                Ok(names) => ImportOutcome::Images(names),
+                Err(error) => ImportOutcome::Failed {
+                    warning: format!(
+                        "cannot import {}: {error}; delete the file, correct kubernetes_images if \
+                         it lists it, and run `k3sup-rs up`",
+                        archive.0.display()
+                    ),
+                    retry_at: Instant::now() + started_at.elapsed() * RETRY_FACTOR,
+                },
+            };
+            outcomes.insert(archive.clone(), outcome);
+        }
+    }
+
+    /// Imports an archive, and returns the names of its images.
+    async fn import(&self, archive: &Path) -> io::Result<BTreeSet<String>> {
+        // Since 2.0, the default is the transfer service, which unpacks only for the default
+        // snapshotter and abbreviates names. 1.6 lacks the flag.
+        let has_local = ctr(&["import", "--help"]).await?.contains("--local");
+        let (mut content, (reader, mut writer)) = (decompressed(archive)?, io::pipe()?);
+        let running = tokio::process::Command::new("ctr")
+            .args(CTR_ARGUMENTS)
+            .args(["import", "--snapshotter", &self.snapshotter])
+            .args(has_local.then_some("--local"))
+            .arg("-")
+            .stdin(reader)
+            .kill_on_drop(true)
+            .output();
+        let copying = tokio::task::spawn_blocking(move || io::copy(&mut content, &mut writer));
+        let (output, copied) = (running.await?, copying.await?);
+        if !output.status.success() {
+            let message = String::from_utf8_lossy(&output.stderr);
+            let unreadable = copied.err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
+            let message = message.lines().last().unwrap_or("ctr was killed").to_owned();
+            return Err(unreadable.unwrap_or_else(|| io::Error::other(message)));
+        }
+        let names = imported_names(&String::from_utf8_lossy(&output.stdout));
+        if names.is_empty() {
+            return Err(io::Error::other("it contains no image with a name"));
+        }
+        tracing::info!("images: imported {}", archive.display());
+        Ok(names)
+    }
+
+    /// Pins `images`. If that set `is_complete`, also removes the node's other pins.
+    async fn pin(&self, images: &BTreeSet<String>, is_complete: bool) -> io::Result<()> {
+        let pinned = list(&format!("labels.\"{PINNED_BY_NODE}\"==pinned")).await?;
+        let released =
+            pinned.difference(images).filter(|it| is_complete && **it != self.pause.name);
+        // An empty value removes a label.
+        let mut changes: Vec<_> = released.map(|image| (image, "")).collect();
+        changes.extend(images.difference(&pinned).map(|image| (image, "pinned")));
+        for (image, value) in changes {
+            let [theirs, ours] = [PINNED, PINNED_BY_NODE].map(|label| format!("{label}={value}"));
+            ctr(&["label", image, &theirs, &ours]).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn ctr(arguments: &[&str]) -> io::Result<String> {
+    let arguments = [&CTR_ARGUMENTS, arguments].concat();
+    process::output(Path::new("ctr"), &arguments).await.map_err(io::Error::other)
+}
+
+/// Returns the names of the images that match a containerd filter.
+async fn list(filter: &str) -> io::Result<BTreeSet<String>> {
+    Ok(ctr(&["list", "--quiet", filter]).await?.lines().map(str::to_owned).collect())
+}
+
+fn imported_names(output: &str) -> BTreeSet<String> {
+    let names =
+        output.lines().filter_map(|line| line.strip_prefix("unpacking ")?.split(' ').next());
+    names.map(str::to_owned).collect()
+}
+
+/// Opens an archive. Its first bytes tell the compression.
+fn decompressed(path: &Path) -> io::Result<Box<dyn Read + Send>> {
+    let mut file = BufReader::new(File::open(path)?);
+    Ok(match file.fill_buf()? {
+        [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::with_buffer(file)?),
+        _ => Box::new(file),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archives_are_decompressed_whatever_their_names() {
+        let (file, content) = (tempfile::NamedTempFile::new().unwrap(), b"layers".as_slice());
+        let mut gzip = Vec::new();
+        let mut encoder = flate2::read::GzEncoder::new(content, flate2::Compression::fast());
+        encoder.read_to_end(&mut gzip).unwrap();
+        for bytes in [content.to_vec(), gzip, zstd::encode_all(content, 1).unwrap()] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(io::read_to_string(decompressed(file.path()).unwrap()).unwrap(), "layers");
+        }
+    }
+}
