@@ -198,3 +198,16 @@ fn temporary_credentials_upload_a_snapshot() {
     assert_eq!(warnings, "[]");
     assert!(s3.objects().contains(&name) && is_local(&lab, "server1", &name));
 }
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_snapshot_that_cannot_be_read_is_not_called_damaged() {
+    let s3 = MockS3::start(Quirks { unreadable: true, ..Quirks::default() });
+    let lab = lab(1, k3s::VERSION, &with_s3(&s3.endpoint, ""));
+    lab.up(&[]);
+    fill(&s3, "etcd-snapshot", 1);
+    let output = lab.run(["snapshot", "verify", "-i", lab.inventory_path()]);
+    let text = crate::support::shown(&output);
+    assert_eq!(output.status.code(), Some(4), "{text}");
+    assert!(text.contains("was not verified") && !text.contains("damaged snapshots"), "{text}");
+}

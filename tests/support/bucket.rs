@@ -28,6 +28,8 @@ pub struct Quirks {
     pub silent: usize,
     /// Uploads of parts get no response.
     pub stuck: bool,
+    /// Objects can be listed, but not downloaded.
+    pub unreadable: bool,
 }
 
 /// A running mock server. It lives until the test process exits.
@@ -165,6 +167,9 @@ fn refusal(request: &Request, quirks: Quirks) -> Option<Response> {
     }
     if quirks.single && request.method == "POST" && request.query.contains_key("delete") {
         return Some(error(400, "InvalidArgument", "Invalid argument."));
+    }
+    if quirks.unreadable && request.method == "GET" && !request.query.contains_key("list-type") {
+        return Some(error(403, "AccessDenied", "Access Denied"));
     }
     if request.method != "PUT" {
         return None;

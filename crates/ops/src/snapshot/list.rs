@@ -30,8 +30,10 @@ impl SnapshotList {
         if self.problems.is_empty() {
             return Ok(());
         }
-        let message =
-            format!("some snapshot locations could not be listed\n{}", self.problems.join("\n"));
+        let message = format!(
+            "some snapshot locations could not be listed or read\n{}",
+            self.problems.join("\n")
+        );
         Err(Failure::new(ExitCode::Unreachable, message))
     }
 
@@ -179,7 +181,7 @@ async fn verify_stored(
     }
     let mut snapshots = Vec::new();
     for snapshot in snapshots_listed {
-        snapshots.push(verify_snapshot(&mut stores, snapshot).await);
+        snapshots.extend(verify_snapshot(&mut stores, snapshot).await);
     }
     check_tokens(context, &inventory, &snapshots).await?;
     Ok(SnapshotList { snapshots, problems: failures::messages(&stores.problems) })
@@ -198,7 +200,11 @@ fn newest(snapshots: Vec<StoredSnapshot>) -> Vec<StoredSnapshot> {
 }
 
 /// Reads a snapshot in full and verifies it: on its server, or on the control node if it is in S3.
-async fn verify_snapshot(stores: &mut SnapshotStores, snapshot: StoredSnapshot) -> StoredSnapshot {
+/// A failure to read it says nothing about the snapshot, so that is a problem of its location.
+async fn verify_snapshot(
+    stores: &mut SnapshotStores,
+    snapshot: StoredSnapshot,
+) -> Option<StoredSnapshot> {
     let result = read_in_full(stores, &snapshot).await;
     let mut verified = snapshot.clone();
     match result {
@@ -212,12 +218,16 @@ async fn verify_snapshot(stores: &mut SnapshotStores, snapshot: StoredSnapshot) 
             verified.view = view;
         }
         Ok(None) => verified.view.problem = Some("the file no longer exists".to_owned()),
-        Err(problem) => verified.view.problem = Some(problem.to_string()),
+        Err(error) => {
+            let subject = format!("{}: {} was not verified", snapshot.place, snapshot.view.name);
+            stores.problems.push(failures::prefixed(&subject, error.into()));
+            return None;
+        }
     }
     if let (None, Ok(server)) = (&verified.view.problem, stores.server(&snapshot.place)) {
         server.store_metadata(&verified.view).await;
     }
-    verified
+    Some(verified)
 }
 
 async fn read_in_full(
