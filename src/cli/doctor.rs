@@ -18,10 +18,9 @@ Examples:
   k3sup-rs doctor -i inventory.yaml --all           also show the checks that passed
   k3sup-rs doctor -i inventory.yaml --output json   machine-readable output
 
-Runs all `preflight` checks, then checks the cluster itself: quorum, members, learners, lag, leader
-changes, alarms, quota, snapshots, certificates and each member's counters. With Kubernetes, it also
-reports what each node's loss would cost. Each finding shows the measured value, the likely cause,
-the impact and the command to run.
+Runs all `preflight` checks, then checks each node's service and files, the store, the load
+balancers and Kubernetes. Causes come before their symptoms: follow the first finding's advice,
+and run `doctor` again. Whatever could not be checked is listed at the end.
 
 Exits with 1 if there is a bad finding, and with 0 otherwise, even if there are warnings.")]
 pub struct Args {

@@ -122,15 +122,9 @@ pub fn problems(findings: &[Finding], style: Style) -> String {
 fn is_similar(first: &Finding, other: &Finding) -> bool {
     let key = |finding: &Finding| {
         let text = finding.message.replace(|character: char| character.is_ascii_digit(), "");
-        (finding.severity, finding.check, text, shared_action(finding), finding.host.is_some())
+        (finding.severity, finding.check, text, finding.action.clone(), finding.host.is_some())
     };
     first.host != other.host && key(first) == key(other)
-}
-
-/// Returns a finding's action without the name of its own host.
-fn shared_action(finding: &Finding) -> Option<String> {
-    let host = finding.host.as_deref().unwrap_or_default();
-    Some(finding.action.as_ref()?.replace(&format!(" on {host};"), " on each;"))
 }
 
 /// Renders findings that are alike: a line for each distinct message, then what they share.
@@ -149,8 +143,7 @@ fn render_group(group: &[&Finding], style: Style) -> String {
         }
     };
     let _ = write!(text, "    {}: {values}\n    why: {}", first.check.name(), first.why);
-    let action = if group.len() > 1 { shared_action(first) } else { first.action.clone() };
-    if let Some(action) = action {
+    if let Some(action) = &first.action {
         let _ = write!(text, "\n    now: {action}");
     }
     text
@@ -169,7 +162,7 @@ fn hosts_by<'a>(group: &[&'a Finding], text: fn(&Finding) -> &String) -> Vec<(St
     distinct
 }
 
-/// Renders the output of `doctor`: the problems and a summary line.
+/// Renders the output of `doctor`: the problems, what could not be checked, and a summary line.
 pub fn diagnosis(findings: &[Finding], style: Style) -> String {
     let count_severity =
         |severity| findings.iter().filter(|finding| finding.severity == severity).count();
@@ -179,18 +172,20 @@ pub fn diagnosis(findings: &[Finding], style: Style) -> String {
         0 => String::new(),
         unknown_count => format!(", {unknown_count} could not be measured"),
     };
-    if bad + warnings == 0 {
-        return format!(
-            "{}: {checked} done, no problems found{unknown}",
-            mark(Severity::Good, style)
-        );
-    }
-    let summary = format!(
-        "{checked} done: {}, {}{unknown}",
-        count(bad, "bad finding"),
-        count(warnings, "warning")
-    );
-    format!("{}\n\n{summary}", problems(findings, style))
+    let summary = if bad + warnings == 0 {
+        format!("{}: {checked} done, no problems found{unknown}", mark(Severity::Good, style))
+    } else {
+        let (bad, warnings) = (count(bad, "bad finding"), count(warnings, "warning"));
+        format!("{checked} done: {bad}, {warnings}{unknown}")
+    };
+    let unchecked: Vec<String> = findings
+        .iter()
+        .filter(|finding| finding.severity == Severity::Unknown)
+        .map(|finding| format!("not checked ({}): {}", finding.check.name(), finding.line()))
+        .collect();
+    let mut sections = vec![problems(findings, style), unchecked.join("\n"), summary];
+    sections.retain(|section| !section.is_empty());
+    sections.join("\n\n")
 }
 
 /// Formats a count with its noun: `1 warning`, `2 warnings`.

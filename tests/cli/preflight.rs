@@ -187,6 +187,7 @@ fn doctor_passes_a_healthy_cluster_and_diagnoses_faults() {
     assert_eq!(findings_for(&found, "node", "agent1")[0]["value"], "ready");
     assert!(findings_for(&found, "leader", "").into_iter().any(reports_elections));
 
+    lost_files_of_a_running_node(&lab);
     set_certificate_expiry(&lab, "server2", 5);
     // A server that is unresponsive for a second briefly causes worse findings.
     let found = wait_for("nothing worse than warnings", || {
@@ -205,6 +206,20 @@ fn doctor_passes_a_healthy_cluster_and_diagnoses_faults() {
 
     full_store(&lab);
     lost_servers(&lab);
+}
+
+/// A running node needs these files only for its next start.
+fn lost_files_of_a_running_node(lab: &Lab) {
+    let files = ["etc/k3sup/token", "var/lib/k3sup/server/tls/etcd/peer-server-client.key"];
+    let [token, key] = files.map(|file| lab.host_dir("server2").join(file));
+    let intact_key = std::fs::read(&key).unwrap();
+    std::fs::remove_file(&token).unwrap();
+    std::fs::write(&key, "garbage").unwrap();
+    let text = shown(&run(lab, "doctor", &[]));
+    assert!(text.contains("k3sup/token is missing") && text.contains(".key is damaged"), "{text}");
+    std::fs::write(&key, intact_key).unwrap();
+    lab.up(&[]);
+    assert!(token.exists());
 }
 
 /// Writes until the store is at its quota.

@@ -27,10 +27,16 @@ pub(crate) struct Profile {
     pub(crate) kubelet_port: Option<u16>,
     /// Whether a node fails to start without a default route.
     pub(crate) needs_default_route: bool,
-    /// Whether a node needs control groups.
+    /// Whether a node needs control groups even if it runs no pods.
     pub(crate) needs_cgroups: bool,
-    /// The advice for a CA that is about to expire.
-    pub(crate) renew_ca_hint: &'static str,
+    /// The certificates and keys that every server has, without their extensions.
+    pub(crate) server_credentials: &'static [&'static str],
+    /// The same for every agent that has registered.
+    pub(crate) agent_credentials: &'static [&'static str],
+    /// Whether a starting server replaces its own certificates and keys if it cannot parse them.
+    pub(crate) replaces_damaged_credentials: bool,
+    /// Parts of the messages with which a node refuses to start from a damaged store.
+    pub(crate) damaged_store_messages: &'static [&'static str],
     /// Returns the known cause of a failure in the node's log.
     pub(crate) diagnose: fn(&str) -> Option<Diagnosis>,
 }
@@ -46,8 +52,18 @@ static BUILT_IN: Profile = Profile {
     kubelet_port: None,
     needs_default_route: false,
     needs_cgroups: false,
-    renew_ca_hint: "a CA cannot be renewed in place: save a snapshot and recreate the cluster \
-        before it expires",
+    server_credentials: &[
+        "server/tls/server-ca",
+        "server/tls/client-ca",
+        "server/tls/client-admin",
+        "server/tls/client-supervisor",
+        "server/tls/etcd/peer-ca",
+        "server/tls/etcd/peer-server-client",
+        "server/tls/etcd/server-client",
+    ],
+    agent_credentials: &["agent/client"],
+    replaces_damaged_credentials: true,
+    damaged_store_messages: &[" is damaged at byte "],
     diagnose: |_| None,
 };
 
@@ -62,7 +78,19 @@ static K3S: Profile = Profile {
     kubelet_port: Some(KUBELET_PORT),
     needs_default_route: true,
     needs_cgroups: true,
-    renew_ca_hint: "run `k3s certificate rotate-ca` on a server; see K3s's documentation",
+    // K3s recreates missing files when it starts, the CAs from its datastore.
+    server_credentials: &[],
+    agent_credentials: &[],
+    replaces_damaged_credentials: false,
+    damaged_store_messages: &[
+        "crc mismatch",
+        "failed to read WAL",
+        "failed to open WAL",
+        "wal: max entry size limit exceeded",
+        "invalid database",
+        "failed to recover v3 backend from snapshot",
+        "Was the raft log corrupted",
+    ],
     diagnose,
 };
 

@@ -6,14 +6,14 @@ use k3sup_rs_builtin::host as builtin;
 use k3sup_rs_cluster::k3s::log::relevant_lines;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    ApiError, Change, ChangeResult, HostError, KubernetesApi, MeasureRequest, MeasureResult, Read,
-    ReadResult, ServiceAction,
+    ApiError, ApiQuery, Change, ChangeResult, HostAnswer, HostError, HostQuery, KubernetesApi,
+    MeasureRequest, MeasureResult, Read, ReadResult, ServiceAction,
 };
 use k3sup_rs_executor::{Host, NodeAdmin, blocking};
 use k3sup_rs_k3s::host as k3s;
 use k3sup_rs_kube::{Client, LocalTransport};
 
-use crate::measure::{certificates, metrics};
+use crate::measure::{certificates, credential_files, metrics};
 use crate::{maintenance, profile, snapshots};
 
 /// Handles the instructions of both distributions.
@@ -48,6 +48,11 @@ impl NodeAdmin for Dispatcher {
 
 async fn read(read: Read) -> HostResult<ReadResult> {
     match read {
+        Read::Kubernetes {
+            query: ApiQuery::Host(HostQuery::CredentialFiles { data_dir }), ..
+        } => blocking(move || Ok(credential_files(&data_dir)))
+            .await
+            .map(|files| HostAnswer::CredentialFiles(files).into()),
         Read::Disk { data_dir } => {
             blocking(move || builtin::disk(&data_dir)).await.map(ReadResult::Disk)
         }

@@ -44,6 +44,27 @@ pub fn certificates(data_dir: &str) -> Vec<CertificateView> {
     files.iter().filter_map(|file| read_certificate(root, file)).collect()
 }
 
+/// Lists the certificates and keys, and whether each is well-formed.
+pub(crate) fn credential_files(data_dir: &str) -> Vec<(String, bool)> {
+    let root = Path::new(data_dir);
+    let mut files = Vec::new();
+    for directory in DIRECTORIES {
+        for entry in fs::read_dir(root.join(directory)).into_iter().flatten().flatten() {
+            let path = entry.path();
+            let is_valid: fn(&str) -> bool = match path.extension().and_then(|it| it.to_str()) {
+                Some("crt") => |text| CertificateInfo::from_pem(text).is_ok(),
+                Some("key") => |text| text.matches(" KEY-----").count() >= 2,
+                _ => continue,
+            };
+            let is_damaged =
+                fs::read(&path).is_ok_and(|it| !is_valid(&String::from_utf8_lossy(&it)));
+            files.push((format!("{directory}/{}", entry.file_name().display()), !is_damaged));
+        }
+    }
+    files.sort();
+    files
+}
+
 /// Lists the regular `.crt` files in `dir`. Symlinks are skipped because they duplicate other
 /// files.
 fn certificate_files(dir: &Path) -> Vec<PathBuf> {

@@ -45,7 +45,7 @@ pub async fn examine(
     let empty_playbook = Playbook { file: String::new(), plays: Vec::new() };
     run.gather(&empty_playbook).await?;
     let safety = run.safety_findings();
-    let token_findings = run.token_findings().await;
+    let token_findings = run.token_findings(purpose).await;
     let external = run.cluster.has_external_datastore;
     let depth = |host: &HostRun| {
         if host.observe_only {
@@ -59,14 +59,22 @@ pub async fn examine(
         }
     };
     let depths: Vec<SurveyDepth> = run.hosts.iter().map(depth).collect();
+    let inspections = run.inspect_hosts(&depths).await;
     let mut cluster_facts = run.survey(&depths).await;
     cluster_facts.safety = safety;
     inventory.clone_into(&mut cluster_facts.inventory);
     let mut findings = match purpose {
-        SurveyPurpose::Preflight => checks::preflight(&cluster_facts),
-        SurveyPurpose::Doctor => checks::doctor(&cluster_facts),
+        SurveyPurpose::Preflight => {
+            [checks::preflight_with(&cluster_facts, &inspections), token_findings].concat()
+        }
+        SurveyPurpose::Doctor => {
+            checks::diagnose(&cluster_facts, &inspections, token_findings, Vec::new())
+        }
     };
-    findings.extend(token_findings);
+    // Messages quote logs and configuration files.
+    for finding in &mut findings {
+        finding.message = run.context.masker.mask(&finding.message);
+    }
     let is_within_limit = |name: &String| run.limit.contains(name);
     findings.retain(|finding| finding.host.as_ref().is_none_or(is_within_limit));
     Ok((cluster_facts, findings))
@@ -84,6 +92,7 @@ impl Run<'_> {
         if depths.iter().all(|depth| !depth.basics) && differences.is_empty() {
             return Ok(());
         }
+        let inspections = self.inspect_hosts(&depths).await;
         let cluster_facts = self.survey(&depths).await;
         let surveyed: Vec<&str> = self
             .hosts
@@ -107,8 +116,10 @@ impl Run<'_> {
             Some(host) => surveyed.contains(&host.as_str()) && finding.check != Check::Reach,
             None => finding.check == Check::Settings,
         };
-        let findings: Vec<Finding> =
-            checks::preflight(&cluster_facts).into_iter().filter(is_relevant).collect();
+        let findings: Vec<Finding> = checks::preflight_with(&cluster_facts, &inspections)
+            .into_iter()
+            .filter(is_relevant)
+            .collect();
         self.enforce_findings(&findings)
     }
 

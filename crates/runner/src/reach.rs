@@ -184,7 +184,7 @@ impl InventoryConnector {
             && !self.start_labs
             && !k3sup_rs_lab::hosts::is_up(host)
         {
-            let hint = format!("start it: k3sup-rs lab start {name}");
+            let hint = format!("start it: `k3sup-rs lab start {name}`");
             return Err(unreachable(format!("lab host {name} is down"), Some(hint)));
         }
         let on_progress = |progress| (self.on_progress)(name, progress);

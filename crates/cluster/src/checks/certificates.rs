@@ -2,6 +2,7 @@
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
+use super::installation::restart_action;
 use super::limits::{CA_EXPIRY_WARNING_DAYS, LEAF_EXPIRY_WARNING_DAYS};
 use crate::view::CertificateView;
 
@@ -11,7 +12,7 @@ const DAY_S: u64 = 86_400;
 /// shortest remaining validity.
 pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let host_findings = |host: &HostObservation| -> Vec<Finding> {
-        let found = host_certificates(cluster, host).into_iter();
+        let found = host_certificates(cluster, host).into_iter().chain(check_rotation(host));
         found.map(|found| found.for_host(&host.name)).collect()
     };
     cluster.hosts.iter().flat_map(host_findings).collect()
@@ -47,9 +48,10 @@ fn check_expiry(
     let is_ca = certificate.subject == certificate.issuer || certificate.file.ends_with("-ca.crt");
     let remaining_s = certificate.not_after_unix_s.checked_sub(cluster.now_unix_s);
     let action = if is_ca {
-        cluster.distribution.profile().renew_ca_hint.to_owned()
+        "run `k3sup-rs certificate rotate-ca`".to_owned()
     } else {
-        leaf_renewal_advice(cluster, host)
+        // A starting node renews the certificates that have fewer than 120 days left.
+        restart_action(host)
     };
     let file = format!("{}/{}", host.data_dir, certificate.file);
     let Some(days) = remaining_s.map(|remaining| remaining / DAY_S) else {
@@ -64,23 +66,14 @@ fn check_expiry(
     Some(Finding::warning(Check::Certificates, format!("{days} days"), message).with_action(action))
 }
 
-/// Returns the advice for renewing a leaf certificate. Leaves are reissued at startup when fewer
-/// than 120 days remain.
-fn leaf_renewal_advice(cluster: &ClusterFacts, host: &HostObservation) -> String {
-    match (host.is_lab(), host.service_name.as_str()) {
-        (false, service) if !service.is_empty() => {
-            format!(
-                "on {}: run `systemctl restart {service}` to renew the certificate; \
-                     restart one server at a time",
-                host.name
-            )
-        }
-        _ => format!(
-            "k3sup-rs lab stop {0} && k3sup-rs lab start {0}; then {1}",
-            host.name,
-            cluster.command("up")
-        ),
-    }
+/// Warns about the CAs that a rotation keeps between its stages.
+fn check_rotation(host: &HostObservation) -> Option<Finding> {
+    let is_staged = |file: &str| file.contains("/next/") || file.contains("/previous/");
+    host.certificates.iter().any(|certificate| is_staged(&certificate.file)).then(|| {
+        let message = "a rotation of the CAs is unfinished, and no server can join until it ends";
+        Finding::warning(Check::Certificates, "rotating", message)
+            .with_action("run `k3sup-rs certificate rotate-ca`")
+    })
 }
 
 #[cfg(test)]
@@ -148,12 +141,9 @@ mod tests {
         let leaf = || vec![certificate("server/tls/serving.crt", 3)];
         let ca = || vec![certificate("server/tls/server-ca.crt", 3)];
         let action = |distribution, certificates| found(distribution, certificates).remove(0).1;
-        assert!(
-            action(Distribution::Embedded, leaf())
-                .contains("3 days on s1: run `systemctl restart k3sup`")
-        );
+        assert!(action(Distribution::Embedded, leaf()).contains("`k3sup-rs up`"));
         assert!(action(Distribution::K3s, ca()).contains("rotate-ca"));
-        assert!(action(Distribution::Embedded, ca()).contains("snapshot"));
+        assert!(action(Distribution::Embedded, ca()).contains("rotate-ca"));
     }
 
     #[test]

@@ -6,9 +6,9 @@ use crate::k3s::log::is_store_full;
 use crate::layout::{Distribution, Role};
 use crate::protocol::{DiskSpeed, Facts, ProbeOutcome, ServiceFacts, Vitals};
 use crate::rolling::skew::Version;
-use crate::safety::SafetyFinding;
+use crate::safety::{SafetyFinding, node_of};
 use crate::snapshots::ServerSnapshotStatus;
-use crate::view::{CertificateView, ClusterView, DiskView};
+use crate::view::{CertificateView, ClusterView, DiskView, MemberView};
 
 /// All observations of a cluster.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +33,27 @@ impl ClusterFacts {
     /// Returns the hosts with the server role.
     pub(super) fn servers(&self) -> impl Iterator<Item = &HostObservation> {
         self.hosts.iter().filter(|host| host.is_server())
+    }
+
+    /// Returns whether a server is ready, which implies a quorum.
+    pub(super) fn has_ready_server(&self) -> bool {
+        self.servers().any(HostObservation::is_ready)
+    }
+
+    /// Returns the host with this name, or whose node has it.
+    pub(super) fn host_of(&self, name: &str) -> Option<&HostObservation> {
+        let runs_it = |host: &&HostObservation| {
+            host.view.as_ref().is_some_and(|view| !name.is_empty() && view.node_name == name)
+        };
+        self.hosts.iter().find(|host| host.name == name).or_else(|| self.hosts.iter().find(runs_it))
+    }
+
+    /// Returns the host of a member. An adopted node need not be named after its host.
+    pub(super) fn host_of_member(&self, member: &MemberView) -> Option<&HostObservation> {
+        let has_its_data = |host: &&HostObservation| {
+            host.disk.as_ref().is_some_and(|disk| disk.member_id == member.id)
+        };
+        self.host_of(node_of(&member.name)).or_else(|| self.servers().find(has_its_data))
     }
 
     /// Formats `k3sup-rs COMMAND -i INVENTORY`, omitting the inventory if its path is unknown.
@@ -89,13 +110,21 @@ pub struct HostObservation {
     pub certificates: Vec<CertificateView>,
     /// The newest snapshots of a K3s server. The built-in node reports its own in `view`.
     pub snapshots: Option<ServerSnapshotStatus>,
-    /// The version of the host's K3s binary, if a check depends on it.
+    /// The version of the host's K3s binary or Kubernetes release, if a check depends on it.
     pub k3s_version: Option<Version>,
 }
 
 impl HostObservation {
     pub(super) fn is_server(&self) -> bool {
         self.role == Some(Role::Server)
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.ready)
+    }
+
+    pub(super) fn has_service(&self) -> bool {
+        self.service.as_ref().is_some_and(|service| service.exists)
     }
 
     /// Returns whether the server is running but not responding, and its log reports a full store.

@@ -43,8 +43,8 @@ fn check_existing_data(cluster: &ClusterFacts, host: &HostObservation) -> Findin
             host.data_dir, disk.cluster_id
         );
         let action = format!(
-            "use the inventory and token of that cluster, or discard the data: {} --limit {}",
-            cluster.command("reset"),
+            "use the inventory and token of that cluster. If its data is no longer needed, run \
+             `k3sup-rs reset --limit {}`",
             host.name
         );
         return Finding::failure(Check::Data, value, message)
@@ -77,6 +77,7 @@ fn from_safety_finding(finding: &SafetyFinding) -> Option<Finding> {
         SafetyRule::QuorumLost => Finding::failure(Check::Quorum, name, finding.message.clone()),
         SafetyRule::UnknownMember => {
             Finding::warning(Check::Members, name, finding.message.clone())
+                .with_action("add its host to the inventory, which may be an outdated copy")
         }
         _ => Finding::failure(Check::Data, name, finding.message.clone()),
     };

@@ -4,6 +4,7 @@
 
 use super::cluster_facts::{HostObservation, SpaceObservation};
 use super::finding::{Check, Finding};
+use super::inspection::HostInspection;
 use super::limits::{
     DISK_AMPLE_BYTES, DISK_FULL_PERCENT, DISK_LOW_PERCENT, FSYNC_GOOD_US, FSYNC_REFUSED_US,
     STORE_HEADROOM_BYTES,
@@ -42,8 +43,8 @@ fn check_path(space: &SpaceObservation) -> Option<Finding> {
     if let Some(reason) = &space.not_writable {
         let message = format!("{reason}; {path} cannot be written");
         return Some(Finding::failure(Check::Disk, "not writable", message).with_action(format!(
-            "`findmnt -T {path}` shows the file system; remount it, or use `become` to \
-                 run as root"
+            "make the file system writable: `findmnt -T {path}` names it, and `dmesg` shows \
+             disk errors; repair and remount it. If only permission is missing, use `become`"
         )));
     }
     (space.free_bytes < space.needed_bytes).then(|| {
@@ -83,6 +84,37 @@ fn check_data_growth(host: &HostObservation, space: &SpaceObservation) -> Findin
         return Finding::passed(Check::Disk, value);
     };
     Finding::warning(Check::Disk, value, message).with_action(action)
+}
+
+/// Warns before the kubelet evicts pods, which it does by percentage, however large the disk is.
+pub(super) fn check_eviction(host: &HostObservation) -> Option<Finding> {
+    let space = host.spaces.iter().find(|space| space.grows)?;
+    let free_percent = percent(space.free_bytes, space.total_bytes);
+    (free_percent < DISK_LOW_PERCENT).then(|| {
+        let message = format!(
+            "the disk under {} has {free_percent}% of its space free, and the kubelet evicts pods \
+             below {DISK_FULL_PERCENT}%",
+            space.path
+        );
+        Finding::warning(Check::Disk, format!("{free_percent}% free"), message)
+            .with_action(format!("free up space: `df -h {}` shows the usage", space.path))
+    })
+}
+
+/// Checks the inodes. A file system that allocates them on demand reports a total of zero.
+pub(super) fn check_inodes(host: &HostObservation, inspection: &HostInspection) -> Option<Finding> {
+    let (total, free) = inspection.inodes?;
+    let (path, value) = (&host.data_dir, format!("{free} inodes free"));
+    let message =
+        |state| format!("the disk under {path} is {state}: {free} of {total} inodes are free");
+    let finding = match percent(free, total) {
+        0 => Finding::failure(Check::Disk, value, message("full")),
+        1..DISK_LOW_PERCENT => Finding::warning(Check::Disk, value, message("filling up")),
+        _ => return None,
+    };
+    Some(finding.with_action(format!(
+        "free up inodes by deleting unneeded files: `df -i {path}` names the file system"
+    )))
 }
 
 fn check_speed(host: &HostObservation, speed: &Result<DiskSpeed, String>) -> Finding {

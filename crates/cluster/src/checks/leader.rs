@@ -3,12 +3,12 @@
 
 use k3sup_rs_core::quorum::quorum;
 
+use super::advice::RUN_UP;
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::counters::Counters;
 use super::finding::{Check, Finding, Severity};
 use super::limits::{
-    COMMIT_GOOD_US, FSYNC_GOOD_US, FSYNC_REFUSED_US, LEADER_CHANGES_BAD,
-    LEADER_CHANGES_WARNED_PER_HOUR, LEADER_WINDOW_S,
+    COMMIT_GOOD_US, FSYNC_GOOD_US, LEADER_CHANGES_WARNED_PER_HOUR, LEADER_WINDOW_S,
 };
 use super::store::best_view;
 use super::symptoms::{SLOWDOWN_CAUSES, Symptoms};
@@ -36,10 +36,8 @@ fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Fi
         format_ms(p99_us),
         format_ms(good_us)
     );
-    let is_bad = fsync.is_some_and(|p99| p99 > FSYNC_REFUSED_US) && !host.is_lab();
-    let severity = if is_bad { Severity::Bad } else { Severity::Warning };
     let finding = Finding::warning(Check::DiskSpeed, format!("p99 {}", format_ms(p99_us)), message);
-    Some(Finding { severity, ..finding }.with_action(format!(
+    Some(finding.with_action(format!(
         "`iostat -x 1` on {} shows other disk activity; put {} on a dedicated SSD",
         host.name, host.data_dir
     )))
@@ -63,7 +61,7 @@ fn check_leader_present(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Opti
     }
     let message =
         format!("there is no leader although a majority responds; {}", causes(cluster, symptoms));
-    Some(Finding::failure(Check::Leader, "none", message).with_action(inspect_logs_action(cluster)))
+    Some(Finding::failure(Check::Leader, "none", message).with_action(RUN_UP))
 }
 
 fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
@@ -88,21 +86,15 @@ fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Opti
         format_duration(uptime_s),
         causes(cluster, symptoms)
     );
-    let finding =
-        Finding::warning(Check::Leader, value, message).with_action(inspect_logs_action(cluster));
-    Some(Finding { severity, ..finding })
+    let action = "remove the cause; `k3sup-rs logs --since 1h` shows each change";
+    Some(Finding::warning(Check::Leader, value, message).with_action(action))
 }
 
 /// Returns the severity of `count` leader changes within `uptime_s` seconds.
 fn change_rate_severity(count: u64, uptime_s: u64) -> Severity {
     let per_hour = LEADER_CHANGES_WARNED_PER_HOUR;
-    if count >= LEADER_CHANGES_BAD && count * LEADER_WINDOW_S >= LEADER_CHANGES_BAD * uptime_s {
-        Severity::Bad
-    } else if count > 2 && count * 3600 > per_hour * uptime_s {
-        Severity::Warning
-    } else {
-        Severity::Good
-    }
+    // Restarts change the leader too, and nothing repairs the past, so this is never bad.
+    if count > 2 && count * 3600 > per_hour * uptime_s { Severity::Warning } else { Severity::Good }
 }
 
 /// Describes the observable reasons for servers to miss heartbeats.
@@ -124,15 +116,6 @@ fn causes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> String {
         return "no cause is evident now: disks, network, load and restarts are fine".to_owned();
     }
     format!("likely because of {}", causes.join("; "))
-}
-
-fn inspect_logs_action(cluster: &ClusterFacts) -> String {
-    let service =
-        cluster.servers().map(|host| host.service_name.as_str()).find(|name| !name.is_empty());
-    format!(
-        "fix the cause; the servers' logs record each change: `journalctl -u {}`",
-        service.unwrap_or("k3sup")
-    )
 }
 
 #[cfg(test)]
@@ -168,8 +151,7 @@ mod tests {
             (0, 60, Severity::Good),
             (2, 60, Severity::Good),
             (3, 600, Severity::Warning),
-            (4, 900, Severity::Bad),
-            (4, 901, Severity::Warning),
+            (4, 900, Severity::Warning),
             (5, 5 * 3600, Severity::Good),
             (6, 5 * 3600, Severity::Warning),
             (100, 100 * 86_400, Severity::Good),
@@ -228,7 +210,7 @@ mod tests {
         for (family, under, count, expected) in [
             (fsync, "0.008", 1000, None),
             (fsync, "0.016", 1000, Some(Severity::Warning)),
-            (fsync, "0.064", 1000, Some(Severity::Bad)),
+            (fsync, "0.064", 1000, Some(Severity::Warning)),
             (fsync, "0.064", 50, None),
             (commit, "0.016", 1000, None),
             (commit, "0.064", 1000, Some(Severity::Warning)),

@@ -72,11 +72,7 @@ pub(super) const LEAF_EXPIRY_WARNING_DAYS: u64 = 30;
 /// CAs with fewer days left get a warning, because they are not renewed automatically.
 pub(super) const CA_EXPIRY_WARNING_DAYS: u64 = 180;
 
-/// The number of leader changes within [`LEADER_WINDOW_S`] that counts as a failure (etcd's alert
-/// `etcdHighNumberOfLeaderChanges`).
-pub(super) const LEADER_CHANGES_BAD: u64 = 4;
-
-/// The alert's window, in seconds.
+/// The time for which a restart counts as a cause of leader changes, in seconds.
 pub(super) const LEADER_WINDOW_S: u64 = 15 * 60;
 
 /// The number of leader changes per hour above which a warning is given.

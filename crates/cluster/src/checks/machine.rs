@@ -3,7 +3,7 @@
 
 use super::boot::{MEMORY_CONTROL_GROUP, is_raspberry_pi};
 use super::cluster_facts::{ClusterFacts, HostObservation};
-use super::finding::{Check, Finding};
+use super::finding::{Check, Finding, Severity};
 use super::limits::{
     AGENT_MEMORY_BYTES, LOAD_PER_CPU_MILLI, MEMORY_AVAILABLE_MIN_BYTES, SERVER_CPUS,
     SERVER_MEMORY_BYTES,
@@ -24,7 +24,9 @@ pub(super) fn check(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Findi
         if host.role != Some(Role::LoadBalancer) {
             findings.push(check_processors(host, facts));
             findings.push(check_memory(host, facts));
-            findings.extend(check_cgroups(cluster, host, facts));
+            if cluster.distribution.profile().needs_cgroups {
+                findings.extend(check_cgroups(cluster, host, facts));
+            }
         }
         findings.push(check_default_route(cluster, facts));
     }
@@ -98,19 +100,32 @@ fn check_memory(host: &HostObservation, facts: &Facts) -> Finding {
     Finding::passed(Check::Memory, value)
 }
 
-/// Checks the cgroups. Only real K3s runs kubelets, so the built-in node and lab hosts are skipped.
+/// Checks the cgroups of a node that needs them only for its pods. Pods without a memory limit may
+/// work without them, so an installed node is never refused.
+pub(super) fn check_kubelet(cluster: &ClusterFacts, host: &HostObservation) -> Option<Finding> {
+    let facts = host.facts.as_ref().filter(|_| !cluster.distribution.profile().needs_cgroups)?;
+    let finding = check_cgroups(cluster, host, facts)?;
+    Some(match finding.severity {
+        Severity::Bad if host.has_service() => Finding { severity: Severity::Warning, ..finding },
+        Severity::Bad => finding.forceable(),
+        _ => finding,
+    })
+}
+
+/// Checks the cgroups. Lab hosts run no kubelet, so they are skipped.
 fn check_cgroups(cluster: &ClusterFacts, host: &HostObservation, facts: &Facts) -> Option<Finding> {
-    let cgroups = facts.cgroups.filter(|_| cluster.distribution.profile().needs_cgroups)?;
+    let cgroups = facts.cgroups?;
     if host.is_lab() {
         return None;
     }
     let value = format!("v{}", cgroups.version);
     if !cgroups.memory {
-        let message = "the memory cgroup is disabled in the kernel, so K3s will not start";
+        let message = "the memory cgroup is disabled in the kernel, so containers cannot start";
         let cgroups = Finding::failure(Check::ControlGroups, "no memory", message);
         return Some(if is_raspberry_pi(facts) {
-            let fix = cluster.command("preflight --fix");
-            cgroups.with_action(format!("{fix} enables it and reboots the machine")).fixable()
+            cgroups
+                .with_action("`k3sup-rs preflight --fix` enables it and reboots the machine")
+                .fixable()
         } else {
             cgroups.with_action(format!(
                 "add `{MEMORY_CONTROL_GROUP}` to the kernel command line, and reboot the \
@@ -156,8 +171,8 @@ fn ports(host: &HostObservation) -> Vec<Finding> {
         if !findings.iter().any(|finding| finding.message == message) {
             let value = format!("{} taken", observation.port);
             let action = format!(
-                "stop that process: `ss -ltnp 'sport = :{}'` identifies it",
-                observation.port
+                "stop that process on {} (`ss -ltnp 'sport = :{}'` identifies it)",
+                host.name, observation.port
             );
             findings.push(Finding::failure(Check::Ports, value, message).with_action(action));
         }
@@ -174,7 +189,6 @@ fn ports(host: &HostObservation) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checks::Severity;
     use crate::checks::cluster_facts::PortObservation;
     use crate::checks::limits::MIB;
     use crate::layout::Distribution;

@@ -3,20 +3,27 @@
 //!
 //! This module performs no I/O and does not know how the measurements were taken.
 
+mod advice;
+mod balancers;
 pub mod boot;
 mod certificates;
 mod clock;
 mod cluster_facts;
 pub mod counters;
 mod data;
+mod diagnosis;
 mod disks;
 mod finding;
 mod identity;
+mod inspection;
+mod installation;
 mod leader;
 mod limits;
 mod machine;
+mod member_data;
 mod network;
 mod nodes;
+mod routes;
 mod snapshots;
 mod store;
 mod symptoms;
@@ -26,45 +33,44 @@ pub mod workloads;
 pub use cluster_facts::{
     ClockOffset, ClusterFacts, HostObservation, PortObservation, ProbeObservation, SpaceObservation,
 };
+pub use diagnosis::diagnose;
 pub use finding::{Check, Finding, Severity, exit_code, refusal};
+pub use inspection::{BalancerInspection, FileFault, FileKind, HostInspection, Inspections};
 pub use network::{NetworkTopology, RequiredPort};
 
 /// Returns the problems that prevent a cluster from working, now or later.
 pub fn preflight(cluster: &ClusterFacts) -> Vec<Finding> {
-    let mut findings = common_checks(cluster);
-    findings.extend(data::check(cluster));
-    sort_findings(cluster, findings)
+    preflight_with(cluster, &Inspections::new())
 }
 
-/// Returns the problems of a running cluster, with their likely causes.
-pub fn doctor(cluster: &ClusterFacts) -> Vec<Finding> {
-    let mut findings = common_checks(cluster);
+/// Like [`preflight`], with the checks that depend on `inspections`.
+pub fn preflight_with(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Finding> {
+    let mut findings = common_checks(cluster, inspections);
     findings.extend(data::check(cluster));
-    findings.extend(certificates::check(cluster));
-    findings.extend(snapshots::check(cluster));
-    findings.extend(leader::check_disk_latency(cluster));
-    // The findings so far may explain the results of the following checks.
-    let symptoms = symptoms::Symptoms(&findings);
-    let effects = [
-        nodes::check(cluster, &symptoms),
-        store::check(cluster, &symptoms),
-        leader::check(cluster, &symptoms),
-    ];
-    findings.extend(effects.into_iter().flatten());
-    sort_findings(cluster, findings)
+    advice::complete_commands(cluster, sort_findings(cluster, findings))
+}
+
+/// Like [`diagnose`], from `cluster` alone.
+pub fn doctor(cluster: &ClusterFacts) -> Vec<Finding> {
+    diagnose(cluster, &Inspections::new(), Vec::new(), Vec::new())
 }
 
 /// Runs the checks shared by `preflight` and `doctor`. An unreachable host (`lost` holds the
 /// reason) gets one failure instead of the per-host checks.
-fn common_checks(cluster: &ClusterFacts) -> Vec<Finding> {
+fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Finding> {
     let mut findings = Vec::new();
     for host in &cluster.hosts {
         if let Some(reason) = &host.lost {
-            findings.push(unreachable_finding(cluster, host, reason).for_host(&host.name));
+            findings.push(unreachable_finding(host, reason).for_host(&host.name));
             continue;
         }
-        let host_findings =
-            [machine::check(cluster, host), disks::check(host), network::check(host)];
+        let mut host_findings =
+            vec![machine::check(cluster, host), disks::check(host), network::check(host)];
+        if let Some(inspection) = inspections.get(&host.name).filter(|it| it.has_kubelet) {
+            let kubelet = [machine::check_kubelet(cluster, host), disks::check_eviction(host)];
+            host_findings.push(kubelet.into_iter().flatten().collect());
+            host_findings.push(routes::check(cluster, inspection));
+        }
         findings.push(Finding::passed(Check::Reach, "yes").for_host(&host.name));
         findings.extend(
             host_findings.into_iter().flatten().map(|finding| finding.for_host(&host.name)),
@@ -75,19 +81,21 @@ fn common_checks(cluster: &ClusterFacts) -> Vec<Finding> {
     findings
 }
 
-fn unreachable_finding(cluster: &ClusterFacts, host: &HostObservation, reason: &str) -> Finding {
+fn unreachable_finding(host: &HostObservation, reason: &str) -> Finding {
     Finding::failure(Check::Reach, "no", format!("it cannot be reached: {reason}"))
-        .with_action(unreachable_host_action(cluster, host))
+        .with_action(unreachable_host_action(host))
 }
 
 /// Returns the recommended action for an unreachable host.
-fn unreachable_host_action(cluster: &ClusterFacts, host: &HostObservation) -> String {
-    host.lost_hint.clone().unwrap_or_else(|| {
-        format!(
-            "start the machine, or fix the connection to it; then run {}",
-            cluster.command("up")
-        )
-    })
+fn unreachable_host_action(host: &HostObservation) -> String {
+    let name = &host.name;
+    match host.lost_hint.as_deref().unwrap_or("check that sshd runs") {
+        hint if hint.contains("k3sup-rs lab ") => hint.to_owned(),
+        hint => format!(
+            "make sure that {name} is switched on and connected to the network, and that its \
+             `ansible_host` in the inventory is current; {hint}"
+        ),
+    }
 }
 
 /// Sorts findings by host in inventory order, with cluster-wide findings first, and then by check.

@@ -1,11 +1,12 @@
 //! Determines which ports each host must reach on other hosts, and evaluates the probe results.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
 
-use super::cluster_facts::{HostObservation, ProbeObservation};
+use super::cluster_facts::{ClusterFacts, HostObservation, ProbeObservation};
 use super::finding::{Check, Finding};
+use super::inspection::Inspections;
 use super::limits::RTT_WARNED_US;
 use super::text::format_ms;
 use crate::layout::{Distribution, Role};
@@ -102,6 +103,42 @@ fn failed_probe_findings(host: &HostObservation) -> Vec<Finding> {
         Finding::failure(Check::Network, value.clone(), message).forceable().with_action(action)
     };
     failed.iter().map(finding).collect()
+}
+
+/// Reports the failed probes of a running cluster on the host that is likely to block them: the
+/// source if it reaches a port nowhere although others do, and otherwise the target.
+pub(super) fn blocked_ports(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Finding> {
+    let probes =
+        || cluster.hosts.iter().flat_map(|it| it.probes.iter().map(move |probe| (it, probe)));
+    let reached = || probes().filter(|(_, it)| matches!(it.reached, ProbeOutcome::Yes { .. }));
+    let sources: BTreeSet<_> = reached().map(|(from, probe)| (&from.name, probe.port)).collect();
+    let targets: BTreeSet<_> = reached().map(|(_, probe)| (&probe.to, probe.port)).collect();
+    let mut blocked = BTreeMap::<_, (BTreeSet<String>, BTreeSet<&str>)>::new();
+    for (from, probe) in probes() {
+        // The kernel drops connections once a frozen process has let too many queue up.
+        let is_frozen = inspections.get(&probe.to).is_some_and(|it| it.frozen_pid.is_some());
+        let Some(reason) = failure_reason(probe).filter(|_| !is_frozen) else { continue };
+        let is_outgoing = !sources.contains(&(&from.name, probe.port))
+            && targets.contains(&(&probe.to, probe.port));
+        let (host, peer) =
+            if is_outgoing { (&from.name, &probe.to) } else { (&probe.to, &from.name) };
+        let (ports, peers) = blocked.entry((is_outgoing, host, reason)).or_default();
+        ports.insert(port(probe));
+        peers.insert(peer);
+    }
+    let mut findings = Vec::new();
+    for ((is_outgoing, host, reason), (ports, peers)) in blocked {
+        let (ports, peers) = (Vec::from_iter(ports).join(", "), Vec::from_iter(peers).join(", "));
+        let (from, to) = if is_outgoing { (host, &peers) } else { (&peers, host) };
+        let message = format!("port {ports} is blocked from {from} to {to}: {reason}");
+        let action = format!(
+            "open {ports} from {from} to {to}, in the firewall of {host} or else in between \
+             (security groups, nftables, ufw, firewalld)"
+        );
+        let finding = Finding::failure(Check::Network, format!("{ports} blocked"), message);
+        findings.push(finding.forceable().with_action(action).for_host(host));
+    }
+    findings
 }
 
 fn port(probe: &ProbeObservation) -> String {

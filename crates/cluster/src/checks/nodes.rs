@@ -2,52 +2,65 @@
 //! reason that it is unreachable, and its `last_words` are the last log lines of its service.
 //! `Symptoms` holds the findings of earlier checks, which may be the cause.
 
+use super::advice::RUN_UP;
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
+use super::inspection::{HostInspection, Inspections};
 use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
 use crate::k3s::log::failure_message;
 use crate::layout::Role;
 
 /// Returns the findings for each reachable host that should run a node.
-pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
+pub(super) fn check(
+    cluster: &ClusterFacts,
+    inspections: &Inspections,
+    symptoms: &Symptoms<'_>,
+) -> Vec<Finding> {
     let has_node = |host: &&HostObservation| {
         matches!(host.role, Some(Role::Server | Role::Agent)) && host.lost.is_none()
     };
     let hosts = cluster.hosts.iter().filter(has_node);
     let check_host = |host: &HostObservation| {
-        let findings = [Some(check_node(cluster, host, symptoms)), check_components(cluster, host)];
+        let node = check_node(cluster, host, inspections.get(&host.name), symptoms);
+        let findings = [Some(node), check_components(host)];
         findings.map(|finding| finding.map(|finding| finding.for_host(&host.name)))
     };
     hosts.flat_map(check_host).flatten().collect()
 }
 
 /// Checks the Kubernetes components of a built-in node.
-fn check_components(cluster: &ClusterFacts, host: &HostObservation) -> Option<Finding> {
+fn check_components(host: &HostObservation) -> Option<Finding> {
     let kubernetes = host.view.as_ref()?.kubernetes.as_ref()?;
     Some(match &kubernetes.problem {
         None => Finding::passed(Check::Kubernetes, &kubernetes.version),
-        Some(problem) => Finding::failure(Check::Kubernetes, "unhealthy", problem)
-            .with_action(troubleshooting_action(cluster, host)),
+        Some(problem) => {
+            Finding::failure(Check::Kubernetes, "unhealthy", problem).with_action(RUN_UP)
+        }
     })
 }
 
-fn check_node(cluster: &ClusterFacts, host: &HostObservation, symptoms: &Symptoms<'_>) -> Finding {
-    match &host.view {
-        Some(view) if view.ready => Finding::passed(Check::Node, "ready"),
+fn check_node(
+    cluster: &ClusterFacts,
+    host: &HostObservation,
+    inspection: Option<&HostInspection>,
+    symptoms: &Symptoms<'_>,
+) -> Finding {
+    if let Some(pid) = inspection.and_then(|inspection| inspection.frozen_pid) {
+        let message =
+            format!("its node is frozen and does not respond: process {pid} is suspended");
+        return Finding::failure(Check::Node, "silent", message).with_action(RUN_UP);
+    }
+    let (value, message) = match &host.view {
+        Some(view) if view.ready => return Finding::passed(Check::Node, "ready"),
         Some(view) => {
             let reason = view.not_ready_reason.as_deref().unwrap_or("no reason given");
-            let cause = symptoms.causes_on(&host.name, OUTAGE_CAUSES);
-            let message =
-                format!("its node is not ready: {reason}{}", cause_suffix(cause.as_deref()));
-            Finding::failure(Check::Node, "not ready", message)
-                .with_action(troubleshooting_action(cluster, host))
+            let cause = cause_suffix(symptoms.causes_on(&host.name, OUTAGE_CAUSES).as_deref());
+            ("not ready", format!("its node is not ready: {reason}{cause}"))
         }
-        None => {
-            let (value, message) = describe_unresponsive(host, symptoms);
-            Finding::failure(Check::Node, value, message)
-                .with_action(troubleshooting_action(cluster, host))
-        }
-    }
+        None => describe_unresponsive(host, symptoms),
+    };
+    let drop_ins = inspection.map(|it| it.foreign_drop_ins.as_slice()).unwrap_or_default();
+    Finding::failure(Check::Node, value, message).with_action(repair(cluster, host, drop_ins))
 }
 
 /// Explains why the node on `host` does not respond. Returns the service state as a short label and
@@ -59,6 +72,8 @@ pub(super) fn describe_unresponsive(
     let service = host.service.clone().unwrap_or_default();
     let (value, description) = if service.active {
         ("silent", "its service is running but does not respond")
+    } else if service.starting && last_failure(host).is_some() {
+        ("starting", "its service crashes and is restarted")
     } else if service.starting {
         ("starting", "its service is starting and does not respond yet")
     } else if service.failed {
@@ -77,28 +92,32 @@ pub(super) fn describe_unresponsive(
     (value, format!("{description}{}{log_note}", cause_suffix(cause.as_deref())))
 }
 
-fn last_failure(host: &HostObservation) -> Option<&str> {
-    failure_message(host.last_words.as_deref()?)
+/// Returns the error with which a node keeps failing. The log of one that responds, or that was
+/// stopped, holds only errors of the past.
+pub(super) fn last_failure(host: &HostObservation) -> Option<&str> {
+    let service = host.service.as_ref().filter(|_| host.view.is_none())?;
+    let log = host.last_words.as_deref().filter(|_| service.failed || host.is_running())?;
+    // A process that is killed or cannot be started leaves only systemd's message.
+    let exit = || log.lines().rev().find_map(|line| line.split_once(" process exited, "));
+    failure_message(log).or_else(|| exit().filter(|_| !service.active).map(|(_, status)| status))
 }
 
-/// Returns the commands that show the node's log and start the node, or the remedy if the log names
-/// a known cause.
-pub(super) fn troubleshooting_action(cluster: &ClusterFacts, host: &HostObservation) -> String {
-    if host.logs_full_store() {
-        return super::store::defrag_action(cluster);
-    }
-    let failure = last_failure(host).filter(|_| host.view.is_none());
-    if let Some(diagnosis) = failure.and_then(cluster.distribution.profile().diagnose) {
+/// Returns the advice for a node whose fault no other check explains.
+fn repair(cluster: &ClusterFacts, host: &HostObservation, foreign_drop_ins: &[String]) -> String {
+    let (name, failure) = (&host.name, last_failure(host));
+    let diagnose = cluster.distribution.profile().diagnose;
+    if let Some(diagnosis) = failure.filter(|_| !host.logs_full_store()).and_then(diagnose) {
         return format!("{}: {}", diagnosis.cause, diagnosis.remedy);
     }
-    let up_command = cluster.command("up");
-    if host.is_lab() || host.service_name.is_empty() {
-        return format!("to fix: {up_command}");
+    if failure.is_some() && !foreign_drop_ins.is_empty() {
+        let files = foreign_drop_ins.join(", ");
+        return format!("check {files} on {name}, which `up` does not manage; then {RUN_UP}");
     }
-    format!(
-        "to inspect: `journalctl -u {} -n 50` on {}; to fix: {up_command}",
-        host.service_name, host.name
-    )
+    let action = format!("{RUN_UP}. If that fails, `k3sup-rs logs {name}` shows why");
+    if host.is_running() && cluster.has_ready_server() {
+        return format!("{action}, and `k3sup-rs replace {name}` sets the node up with new data");
+    }
+    action
 }
 
 #[cfg(test)]
@@ -123,7 +142,7 @@ mod tests {
             inventory: "inv.yaml".to_owned(),
             ..ClusterFacts::default()
         };
-        check(&cluster, &Symptoms(symptoms))
+        check(&cluster, &Inspections::new(), &Symptoms(symptoms))
     }
 
     #[test]
@@ -173,7 +192,7 @@ mod tests {
         );
         assert_eq!(
             found.action.as_deref(),
-            Some("to inspect: `journalctl -u k3sup -n 50` on s1; to fix: k3sup-rs up -i inv.yaml")
+            Some("run `k3sup-rs up`. If that fails, `k3sup-rs logs s1` shows why")
         );
     }
 

@@ -22,8 +22,10 @@ fn check_server(cluster: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Fi
     };
     let to_failure = |warning: String| {
         let message = warning.trim_start_matches(&format!("{}: ", status.node)).to_owned();
-        Finding::failure(Check::Snapshots, value.clone(), message)
-            .with_action(cluster.command("snapshot save --all"))
+        Finding::failure(Check::Snapshots, value.clone(), message).with_action(
+            "check the server's snapshot directory and S3 settings; then run `k3sup-rs \
+                 snapshot save --all`",
+        )
     };
     // A failure to list S3 does not prove that a snapshot is missing there.
     let confirmed_status = ServerSnapshotStatus { s3_error: None, ..status.clone() };

@@ -4,6 +4,7 @@
 
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
+use super::advice::{RUN_DEFRAG, RUN_UP};
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding, Severity};
 use super::limits::{
@@ -19,18 +20,21 @@ use crate::view::{ClusterView, MemberView};
 pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     match best_view(cluster) {
-        None => findings.push(no_response_finding(cluster)),
+        None => findings.extend([
+            no_response_finding(cluster),
+            Finding::unknown(Check::Members, "no server reports the members, alarms and quota"),
+        ]),
         // With an external datastore there are no members.
         Some(view) if view.members.is_empty() => {}
         Some(view) => {
-            findings.push(voters(cluster, view));
+            findings.push(voters(view));
             let members = view.members.iter();
             findings
                 .extend(members.flat_map(|member| check_member(cluster, view, member, symptoms)));
         }
     }
     findings.extend(alarms(cluster));
-    findings.extend(cluster.servers().filter_map(|host| quota(cluster, host)));
+    findings.extend(cluster.servers().filter_map(quota));
     findings
 }
 
@@ -43,29 +47,13 @@ pub(super) fn best_view(cluster: &ClusterFacts) -> Option<&ClusterView> {
 fn no_response_finding(cluster: &ClusterFacts) -> Finding {
     if cluster.servers().all(|host| host.disk.is_none() && host.lost.is_none()) {
         let reason = "no server has data: there is no cluster yet";
-        return Finding::unknown(Check::Quorum, reason).with_action(cluster.command("up"));
+        return Finding::unknown(Check::Quorum, reason).with_action(RUN_UP);
     }
     let message = "no server responds: nothing can be read or written";
-    let action = if cluster.servers().any(HostObservation::logs_full_store) {
-        defrag_action(cluster)
-    } else if cluster.servers().filter(|host| host.is_running()).count() * 2
-        > cluster.servers().count()
-    {
-        "most servers are running or restarting: check again in a minute, and see each \
-             server's finding"
-            .to_owned()
-    } else {
-        cluster.command("up")
-    };
-    Finding::failure(Check::Quorum, "none", message).with_action(action)
+    Finding::failure(Check::Quorum, "none", message).with_action(RUN_UP)
 }
 
-/// Returns the recommended action for a full store.
-pub(super) fn defrag_action(cluster: &ClusterFacts) -> String {
-    format!("compact, defragment and clear the alarm: {}", cluster.command("defrag"))
-}
-
-fn voters(cluster: &ClusterFacts, view: &ClusterView) -> Finding {
+fn voters(view: &ClusterView) -> Finding {
     let voters = view.members.iter().filter(|member| member.voter);
     let healthy = voters.clone().filter(|member| member.healthy).count();
     let voters = voters.count();
@@ -75,15 +63,16 @@ fn voters(cluster: &ClusterFacts, view: &ClusterView) -> Finding {
     match fault_tolerance(voters, healthy) {
         None => {
             Finding::failure(Check::Quorum, value, format!("the quorum is lost: {voter_summary}"))
-                .with_action(format!(
-                    "start the servers that still have their data: {}; if their disks are \
-                     lost, restore a snapshot",
-                    cluster.command("up")
-                ))
+                .with_action(RUN_UP)
         }
         Some(0) if voters > 1 => {
             let message = format!("the cluster cannot survive another failure: {voter_summary}");
-            Finding::warning(Check::Quorum, value, message).with_action(cluster.command("up"))
+            let action = if healthy == voters {
+                format!("add a server to the inventory; then {RUN_UP}")
+            } else {
+                RUN_UP.to_owned()
+            };
+            Finding::warning(Check::Quorum, value, message).with_action(action)
         }
         Some(_) => Finding::passed(Check::Quorum, value),
     }
@@ -95,14 +84,14 @@ fn check_member(
     member: &MemberView,
     symptoms: &Symptoms<'_>,
 ) -> Vec<Finding> {
-    let node = node_of(&member.name);
-    let host = cluster.hosts.iter().find(|host| host.name == node);
+    let host = cluster.host_of_member(member);
+    let node = host.map_or_else(|| node_of(&member.name), |host| &host.name);
     let mut findings = Vec::new();
     if member.voter {
         findings.push(if member.healthy {
             Finding::passed(Check::Members, "healthy")
         } else {
-            member_down_finding(cluster, member, host, symptoms)
+            member_down_finding(member, host, symptoms)
         });
     } else {
         findings.push(check_learner(cluster, view, member, symptoms));
@@ -119,39 +108,45 @@ fn display_name(member: &MemberView) -> &str {
 }
 
 fn member_down_finding(
-    cluster: &ClusterFacts,
     member: &MemberView,
     host: Option<&HostObservation>,
     symptoms: &Symptoms<'_>,
 ) -> Finding {
     let name = display_name(member);
     let (cause, action) = match host {
-        None => (
-            "its host is not in the inventory".to_owned(),
-            format!(
-                "add its host to the inventory, or remove the member with `etcdctl member \
-                     remove {}`",
-                member.hex_id().unwrap_or("ID")
-            ),
-        ),
-        Some(host @ HostObservation { lost: Some(reason), .. }) => (
-            format!("its host cannot be reached: {reason}"),
-            super::unreachable_host_action(cluster, host),
-        ),
-        Some(host) if host.view.is_none() => (
-            describe_unresponsive(host, symptoms).1,
-            super::nodes::troubleshooting_action(cluster, host),
-        ),
+        None => ("its host is not in the inventory".to_owned(), stray_member_action(member)),
+        Some(host @ HostObservation { lost: Some(reason), .. }) => {
+            (format!("its host cannot be reached: {reason}"), super::unreachable_host_action(host))
+        }
+        Some(host) if host.view.is_none() => {
+            (describe_unresponsive(host, symptoms).1, RUN_UP.to_owned())
+        }
         Some(host) => {
             let cause = symptoms.causes_on(&host.name, SLOWDOWN_CAUSES);
             let cause = cause.unwrap_or_else(|| {
                 "its node responds locally, but the other members cannot reach it".to_owned()
             });
-            (cause, super::nodes::troubleshooting_action(cluster, host))
+            (cause, super::installation::restart_action(host))
         }
     };
     let message = format!("its member {name} is down: {cause}");
     Finding::failure(Check::Members, "down", message).with_action(action)
+}
+
+/// Returns the advice for an unhealthy member that belongs to no host of the inventory.
+fn stray_member_action(member: &MemberView) -> String {
+    match node_of(&member.name) {
+        "" => format!(
+            "{RUN_UP}. If no server has the address {}, remove the member with `etcdctl member \
+             remove {}`",
+            member.peer_urls.join(", "),
+            member.hex_id().unwrap_or(&member.id)
+        ),
+        node => format!(
+            "add {node} to the inventory; then {RUN_UP}. If its host is permanently lost, run \
+             `k3sup-rs remove {node}` instead"
+        ),
+    }
 }
 
 fn check_learner(
@@ -164,12 +159,10 @@ fn check_learner(
     let node = node_of(&member.name);
     let age_s = view.nodes.iter().find(|node_view| node_view.name == node);
     let age_s = age_s.map(|node_view| cluster.now_unix_s.saturating_sub(node_view.created_unix_s));
-    let action = format!(
-        "start its server: {}; or remove the member so that others can join: `etcdctl \
-             member remove {}`",
-        cluster.command("up"),
-        member.hex_id().unwrap_or("ID")
-    );
+    let action = match cluster.host_of_member(member) {
+        Some(host) => format!("{RUN_UP}. If that fails, run `k3sup-rs replace {}`", host.name),
+        None => stray_member_action(member),
+    };
     if !member.healthy {
         let message = format!("its member {name} is a learner that does not respond: it is stuck");
         return Finding::failure(Check::Learners, "stuck", message).with_action(action);
@@ -225,18 +218,24 @@ fn alarms(cluster: &ClusterFacts) -> Vec<Finding> {
             });
             let message = format!("{}{}", result.message, evidence.unwrap_or_default());
             let result = Finding { message, ..result };
-            return result.with_action(defrag_action(cluster));
+            return result.with_action(RUN_DEFRAG);
         }
-        result.with_action("replace the named member: its data differs from that of the others")
+        let mut members = best_view(cluster).into_iter().flat_map(|view| &view.members);
+        let member = members.find(|it| it.hex_id().is_some_and(|id| alarm.ends_with(id)));
+        match member.and_then(|member| cluster.host_of_member(member)) {
+            Some(HostObservation { name, .. }) => result.for_host(name).with_action(format!(
+                "clear the alarm with `etcdctl alarm disarm`; then run `k3sup-rs replace {name}`, \
+                 because its data differs from that of the others"
+            )),
+            None => result.with_action("clear the alarm with `etcdctl alarm disarm`"),
+        }
     };
     let mut result: Vec<Finding> = alarms.iter().map(finding).collect();
     // A K3s that keeps crashing reports no alarms, but its log has the error.
     if best_view(cluster).is_none() && cluster.servers().any(HostObservation::logs_full_store) {
         let message = "the store has reached its quota and refuses all writes (`database space \
                        exceeded` in the servers' logs)";
-        result.push(
-            Finding::failure(Check::Alarms, "NOSPACE", message).with_action(defrag_action(cluster)),
-        );
+        result.push(Finding::failure(Check::Alarms, "NOSPACE", message).with_action(RUN_DEFRAG));
     }
     if result.is_empty() && best_view(cluster).is_some() {
         return vec![Finding::passed(Check::Alarms, "none")];
@@ -244,7 +243,7 @@ fn alarms(cluster: &ClusterFacts) -> Vec<Finding> {
     result
 }
 
-fn quota(cluster: &ClusterFacts, host: &HostObservation) -> Option<Finding> {
+fn quota(host: &HostObservation) -> Option<Finding> {
     let counters = host.counters.as_ref().filter(|counters| counters.quota_bytes > 0)?;
     let used_percent = percent(counters.store_bytes, counters.quota_bytes);
     let value = format!("{used_percent}% of {}", format_size(counters.quota_bytes));
@@ -259,10 +258,8 @@ fn quota(cluster: &ClusterFacts, host: &HostObservation) -> Option<Finding> {
         format_size(counters.quota_bytes)
     );
     let finding = Finding { severity, ..Finding::warning(Check::Quota, value, message) };
-    let action = format!(
-        "{}; or raise `etcd-arg: [quota-backend-bytes=…]` on all servers",
-        cluster.command("defrag")
-    );
+    let action = "run `k3sup-rs defrag`. If that frees too little, raise `etcd-arg: \
+         [quota-backend-bytes=…]` on all servers";
     Some(finding.with_action(action).for_host(&host.name))
 }
 

@@ -15,6 +15,14 @@ pub struct FileStatus {
     mtime: f64,
 }
 
+impl From<&crate::protocol::PathFacts> for FileStatus {
+    fn from(facts: &crate::protocol::PathFacts) -> Self {
+        let modified = std::time::Duration::from_nanos(facts.inode.modified_ns.unsigned_abs());
+        let checksum = facts.sha256.clone().unwrap_or_default();
+        Self { exists: true, checksum, mtime: modified.as_secs_f64() }
+    }
+}
+
 /// Returns whether `file`, whose checksum is a SHA-256, consists of the line `token`.
 pub fn holds_token(file: &FileStatus, token: &str) -> bool {
     file.checksum == hex::encode(Sha256::digest(format!("{token}\n")))

@@ -156,7 +156,7 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         &["tombstone file has been detected", "This node has been removed from the cluster"],
         Diagnosis {
             cause: "this server's member was removed from the cluster",
-            remedy: "run the command again: the server's data is moved aside and it joins as a \
+            remedy: "run `k3sup-rs up`: the server's data is moved aside and it joins as a \
                  new member",
         },
     ),
@@ -168,8 +168,7 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         Diagnosis {
             cause: "the data on this server's disk belongs to a member that the cluster does not \
                  have (its address may have changed)",
-            remedy: "restore the server's old address, or reset it with `k3sup-rs reset --limit` \
-                 and run again so that it joins as a new member",
+            remedy: "run `k3sup-rs up`, which joins it as a new member if the others have quorum",
         },
     ),
     (

@@ -20,6 +20,11 @@ const NO_API: KubernetesApi = KubernetesApi { kubeconfig: String::new(), k3s: No
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum HostQuery {
+    /// The state of a node's certificates and keys: [`HostAnswer::CredentialFiles`].
+    CredentialFiles {
+        /// The node's data directory.
+        data_dir: String,
+    },
     /// The end of a regular file: [`HostAnswer::FileTail`].
     FileTail {
         /// Absolute path.
@@ -46,6 +51,8 @@ pub enum HostAction {
 pub enum HostAnswer {
     /// The action is complete.
     Done,
+    /// Each certificate and key, relative to the data directory, and whether it is well-formed.
+    CredentialFiles(Vec<(String, bool)>),
     /// The end of the file; `None` if it does not exist.
     FileTail(Option<Bytes>),
 }

@@ -5,11 +5,13 @@ mod fix;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use futures::future::OptionFuture;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{Check, Finding, Severity, refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
 use k3sup_rs_runner::event::{Event, EventSink};
+use k3sup_rs_runner::history::RunStatus;
 use k3sup_rs_runner::reach::{InventoryConnector, fleet};
 use k3sup_rs_runner::{Job, Library, Options, SurveyPurpose, examine};
 use k3sup_rs_ssh::Progress;
@@ -42,23 +44,47 @@ pub async fn preflight(
 pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
     let (inventory, connector) = open(context, SurveyPurpose::Doctor)?;
     let limit = context.options.limit.as_deref();
-    let mut findings =
-        run_checks(context, &inventory, limit, &connector, SurveyPurpose::Doctor).await?;
-    if kubernetes::is_enabled(&inventory) {
-        let surveyed: Vec<String> =
-            findings.iter().filter_map(|finding| finding.host.clone()).collect();
-        for mut finding in kubernetes::doctor::examine(&inventory, &connector).await {
-            // An adopted node may have another name than its host.
-            if let Some(node) = finding.host.take_if(|node| !surveyed.contains(node)) {
-                if limit.is_some() || finding.severity < Severity::Warning {
-                    continue;
-                }
-                finding.message = format!("node {node}: {}", finding.message);
+    let has_kubernetes = kubernetes::is_enabled(&inventory);
+    // Both wait for the same unreachable hosts.
+    let (findings, workloads) = futures::join!(
+        Box::pin(run_checks(context, &inventory, limit, &connector, SurveyPurpose::Doctor)),
+        OptionFuture::from(
+            has_kubernetes.then(|| Box::pin(kubernetes::doctor::examine(&inventory, &connector)))
+        )
+    );
+    let mut findings = findings?;
+    let surveyed: Vec<String> =
+        findings.iter().filter_map(|finding| finding.host.clone()).collect();
+    for mut finding in workloads.unwrap_or_default() {
+        // An adopted node may have another name than its host.
+        if let Some(node) = finding.host.take_if(|node| !surveyed.contains(node)) {
+            if limit.is_some() || finding.severity < Severity::Warning {
+                continue;
             }
-            findings.push(finding);
+            finding.message = format!("node {node}: {}", finding.message);
         }
+        findings.push(finding);
     }
+    findings.extend(interrupted_run(&inventory));
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     Ok(findings)
+}
+
+/// Warns if this control node's last run on the cluster was killed.
+fn interrupted_run(inventory: &Inventory) -> Option<Finding> {
+    let runs = journal::list(Some(&inventory.cluster_name), usize::MAX).ok()?;
+    let run = runs.into_iter().find(|run| !run.check)?;
+    (run.outcome == RunStatus::Died).then(|| Finding {
+        check: Check::Settings,
+        host: None,
+        severity: Severity::Warning,
+        value: "interrupted".to_owned(),
+        message: format!("the last run, `{}`, was interrupted", run.beginning.what),
+        why: "an unfinished operation may have changed only some of the hosts",
+        action: Some("run the same command again".to_owned()),
+        forceable: false,
+        fixable: false,
+    })
 }
 
 /// Returns the inventory and a connector to its hosts.

@@ -4,7 +4,10 @@
 //! There are three stages: each host's basic state (one round trip), then listeners on the hosts
 //! that must be reachable, and then probes and disk speed. Results are never cached.
 
+mod balancer;
+mod inspection;
 mod network;
+mod reader;
 mod reads;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,8 +16,10 @@ use futures::StreamExt as _;
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_cluster::checks::{ClockOffset, ClusterFacts, HostObservation, counters};
 use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
+use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::pki::token::Token;
+use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::Run;
 use crate::hosts::host::HostRun;
@@ -109,7 +114,7 @@ impl Run<'_> {
             let clock = clocks.as_ref().and_then(|clocks| clocks.get(index)).unwrap_or(results);
             observed.push(self.host_observation(host, results, clock));
         }
-        let network = self.survey_network(depths).await;
+        let network = self.survey_network(depths, &observed).await;
         for (host, (probes, disk_speed)) in observed.iter_mut().zip(network) {
             host.probes = probes;
             host.disk_speed = disk_speed;
@@ -161,6 +166,8 @@ impl Run<'_> {
             Some(ReadResult::Disk(disk)) => disk.clone(),
             _ => None,
         };
+        let version = eval_host_var(&self.context.engine, &host.fleet.vars, "kubernetes_version");
+        observation.k3s_version = version.as_deref().and_then(Version::parse);
         reads::fill_observation(&mut observation, location, host, &results.host_state);
         if let Some(MeasureResult::Certificates(certificates)) =
             results.measured(&reads::certificates(location))

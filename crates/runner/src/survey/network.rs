@@ -2,15 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::checks::{NetworkTopology, ProbeObservation, RequiredPort};
+use k3sup_rs_cluster::checks::{HostObservation, NetworkTopology, ProbeObservation, RequiredPort};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{
     DiskSpeed, ListenOutcome, MeasureRequest, MeasureResult, ProbeEndpoint, ProbeOutcome, Read,
     ReadResult,
 };
+use k3sup_rs_core::limits::{API_SERVER_PORT, KUBELET_PORT};
 
 use super::{SurveyDepth, SurveyResults};
 use crate::Run;
+use crate::address::NodeLocation;
 
 /// The timeout for probing one port, in milliseconds.
 const PROBE_TIMEOUT_MS: u64 = 2_000;
@@ -38,13 +40,22 @@ struct RequiredConnection {
 impl Run<'_> {
     /// Has each selected host probe all ports that it must reach, and be probed by the others, and
     /// then closes all listeners.
-    pub(super) async fn survey_network(&mut self, depths: &[SurveyDepth]) -> Vec<NetworkResults> {
+    pub(super) async fn survey_network(
+        &mut self,
+        depths: &[SurveyDepth],
+        observed: &[HostObservation],
+    ) -> Vec<NetworkResults> {
         let connections = self.required_connections(depths);
         if connections.is_empty() && !depths.iter().any(|depth| depth.disk) {
             return self.hosts.iter().map(|_| (Vec::new(), None)).collect();
         }
         let endpoints = self.probed_endpoints(&connections);
-        let listen = self.listen_reads(depths, &endpoints);
+        // A listener would take the port from a node that the service manager is restarting.
+        let may_listen = |(depth, host): (&SurveyDepth, &HostObservation)| {
+            depth.network && !host.service.as_ref().is_some_and(|it| it.active || it.starting)
+        };
+        let may_listen: Vec<bool> = depths.iter().zip(observed).map(may_listen).collect();
+        let listen = self.listen_reads(&may_listen, &endpoints);
         let opened = self.survey_all(listen.clone()).await;
         let opened: Vec<BTreeMap<String, ListenOutcome>> = opened
             .iter()
@@ -52,7 +63,7 @@ impl Run<'_> {
             .zip(&endpoints)
             .map(|((results, listen), endpoints)| listen_outcomes(results, listen, endpoints))
             .collect();
-        let probes: Vec<Vec<PlannedProbe>> = self.planned_probes(&connections, &opened);
+        let probes: Vec<Vec<PlannedProbe>> = self.planned_probes(&connections, &opened, depths);
         let mut reads: Vec<Vec<Read>> = Vec::new();
         for (index, probes) in probes.iter().enumerate() {
             let mut host_reads: Vec<Read> =
@@ -90,15 +101,21 @@ impl Run<'_> {
                 let (Some(source_role), Some(role)) = (source.fleet.role, target.fleet.role) else {
                     continue;
                 };
-                let Some(location) = self.location_of(target).filter(|_| from != to) else {
+                // A firewall can also keep a server from being queried on its own host.
+                let is_silent = depths.get(to).is_some_and(|depth| depth.node)
+                    && role == Role::Server
+                    && self.cluster.view(target).is_none();
+                let Some(location) = self.location_of(target).filter(|_| from != to || is_silent)
+                else {
                     continue;
                 };
                 if !is_selected(from) && !is_selected(to) {
                     continue;
                 }
-                for RequiredPort { port, udp } in
-                    topology.required_ports(source_role, role, location.port)
-                {
+                let mut ports = topology.required_ports(source_role, role, location.port);
+                ports.extend(component_ports(source_role, location));
+                ports.retain(|required| from != to || required.port == location.port);
+                for RequiredPort { port, udp } in ports {
                     let address = if port == location.port {
                         &location.server_address
                     } else {
@@ -124,12 +141,12 @@ impl Run<'_> {
         endpoints.into_iter().map(|endpoints| endpoints.into_values().collect()).collect()
     }
 
-    /// Returns the reads that prepare each host for probes. A selected host opens listeners on its
+    /// Returns the reads that prepare each host for probes. An idle host opens listeners on its
     /// endpoints (`doors` in the protocol). Any other host may be running a node that must not be
     /// disturbed, so its existing listeners are only inspected.
     fn listen_reads(
         &self,
-        depths: &[SurveyDepth],
+        may_listen: &[bool],
         endpoints: &[Vec<ProbeEndpoint>],
     ) -> Vec<Vec<Read>> {
         let read = |(index, endpoints): (usize, &Vec<ProbeEndpoint>)| {
@@ -137,7 +154,7 @@ impl Run<'_> {
                 return Vec::new();
             }
             let endpoints = endpoints.iter().map(|endpoint| self.listen_endpoint(index, endpoint));
-            if !depths.get(index).is_some_and(|depth| depth.network) {
+            if may_listen.get(index) != Some(&true) {
                 return endpoints.map(listener).collect();
             }
             let endpoints = endpoints.collect();
@@ -174,6 +191,7 @@ impl Run<'_> {
         &self,
         connections: &[RequiredConnection],
         opened: &[BTreeMap<String, ListenOutcome>],
+        depths: &[SurveyDepth],
     ) -> Vec<Vec<PlannedProbe>> {
         let mut probes: Vec<Vec<PlannedProbe>> = self.hosts.iter().map(|_| Vec::new()).collect();
         let mut planned = BTreeSet::new();
@@ -184,9 +202,13 @@ impl Run<'_> {
             let opened = opened
                 .get(connection.to)
                 .and_then(|opened| opened.get(&endpoint_key(&connection.endpoint)));
-            // A port without a listener cannot be probed. Other checks report problems with it.
-            let probe = opened.map(|opened| {
-                plan_probe(to, &connection.endpoint, opened, || self.greeting(connection.to))
+            // Even without a listener, `doctor` can tell that packets are dropped.
+            let is_diagnosed = depths.get(connection.to).is_some_and(|depth| depth.node);
+            let unused =
+                (is_diagnosed && !connection.endpoint.udp).then_some(&ListenOutcome::Taken);
+            let probe = opened.or(unused).map(|outcome| PlannedProbe {
+                has_listener: opened.is_some(),
+                ..plan_probe(to, &connection.endpoint, outcome, || self.greeting(connection.to))
             });
             if let Some(probes) = probes.get_mut(connection.from) {
                 probes.extend(probe);
@@ -205,6 +227,17 @@ impl Run<'_> {
             timeout_ms: DISK_TIMEOUT_MS,
         }))
     }
+}
+
+/// Returns the ports of the Kubernetes programs that a built-in node runs beside itself. Pods reach
+/// the API servers directly, because the `kubernetes` Service targets their own port.
+fn component_ports(from: Role, target: &NodeLocation) -> Vec<RequiredPort> {
+    let Some(node) = target.kubernetes.as_ref().filter(|_| target.k3s.is_none()) else {
+        return Vec::new();
+    };
+    let api = (node.api.is_some() && from != Role::LoadBalancer).then_some(API_SERVER_PORT);
+    let kubelet = (node.has_kubelet && from == Role::Server).then_some(KUBELET_PORT);
+    api.into_iter().chain(kubelet).map(|port| RequiredPort { port, udp: false }).collect()
 }
 
 fn endpoint_key(endpoint: &ProbeEndpoint) -> String {
@@ -244,6 +277,8 @@ struct PlannedProbe {
     /// The probe, or `None` if the port cannot be probed, in which case `skip_reason` has the reason.
     read: Option<Read>,
     skip_reason: String,
+    /// Whether the port is open, so that a refusal is the work of a firewall.
+    has_listener: bool,
 }
 
 /// Builds the probe for an endpoint. `opened` is the result of opening its listener.
@@ -272,11 +307,11 @@ fn plan_probe(
         }
         ListenOutcome::Taken => (probe(None), String::new()),
     };
-    PlannedProbe { to, endpoint: endpoint.clone(), read, skip_reason }
+    PlannedProbe { to, endpoint: endpoint.clone(), read, skip_reason, has_listener: true }
 }
 
 impl PlannedProbe {
-    /// Returns the probe's result, or `None` if the probing host was lost.
+    /// Returns the probe's result, or `None` if it is inconclusive or the probing host was lost.
     fn into_observation(self, results: &SurveyResults) -> Option<ProbeObservation> {
         let outcome = match &self.read {
             None => ProbeOutcome::Failed(self.skip_reason),
@@ -285,6 +320,9 @@ impl PlannedProbe {
                 _ => return None,
             },
         };
+        if outcome == ProbeOutcome::Refused && !self.has_listener {
+            return None;
+        }
         let ProbeEndpoint { address, port, udp } = self.endpoint;
         Some(ProbeObservation { to: self.to, address, port, udp, reached: outcome })
     }

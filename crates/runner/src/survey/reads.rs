@@ -69,7 +69,9 @@ pub(super) fn survey_reads(
         reads.extend(snapshots_read(location));
         reads.push(log_read(location));
         reads.push(Read::Measure(certificates(location)));
-        if host.fleet.role == Some(Role::Server) {
+        // A node that has let one request time out would delay the survey again.
+        let is_hung = matches!(host.host_state.answer(&location.cluster_read()), Some(Err(_)));
+        if host.is_server() && !is_hung {
             reads.push(Read::Measure(metrics(location, host)));
         }
     }

@@ -26,7 +26,7 @@ pub use survey::{TokenState, TokenSurvey};
 use crate::distribution::node_reads;
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
-use crate::{Job, Phase, Run};
+use crate::{Job, Phase, Run, SurveyPurpose};
 
 /// The longest token file, in bytes.
 const FILE_BYTES_MAX: u64 = 4096;
@@ -167,7 +167,7 @@ impl Run<'_> {
     }
 
     /// Returns the problems with the job's token and the servers' token files.
-    pub(crate) async fn token_findings(&mut self) -> Vec<Finding> {
+    pub(crate) async fn token_findings(&mut self, purpose: SurveyPurpose) -> Vec<Finding> {
         let survey = self.survey_tokens(&[]).await;
         let finding = |severity, message: String, action: Option<String>| Finding {
             check: Check::Data,
@@ -181,17 +181,45 @@ impl Run<'_> {
             fixable: false,
         };
         let mut findings = Vec::new();
-        if let Err(mut failure) = survey.check_configured(&self.fleet.token) {
-            findings.push(finding(Severity::Bad, failure.message, failure.hints.pop()));
+        for token in &survey.on_servers {
+            self.context.masker.add_token(&token.password);
         }
-        let mut servers = [survey.outdated, survey.misconfigured].concat();
-        servers.sort();
-        servers.dedup();
-        if !servers.is_empty() {
-            let message = format!("the token on {} is not the cluster's", servers.join(", "));
-            findings.push(finding(Severity::Warning, message, Some("k3sup-rs up".to_owned())));
+        if let Err(failure) = survey.check_configured(&self.fleet.token) {
+            let action = "remove `token` from the inventory, or set it to what `k3sup-rs token \
+                 show` prints";
+            findings.push(finding(Severity::Bad, failure.message, Some(action.to_owned())));
+        }
+        for host in &self.hosts {
+            let name = host.name().to_owned();
+            if survey.outdated.contains(&name)
+                || survey.misconfigured.contains(&name)
+                || self.has_wrong_agent_token(host, &survey)
+            {
+                let message = format!("the token on {name} is not the cluster's");
+                let action = Some("run `k3sup-rs up`".to_owned());
+                findings.push(match purpose {
+                    // `up` repairs the file, so it is no obstacle.
+                    SurveyPurpose::Preflight => finding(Severity::Warning, message, action),
+                    SurveyPurpose::Doctor => {
+                        Finding { host: Some(name), ..finding(Severity::Bad, message, action) }
+                    }
+                });
+            }
         }
         findings
+    }
+
+    /// Returns whether `host` is an agent whose token is neither the servers' nor derived from it.
+    /// A separate agent token is not known here.
+    fn has_wrong_agent_token(&self, host: &HostRun, survey: &TokenSurvey) -> bool {
+        let (Some(own), Some(cluster)) = (self.configured_token(host), survey.token()) else {
+            return false;
+        };
+        let derived = self.provisioner().default_agent_secret(&cluster.password);
+        host.fleet.role == Some(Role::Agent)
+            && own.password != cluster.password
+            && derived.is_some_and(|derived| own.password != derived)
+            && self.hosts.iter().all(|host| host.fleet.vars.get("agent_token").is_none())
     }
 
     async fn survey_tokens(&mut self, known: &[Secret]) -> TokenSurvey {
@@ -258,13 +286,17 @@ impl Run<'_> {
         self.hosts.iter().filter(|host| host.is_server()).map(observe).collect()
     }
 
-    /// Returns the token in the node's token file, unless it is adopted and does not use that file.
     fn configured_token(&self, host: &HostRun) -> Option<Token> {
+        token_in(host, self.token_path(host)?)
+    }
+
+    /// Returns the node's token file, unless it is adopted and does not use that file.
+    fn token_path(&self, host: &HostRun) -> Option<&str> {
         let path = &self.cluster.locations.get(host.name())?.layout.token_file;
         let adopted =
             external_installation(self.fleet.distribution, host.fleet.role?, host.facts()?);
         let is_used = adopted.is_none_or(|it| it.setting("token-file") == Some(path.as_str()));
-        token_in(host, path).filter(|_| is_used)
+        is_used.then_some(path.as_str())
     }
 
     /// Asks a running server which of `passwords` is the cluster's.
@@ -299,7 +331,7 @@ impl Run<'_> {
         }
     }
 
-    /// Returns, by host, the members' files that have another token than the run, and the agents'
+    /// Returns, by host, the members' files that lack the run's token, and the agents'
     /// files that have one of those wrong tokens.
     fn stale_token_files(&self) -> BTreeMap<String, Vec<String>> {
         let password = self.cluster.secret();
@@ -315,6 +347,9 @@ impl Run<'_> {
                 server.stored.is_none() && matches!(file, Some(ReadResult::File(Some(_))));
             if is_damaged || differs(server.stored.as_ref(), password) {
                 add(stored_path(&location.layout));
+            }
+            if server.configured.is_none() && host.is_some_and(|it| self.token_path(it).is_some()) {
+                add(location.layout.token_file.clone());
             }
             if let Some(wrong) = server.configured.filter(|token| token.password != *password) {
                 add(location.layout.token_file.clone());

@@ -100,7 +100,7 @@ fn down_member_is_reported_with_its_cause() {
     assert!(
         found(&cluster_facts, Check::Members)
             .iter()
-            .any(|found| found.action.as_deref() == Some("give a password"))
+            .any(|found| found.action.as_ref().is_some_and(|it| it.ends_with("give a password")))
     );
     cluster_facts.hosts[1].lost = None;
     cluster_facts.hosts[1].service =
@@ -193,13 +193,9 @@ fn a_store_near_its_quota_is_pointed_out_before_the_alarm() {
         let counters =
             Counters { store_bytes: used << 20, quota_bytes: 100 << 20, ..Counters::default() };
         let host = HostObservation { counters: Some(counters), ..server("s1") };
-        assert_eq!(quota(&ClusterFacts::default(), &host).unwrap().severity, expected, "{used}");
+        assert_eq!(quota(&host).unwrap().severity, expected, "{used}");
     }
     assert!(
-        quota(
-            &ClusterFacts::default(),
-            &HostObservation { counters: Some(Counters::default()), ..server("s1") }
-        )
-        .is_none()
+        quota(&HostObservation { counters: Some(Counters::default()), ..server("s1") }).is_none()
     );
 }

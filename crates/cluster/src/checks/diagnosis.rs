@@ -1,0 +1,119 @@
+//! Combines all checks of a running cluster into causes and their symptoms.
+
+use super::advice::{self, RUN_DEFRAG};
+use super::cluster_facts::{ClusterFacts, HostObservation};
+use super::finding::{Check, Finding, Severity};
+use super::inspection::{HostInspection, Inspections};
+use super::symptoms::Symptoms;
+use super::{
+    balancers, certificates, data, disks, installation, leader, member_data, network, nodes,
+    snapshots, store,
+};
+use crate::safety::SafetyRule;
+
+/// Returns the findings about a running cluster: the worst first, and causes before their symptoms.
+/// The caller adds the `causes` and `symptoms` that it has found itself.
+pub fn diagnose(
+    cluster: &ClusterFacts,
+    inspections: &Inspections,
+    mut causes: Vec<Finding>,
+    symptoms: Vec<Finding>,
+) -> Vec<Finding> {
+    causes.extend(find_causes(cluster, inspections));
+    let known = Symptoms(&causes);
+    let mut effects = nodes::check(cluster, inspections, &known);
+    effects.extend(store::check(cluster, &known));
+    effects.extend(leader::check(cluster, &known));
+    effects.extend(symptoms);
+    effects.extend(snapshots::check(cluster));
+    let (further_causes, effects): (Vec<_>, Vec<_>) =
+        effects.into_iter().partition(|effect| is_cause(cluster, effect, &causes));
+    causes.extend(further_causes);
+    let is_full = cluster.servers().any(HostObservation::logs_full_store);
+    let repair =
+        member_data::cluster_repair(cluster, inspections).or(is_full.then_some(RUN_DEFRAG));
+    advice::arrange(cluster, causes, effects, repair)
+}
+
+fn find_causes(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Finding> {
+    let mut findings = super::common_checks(cluster, inspections);
+    findings.retain(|it| it.check != Check::Network || it.severity < Severity::Bad);
+    findings.extend(network::blocked_ports(cluster, inspections));
+    for host in &cluster.hosts {
+        let host_findings = match inspections.get(&host.name) {
+            Some(inspection) => check_host(cluster, host, inspection),
+            None if host.lost.is_some() => {
+                vec![Finding::unknown(Check::System, "its services, disks and ports are not known")]
+            }
+            None => Vec::new(),
+        };
+        findings.extend(host_findings.into_iter().map(|finding| finding.for_host(&host.name)));
+    }
+    // These refusals of `up` repeat other findings, without naming the host.
+    let has_data_fault = findings.iter().any(|finding| finding.check == Check::Data);
+    let is_repeated = |finding: &Finding| {
+        let rules = [SafetyRule::MayHaveData, SafetyRule::DifferentCa];
+        finding.check == Check::Quorum
+            || (has_data_fault && rules.iter().any(|rule| finding.value == rule.name()))
+    };
+    findings.extend(data::check(cluster).into_iter().filter(|finding| !is_repeated(finding)));
+    findings.extend(certificates::check(cluster));
+    findings.extend(leader::check_disk_latency(cluster));
+    findings.extend(balancers::check_virtual_ip(cluster, inspections));
+    for finding in &mut findings {
+        finding.severity = severity_in_service(cluster, finding);
+    }
+    findings
+}
+
+/// Rates a preflight finding for a host that is already in use.
+fn severity_in_service(cluster: &ClusterFacts, finding: &Finding) -> Severity {
+    let host = finding.host.as_deref().and_then(|name| cluster.host_of(name));
+    let cgroups = host.and_then(|host| host.facts.as_ref()?.cgroups);
+    match finding.check {
+        Check::DiskSpeed => finding.severity.min(Severity::Warning),
+        Check::Route if host.is_some_and(HostObservation::is_ready) => {
+            finding.severity.min(Severity::Warning)
+        }
+        Check::ControlGroups if cgroups.is_some_and(|cgroups| !cgroups.memory) => Severity::Bad,
+        _ => finding.severity,
+    }
+}
+
+fn check_host(
+    cluster: &ClusterFacts,
+    host: &HostObservation,
+    inspection: &HostInspection,
+) -> Vec<Finding> {
+    let mut findings: Vec<Finding> =
+        inspection.unread.iter().map(|error| Finding::unknown(Check::Node, error)).collect();
+    if let Some(balancer) = &inspection.balancer {
+        findings.extend(balancers::check(cluster, host, balancer, inspection.frozen_pid.is_some()));
+        return findings;
+    }
+    findings.extend(disks::check_inodes(host, inspection));
+    let data_fault = member_data::check(cluster, host, inspection);
+    let mut installed = installation::check(cluster, host, inspection);
+    // The repair of the data also replaces the certificates.
+    installed.retain(|finding| data_fault.is_none() || finding.check != Check::Certificates);
+    findings.extend(data_fault.into_iter().chain(installed));
+    findings
+}
+
+/// Returns whether `effect` is a cause itself, because nothing that was found before explains it.
+fn is_cause(cluster: &ClusterFacts, effect: &Finding, causes: &[Finding]) -> bool {
+    let host = effect.host.as_deref().and_then(|name| cluster.host_of(name));
+    let Some(host) = host.filter(|_| effect.check == Check::Node) else {
+        return effect.check == Check::Alarms;
+    };
+    let mut bad = causes.iter().filter(|cause| cause.severity == Severity::Bad);
+    if bad.clone().any(|cause| cause.host == effect.host) {
+        return false;
+    }
+    // A node that runs may only be waiting for others.
+    let may_wait = host.view.is_some() || (host.is_running() && !host.is_server());
+    !may_wait || (cluster.has_ready_server() && bad.all(|cause| cause.check != Check::Network))
+}
+
+#[cfg(test)]
+mod tests;

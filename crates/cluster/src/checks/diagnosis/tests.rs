@@ -1,0 +1,250 @@
+use super::*;
+use crate::checks::{
+    BalancerInspection, FileFault, FileKind, ProbeObservation, SpaceObservation, preflight_with,
+};
+use crate::fence::Fence;
+use crate::layout::Role;
+use crate::protocol::{Cgroups, Facts, ProbeOutcome, ServiceFacts};
+use crate::view::{ClusterView, DiskView, MemberView, NodeView};
+
+const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
+const DAMAGED_LOG: &str = "error: write-ahead log: 1.wal is damaged at byte 0: wrong checksum";
+
+/// Three servers, which are healthy until a test breaks them.
+struct Cluster {
+    facts: ClusterFacts,
+    inspections: Inspections,
+}
+
+fn running() -> ServiceFacts {
+    ServiceFacts { exists: true, active: true, enabled: true, ..ServiceFacts::default() }
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let member = |name: &str| MemberView {
+            id: name.to_owned(),
+            name: format!("{name}-01234567"),
+            voter: true,
+            healthy: true,
+            ..MemberView::default()
+        };
+        let view = ClusterView {
+            ready: true,
+            leader_id: Some("s1".to_owned()),
+            members: SERVERS.map(member).to_vec(),
+            ..ClusterView::default()
+        };
+        let probe = |to: &str| ProbeObservation {
+            to: to.to_owned(),
+            address: String::new(),
+            port: 2380,
+            udp: false,
+            reached: ProbeOutcome::Yes { rtt_us: 1 },
+        };
+        let host = |name: &str| HostObservation {
+            name: name.to_owned(),
+            role: Some(Role::Server),
+            view: Some(view.clone()),
+            disk: Some(DiskView::default()),
+            service: Some(running()),
+            probes: SERVERS.into_iter().filter(|to| *to != name).map(probe).collect(),
+            ..HostObservation::default()
+        };
+        let inspection =
+            HostInspection { has_store: true, has_kubelet: true, ..HostInspection::default() };
+        let hosts = SERVERS.map(host).to_vec();
+        Self {
+            facts: ClusterFacts { hosts, inventory: "i.yml".to_owned(), ..ClusterFacts::default() },
+            inspections: SERVERS.map(|name| (name.to_owned(), inspection.clone())).into(),
+        }
+    }
+
+    fn s3(&mut self) -> &mut HostInspection {
+        self.inspections.get_mut("s3").unwrap()
+    }
+
+    fn views(&mut self) -> impl Iterator<Item = &mut ClusterView> {
+        self.facts.hosts.iter_mut().filter_map(|host| host.view.as_mut())
+    }
+
+    fn crash(&mut self, index: usize, log: &str) -> &mut HostObservation {
+        for view in self.views() {
+            view.members[index].healthy = false;
+            view.ready = view.members.iter().filter(|member| member.healthy).count() > 1;
+        }
+        let host = &mut self.facts.hosts[index];
+        host.view = None;
+        host.service = Some(ServiceFacts { active: false, starting: true, ..running() });
+        host.last_words = Some(log.to_owned());
+        host
+    }
+
+    fn block(&mut self, is_blocked: fn(&str, &str) -> bool) {
+        for host in &mut self.facts.hosts {
+            for probe in host.probes.iter_mut().filter(|probe| is_blocked(&host.name, &probe.to)) {
+                probe.reached = ProbeOutcome::TimedOut;
+            }
+        }
+    }
+
+    fn add_balancer(&mut self, name: &str, address: &str) -> &mut BalancerInspection {
+        self.facts.hosts.push(HostObservation {
+            name: name.to_owned(),
+            role: Some(Role::LoadBalancer),
+            facts: Some(Facts { addresses: vec![address.to_owned()], ..Facts::default() }),
+            ..HostObservation::default()
+        });
+        self.inspections.entry(name.to_owned()).or_default().balancer.insert(BalancerInspection {
+            services: vec![("keepalived".to_owned(), running())],
+            virtual_ip: Some("10.0.0.9".to_owned()),
+            ..BalancerInspection::default()
+        })
+    }
+
+    fn problems(&self) -> Vec<Finding> {
+        let mut findings = diagnose(&self.facts, &self.inspections, Vec::new(), Vec::new());
+        findings.retain(|finding| finding.severity >= Severity::Warning);
+        findings
+    }
+}
+
+/// Asserts the first finding, and that it and all bad ones advise `command` first.
+#[track_caller]
+fn assert_diagnosis(line: &str, command: &str, inject: fn(&mut Cluster)) {
+    let mut cluster = Cluster::new();
+    inject(&mut cluster);
+    let problems = cluster.problems();
+    assert!(problems[0].line().starts_with(line), "{problems:#?}");
+    for finding in problems.iter().filter(|it| it.severity == problems[0].severity) {
+        let mut parts = finding.action.as_ref().unwrap().split('`');
+        let first = parts.find(|part| part.starts_with("k3sup-rs "));
+        assert_eq!(first, Some(format!("k3sup-rs {command} -i i.yml").as_str()), "{finding:#?}");
+    }
+}
+
+#[test]
+fn a_healthy_cluster_has_no_problem() {
+    assert_eq!(Cluster::new().problems(), []);
+}
+
+#[test]
+fn a_fault_of_the_service_or_its_files_comes_first() {
+    assert_diagnosis("s3: its binary /b is missing", "up", |it| {
+        it.crash(2, "");
+        it.s3().file_faults = vec![FileFault::Missing("/b".to_owned(), FileKind::Binary)];
+    });
+    assert_diagnosis("s3: its node is frozen", "up", |it| it.s3().frozen_pid = Some(7));
+    assert_diagnosis("s3: the disk under", "up", |it| it.s3().inodes = Some((1000, 0)));
+    assert_diagnosis("s3: a certificate or key", "restart --limit s3", |it| {
+        it.s3().credentials = Some(vec![("server/tls/client-admin.key".to_owned(), false)]);
+    });
+    assert_diagnosis("s2: its service crashes", "up", |it| {
+        it.crash(1, "error: no");
+        it.crash(2, "error: no");
+    });
+    assert_diagnosis("s3: its host name is new", "restart --limit s3", |it| {
+        (it.s3().is_adopted, it.s3().node_name) = (true, "new".to_owned());
+        let (name, internal_ip) = ("old".to_owned(), "10.0.0.3".to_owned());
+        it.facts.hosts[2].node_ip = Some(internal_ip.clone());
+        let node = NodeView { name, internal_ip, ..NodeView::default() };
+        it.views().for_each(|view| view.nodes = vec![node.clone()]);
+    });
+}
+
+#[test]
+fn the_repair_of_lost_data_depends_on_what_is_left() {
+    assert_diagnosis("s3:", "up", |it| it.crash(2, "").disk = None);
+    assert_diagnosis("s3: its store is damaged", "replace s3", |it| _ = it.crash(2, DAMAGED_LOG));
+    assert_diagnosis("s2: its store is damaged", "recover", |it| {
+        it.crash(1, DAMAGED_LOG);
+        it.crash(2, "").disk = None;
+    });
+    assert_diagnosis("s1:", "restore --snapshot latest", |it| {
+        (0..3).for_each(|index| it.crash(index, "").disk = None);
+    });
+    assert_diagnosis("s3: its member was removed", "up", |it| {
+        it.crash(2, "");
+        it.views().for_each(|view| view.members.truncate(2));
+    });
+    assert_diagnosis("s3: it is fenced", "restore --resume", |it| {
+        it.crash(1, "");
+        it.s3().fence = Some(Fence::default());
+    });
+}
+
+#[test]
+fn no_data_is_discarded_without_evidence() {
+    assert_diagnosis("s3: it cannot be reached", "up", |it| {
+        it.crash(1, "").disk = None;
+        let host = it.crash(2, "");
+        (host.lost, host.disk) = (Some("timeout".to_owned()), None);
+        it.inspections.remove("s3");
+    });
+    assert_diagnosis("s3: its service is not running", "up", |it| {
+        it.crash(2, DAMAGED_LOG).service = Some(ServiceFacts { active: false, ..running() });
+    });
+}
+
+#[test]
+fn a_blocked_port_is_reported_on_the_host_that_blocks_it() {
+    assert_diagnosis("s3: port 2380 is blocked from s1, s2 to s3", "up", |it| {
+        it.block(|_, to| to == "s3");
+    });
+    assert_diagnosis("s3: port 2380 is blocked from s3 to s1, s2", "up", |it| {
+        it.block(|from, _| from == "s3");
+    });
+    assert_diagnosis("s3: its node is frozen", "up", |it| {
+        it.block(|_, to| to == "s3");
+        it.s3().frozen_pid = Some(7);
+    });
+}
+
+#[test]
+fn exactly_one_load_balancer_has_the_virtual_ip() {
+    assert_diagnosis("l1: its service keepalived is not running", "up", |it| {
+        it.add_balancer("l1", "10.0.0.1").services[0].1.active = false;
+    });
+    assert_diagnosis(
+        "l1: keepalived has assigned the virtual IP 10.0.0.9 to l1 and l2",
+        "up",
+        |it| {
+            it.add_balancer("l1", "10.0.0.9");
+            it.add_balancer("l2", "10.0.0.9");
+        },
+    );
+}
+
+#[test]
+fn a_missing_memory_cgroup_is_bad_but_refuses_only_new_nodes() {
+    let mut cluster = Cluster::new();
+    let cgroups = Some(Cgroups { version: 2, memory: false });
+    cluster.facts.hosts[2].facts = Some(Facts { cgroups, ..Facts::default() });
+    let first = cluster.problems().remove(0);
+    assert_eq!((first.check, first.severity), (Check::ControlGroups, Severity::Bad));
+    let is_refused = |it: &Cluster| {
+        preflight_with(&it.facts, &it.inspections).iter().any(|finding| finding.stops(false))
+    };
+    assert!(!is_refused(&cluster));
+    cluster.facts.hosts[2].service = None;
+    assert!(is_refused(&cluster));
+}
+
+#[test]
+fn eviction_and_foreign_routes_are_warned_of() {
+    let mut cluster = Cluster::new();
+    cluster.facts.hosts[0].node_ip = Some("10.0.0.1".to_owned());
+    let (free_bytes, total_bytes) = (70 << 30, 1000 << 30);
+    cluster.facts.hosts[2].spaces =
+        vec![SpaceObservation { free_bytes, total_bytes, grows: true, ..Default::default() }];
+    cluster.s3().cluster_networks = vec![("cluster-cidr", "10.42.0.0/16".to_owned())];
+    cluster.s3().route_table = "eth0 00000000 FE00000A 0003 0 0 0 00000000\n\
+         eth0 0000000A 00000000 0001 0 0 0 00FFFFFF\n\
+         cni0 00002A0A 00000000 0001 0 0 0 00FFFFFF\n\
+         eth0 00012A0A 0100000A 0003 0 0 0 00FFFFFF\n\
+         wg0 00072A0A 00000000 0001 0 0 0 00FFFFFF"
+        .to_owned();
+    let [disk, route] = cluster.problems().try_into().unwrap();
+    assert!(disk.message.contains("7% of its space free, and the kubelet evicts"), "{disk:?}");
+    assert!(route.message.starts_with("its route to 10.42.7.0/24 on wg0 overlaps"), "{route:?}");
+}

@@ -1,0 +1,101 @@
+//! The observations that extend [`super::HostObservation`]: the files and services of a host.
+
+use std::collections::BTreeMap;
+
+use crate::fence::Fence;
+use crate::protocol::ServiceFacts;
+
+/// The inspections of the reachable hosts, by inventory name.
+pub type Inspections = BTreeMap<String, HostInspection>;
+
+/// What is installed on one host. A value that was not read is `None` or empty.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct HostInspection {
+    /// Whether the node runs pods.
+    pub has_kubelet: bool,
+    /// Whether the node should be a member of the store.
+    pub has_store: bool,
+    /// Whether another tool installed the node, so that `up` does not write its files.
+    pub is_adopted: bool,
+    /// The name that the node should have in the cluster.
+    pub node_name: String,
+    /// The files that keep the node from starting.
+    pub file_faults: Vec<FileFault>,
+    /// The drop-ins of the unit and of the configuration that `up` neither writes nor removes.
+    pub foreign_drop_ins: Vec<String>,
+    /// Each certificate and key, relative to the data directory, and whether it is well-formed.
+    pub credentials: Option<Vec<(String, bool)>>,
+    /// The reason that the member's data cannot be read.
+    pub data_error: Option<String>,
+    /// The fence of an unfinished restore.
+    pub fence: Option<Fence>,
+    /// The number of handlers, such as a restart, that an interrupted run has left pending.
+    pub pending_handlers: usize,
+    /// The process ID of the node or load balancer, if a signal or its cgroup has suspended it.
+    pub frozen_pid: Option<u32>,
+    /// The total and free inodes of the data directory's file system.
+    pub inodes: Option<(u64, u64)>,
+    /// The content of `/proc/net/route`.
+    pub route_table: String,
+    /// The networks of pods and Services: the name of the setting, and a CIDR.
+    pub cluster_networks: Vec<(&'static str, String)>,
+    /// The load balancer, if the host is one.
+    pub balancer: Option<BalancerInspection>,
+    /// The errors of the reads that failed.
+    pub unread: Vec<String>,
+}
+
+/// A file that keeps a node from starting. The first field is its path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FileFault {
+    /// The file does not exist.
+    Missing(String, FileKind),
+    /// The file cannot be used, for this reason.
+    Damaged(String, FileKind, String),
+    /// The unit is a link to `/dev/null`.
+    Masked(String),
+    /// K3s's password file has changed, and the service does not backdate it.
+    NewerPasswords(String),
+}
+
+/// The purpose of a node's file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FileKind {
+    /// The node's program.
+    Binary,
+    /// The service definition.
+    Unit,
+    /// The configuration file, or one of its drop-ins.
+    Configuration,
+    /// The token with which the node starts.
+    Token,
+    /// A program of the container runtime, from a package of the same name.
+    Runtime,
+}
+
+/// The state of a load balancer.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct BalancerInspection {
+    /// `haproxy` or `nginx`.
+    pub program: String,
+    /// The program's service, and keepalived's if there is a virtual IP.
+    pub services: Vec<(String, ServiceFacts)>,
+    /// The reason that the program would not start with its configuration file.
+    pub config_error: Option<String>,
+    /// The servers that the configuration file lacks.
+    pub missing_servers: Vec<String>,
+    /// The balanced port that leads to the servers' supervisors.
+    pub port: u16,
+    /// The name of the process that listens on that port.
+    pub listener: Option<String>,
+    /// Whether connections to that port time out.
+    pub is_blocked: bool,
+    /// The reason that a request through that port failed.
+    pub request_error: Option<String>,
+    /// The virtual IP.
+    pub virtual_ip: Option<String>,
+}

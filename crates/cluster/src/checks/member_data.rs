@@ -1,0 +1,147 @@
+//! Checks whether each server can still use its data, and chooses the repair that loses the least.
+
+use k3sup_rs_core::quorum::quorum;
+
+use super::advice::RUN_UP;
+use super::cluster_facts::{ClusterFacts, HostObservation};
+use super::finding::{Check, Finding};
+use super::inspection::{HostInspection, Inspections};
+use super::installation::{credential_faults, describe_credentials};
+use super::nodes::last_failure;
+use super::store::best_view;
+use crate::fence::FenceOperation;
+use crate::view::{Datastore, MemberView};
+
+/// The reason that a server cannot take part with its data.
+enum DataFault {
+    Wiped,
+    Removed,
+    Damaged(String),
+    /// The store is intact, but a file of the cluster's CAs is not.
+    Authorities(String),
+}
+
+/// Returns the problem with the data of `host`. If too few servers are intact for its advice,
+/// [`cluster_repair`] replaces that.
+pub(super) fn check(
+    cluster: &ClusterFacts,
+    host: &HostObservation,
+    inspection: &HostInspection,
+) -> Option<Finding> {
+    let failure = |value, message: String| Finding::failure(Check::Data, value, message);
+    if let Some(fence) = &inspection.fence {
+        let message = format!("it is fenced by an operation that has not ended: {}", fence.reason);
+        return Some(failure("fenced", message).with_action(RUN_UP));
+    }
+    let name = &host.name;
+    let replace = format!("run `k3sup-rs replace {name}`");
+    let can_replace = cluster.servers().any(|other| other.name != *name && other.is_ready());
+    Some(match data_fault(cluster, host, inspection)? {
+        DataFault::Wiped => {
+            let message =
+                format!("{} has no data of the store: it is empty or lost", host.data_dir);
+            let action = format!("{RUN_UP}. If the disk is only unmounted, mount it first");
+            failure("lost", message).with_action(action)
+        }
+        DataFault::Removed => {
+            failure("removed", "its member was removed from the cluster".to_owned()).with_action(
+                format!(
+                    "{RUN_UP}. If {name} should stay out, delete it from the inventory instead"
+                ),
+            )
+        }
+        DataFault::Damaged(reason) => {
+            let action = if can_replace {
+                replace
+            } else {
+                format!("{RUN_UP} to start the other servers; then {replace}")
+            };
+            failure("damaged", format!("its store is damaged: {reason}")).with_action(action)
+        }
+        DataFault::Authorities(message) if can_replace => {
+            failure("damaged", message).with_action(replace)
+        }
+        DataFault::Authorities(message) => failure("damaged", message).with_action(format!(
+            "copy these files to {name} from another server or a backup; then {RUN_UP}. If there \
+             is no copy, run `k3sup-rs restore --snapshot latest`"
+        )),
+    })
+}
+
+fn data_fault(
+    cluster: &ClusterFacts,
+    host: &HostObservation,
+    inspection: &HostInspection,
+) -> Option<DataFault> {
+    if !inspection.has_store {
+        return None;
+    }
+    if let Some(error) = &inspection.data_error {
+        return Some(DataFault::Damaged(error.clone()));
+    }
+    let view = best_view(cluster).filter(|view| !view.members.is_empty());
+    let is_own = |member: &MemberView| {
+        cluster.host_of_member(member).is_some_and(|owner| owner.name == host.name)
+    };
+    let is_listed = view.map(|view| view.members.iter().any(is_own));
+    let Some(disk) = &host.disk else {
+        let was_member =
+            is_listed.unwrap_or_else(|| cluster.hosts.iter().any(HostObservation::has_service));
+        return was_member.then_some(DataFault::Wiped);
+    };
+    let is_current =
+        view.is_some_and(|it| it.leader_id.is_some() && it.cluster_id == disk.cluster_id);
+    if disk.removed || (is_current && disk.datastore == Datastore::Etcd && is_listed == Some(false))
+    {
+        return Some(DataFault::Removed);
+    }
+    let signs = cluster.distribution.profile().damaged_store_messages;
+    if let Some(line) = last_failure(host).filter(|line| signs.iter().any(|it| line.contains(it)))
+        && inspection.file_faults.is_empty()
+        && inspection.frozen_pid.is_none()
+    {
+        return Some(DataFault::Damaged(line.to_owned()));
+    }
+    let faults = credential_faults(cluster, host, inspection, true);
+    (!faults.is_empty()).then(|| DataFault::Authorities(describe_credentials(&faults)))
+}
+
+/// Returns the advice for a cluster that `up` cannot repair. A server that was not inspected is
+/// assumed to have its data, so that no advice discards what it may hold.
+pub(super) fn cluster_repair(
+    cluster: &ClusterFacts,
+    inspections: &Inspections,
+) -> Option<&'static str> {
+    if let Some(fence) = inspections.values().find_map(|inspection| inspection.fence.as_ref()) {
+        return Some(match fence.operation {
+            FenceOperation::Superseded => "run `k3sup-rs restore --resume`",
+            FenceOperation::Rollback => "run `k3sup-rs restore --rollback`",
+            FenceOperation::Restore | FenceOperation::Recover => {
+                "run `k3sup-rs restore --resume`. If the operation was a mistake, run `k3sup-rs \
+                 restore --rollback` instead"
+            }
+        });
+    }
+    let (mut intact, mut lost) = (0, 0);
+    for host in cluster.servers() {
+        match inspections.get(&host.name).map(|it| data_fault(cluster, host, it)) {
+            Some(Some(DataFault::Wiped | DataFault::Damaged(_))) => lost += 1,
+            Some(Some(DataFault::Removed)) => {}
+            Some(_) if host.disk.is_none() => {}
+            _ => intact += 1,
+        }
+    }
+    let members = best_view(cluster).into_iter().flat_map(|view| &view.members);
+    intact += members.filter(|it| it.voter && cluster.host_of_member(it).is_none()).count();
+    if lost == 0 || intact >= quorum(intact + lost) {
+        return None;
+    }
+    Some(if intact > 0 {
+        "run `k3sup-rs recover`, because too few servers have their data for a quorum. If their \
+         disks are only unmounted, or they never joined, mount them and run `k3sup-rs up` instead"
+    } else {
+        "run `k3sup-rs restore --snapshot latest`, because no server has usable data. If the \
+         snapshots are lost too, pass a downloaded bundle instead of `latest`. If the disks are \
+         only unmounted, or there never was a cluster, mount them and run `k3sup-rs up` instead"
+    })
+}

@@ -1,0 +1,81 @@
+//! Finds a host's IPv4 routes that overlap the networks of pods and Services.
+
+use std::net::Ipv4Addr;
+
+use super::cluster_facts::ClusterFacts;
+use super::finding::{Check, Finding};
+use super::inspection::HostInspection;
+
+/// The prefixes of the interfaces that network plugins create. `*` marks Calico's blackhole routes.
+const PLUGIN_INTERFACES: &[&str] = &[
+    "cni", "flannel", "cali", "tunl", "vxlan", "cilium", "lxc", "kube", "weave", "antrea", "veth",
+    "*",
+];
+
+/// Shorter prefixes are default routes, which VPN clients split into parts.
+const PREFIX_MIN: u32 = 8;
+
+struct Route<'a> {
+    interface: &'a str,
+    destination: Ipv4Addr,
+    gateway: Ipv4Addr,
+    prefix: u32,
+}
+
+impl<'a> Route<'a> {
+    /// Parses a line of `/proc/net/route` from a little-endian host.
+    fn parse(line: &'a str) -> Option<Self> {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [interface, destination, gateway, _, _, _, _, mask, ..] = fields.as_slice() else {
+            return None;
+        };
+        let bits = |text| u32::from_str_radix(text, 16).ok().map(u32::swap_bytes);
+        Some(Self {
+            interface,
+            destination: bits(destination)?.into(),
+            gateway: bits(gateway)?.into(),
+            prefix: bits(mask)?.count_ones(),
+        })
+    }
+
+    fn overlaps(&self, cidr: &str) -> bool {
+        let (address, prefix) = cidr.trim().split_once('/').unwrap_or_default();
+        let (Ok(address), Ok(prefix)) = (address.parse::<Ipv4Addr>(), prefix.parse::<u32>()) else {
+            return false;
+        };
+        (address.to_bits() ^ self.destination.to_bits()).leading_zeros() >= prefix.min(self.prefix)
+    }
+}
+
+/// Returns a warning for each route that overlaps a network of the cluster and is not part of it.
+pub(super) fn check(cluster: &ClusterFacts, inspection: &HostInspection) -> Vec<Finding> {
+    let views = || cluster.hosts.iter().filter_map(|host| host.view.as_ref());
+    let is_node = |address: String| {
+        cluster.hosts.iter().any(|host| host.node_ip.as_ref() == Some(&address))
+            || views().flat_map(|view| &view.nodes).any(|node| node.internal_ip == address)
+    };
+    let is_foreign = |route: &Route<'_>| {
+        route.prefix >= PREFIX_MIN
+            && !PLUGIN_INTERFACES.iter().any(|prefix| route.interface.starts_with(prefix))
+            && !is_node(route.gateway.to_string())
+    };
+    let finding = |route: Route<'_>| {
+        let (setting, cidr) =
+            inspection.cluster_networks.iter().find(|it| route.overlaps(&it.1))?;
+        let message = format!(
+            "its route to {}/{} on {} overlaps the cluster's network {cidr} (`{setting}`)",
+            route.destination, route.prefix, route.interface
+        );
+        let action = format!(
+            "remove that route, or renumber its network. If the cluster is not created yet, set \
+             another `{setting}` in `config`"
+        );
+        let why = "an address in both networks is reached in only one of them";
+        Some(
+            Finding { why, ..Finding::warning(Check::Route, "overlap", message) }
+                .with_action(action),
+        )
+    };
+    let routes = inspection.route_table.lines().filter_map(Route::parse);
+    routes.filter(is_foreign).filter_map(finding).collect()
+}

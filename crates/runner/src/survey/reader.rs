@@ -1,0 +1,97 @@
+//! Gives an inspection the results that are known, and collects the reads that it still needs.
+
+use k3sup_rs_ansible::modules::HostState;
+use k3sup_rs_cluster::protocol::{CommandSpec, Output, Read, ReadResult, ServiceFacts};
+
+/// The size of the largest file that is inspected.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The time after which a command's result counts as unknown.
+const COMMAND_TIMEOUT_MS: u64 = 10_000;
+
+/// One host's results. Each method returns `None` for a read that is outstanding or has failed.
+pub(super) struct Reader<'a> {
+    state: &'a HostState,
+    /// The outstanding reads.
+    pub(super) wanted: Vec<Read>,
+    /// The messages of the failed reads.
+    pub(super) errors: Vec<String>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(state: &'a HostState) -> Self {
+        Self { state, wanted: Vec::new(), errors: Vec::new() }
+    }
+
+    pub(super) fn get(&mut self, read: Read) -> Option<&'a ReadResult> {
+        match self.state.answer(&read) {
+            Some(Ok(result)) => return Some(result),
+            Some(Err(error)) if !self.errors.contains(&error.message) => {
+                self.errors.push(error.message.clone());
+            }
+            None if !self.wanted.contains(&read) => self.wanted.push(read),
+            _ => {}
+        }
+        None
+    }
+
+    pub(super) fn text(&mut self, path: &str) -> Option<String> {
+        match self.get(Read::File { path: path.to_owned(), bytes_max: FILE_BYTES_MAX })? {
+            ReadResult::File(Some(bytes)) => Some(String::from_utf8_lossy(bytes).into_owned()),
+            _ => None,
+        }
+    }
+
+    /// Returns the paths in `directory` that have one of `suffixes`.
+    pub(super) fn files_in(&mut self, directory: &str, suffixes: &[&str]) -> Vec<String> {
+        let read = Read::Directory { path: directory.to_owned() };
+        let Some(ReadResult::Names(Some(names))) = self.get(read) else { return Vec::new() };
+        let names = names.iter().filter(|name| suffixes.iter().any(|it| name.ends_with(it)));
+        names.map(|name| format!("{directory}/{name}")).collect()
+    }
+
+    pub(super) fn service(&mut self, name: &str) -> Option<&'a ServiceFacts> {
+        match self.get(Read::Service { name: name.to_owned() })? {
+            ReadResult::Service(facts) => Some(facts),
+            _ => None,
+        }
+    }
+
+    /// Returns the main process of `service` if it is suspended.
+    pub(super) fn frozen_pid(&mut self, service: &str) -> Option<u32> {
+        let pid = self.service(service)?.pid?;
+        let status = self.text(&format!("/proc/{pid}/status")).unwrap_or_default();
+        let events = format!("/sys/fs/cgroup/system.slice/{service}.service/cgroup.events");
+        let events = self.text(&events).unwrap_or_default();
+        (status.contains("State:\tT") || events.contains("frozen 1")).then_some(pid)
+    }
+
+    /// Returns the total and free inodes of the file system that holds `path`.
+    pub(super) fn inodes(&mut self, path: &str) -> Option<(u64, u64)> {
+        let output = self.output(&["stat", "-f", "-c", "%c %d", path])?;
+        let (total, free) = std::str::from_utf8(&output.stdout).ok()?.trim().split_once(' ')?;
+        total.parse().ok().zip(free.parse().ok())
+    }
+
+    /// Returns the reason that a command fails.
+    pub(super) fn failure_of(&mut self, argv: &[&str]) -> Option<String> {
+        let output = self.output(argv).filter(|output| output.status != 0)?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let line = errors.lines().find(|line| !line.starts_with("[NOTICE]"));
+        let status = format!("`{}` exits with {}", argv.join(" "), output.status);
+        Some(line.map_or_else(|| status.clone(), |line| format!("{status}: {line:.200}")))
+    }
+
+    fn output(&mut self, command: &[&str]) -> Option<&'a Output> {
+        // The shell reports a program that cannot be started with an exit status, too.
+        let shell = ["sh", "-c", "PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin; exec \"$@\"", "sh"];
+        let argv = shell.iter().chain(command).map(|word| (*word).to_owned()).collect();
+        let spec = CommandSpec { argv, timeout_ms: COMMAND_TIMEOUT_MS, ..CommandSpec::default() };
+        let ReadResult::Output(output) = self.get(Read::Command(spec))? else { return None };
+        if output.timed_out {
+            self.errors.push(format!("`{}` did not end in time", command.join(" ")));
+            return None;
+        }
+        Some(output)
+    }
+}
