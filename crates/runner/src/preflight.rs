@@ -68,7 +68,8 @@ pub async fn examine(
             [checks::preflight_with(&cluster_facts, &inspections), token_findings].concat()
         }
         SurveyPurpose::Doctor => {
-            checks::diagnose(&cluster_facts, &inspections, token_findings, Vec::new())
+            let symptoms = run.health_findings(&cluster_facts).await;
+            checks::diagnose(&cluster_facts, &inspections, token_findings, symptoms)
         }
     };
     // Messages quote logs and configuration files.

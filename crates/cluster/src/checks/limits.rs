@@ -82,6 +82,9 @@ pub(super) const LEADER_CHANGES_WARNED_PER_HOUR: u64 = 1;
 /// as it has caught up.
 pub(super) const LEARNER_STUCK_AFTER_S: u64 = 5 * 60;
 
+/// The time in seconds after which a node no longer counts as just started.
+pub(super) const SETTLED_AFTER_S: u64 = 30;
+
 /// The load per CPU above which a host is overloaded, in thousandths.
 pub(super) const LOAD_PER_CPU_MILLI: u64 = 2_000;
 

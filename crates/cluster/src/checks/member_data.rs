@@ -98,12 +98,18 @@ fn data_fault(
     let signs = cluster.distribution.profile().damaged_store_messages;
     if let Some(line) = last_failure(host).filter(|line| signs.iter().any(|it| line.contains(it)))
         && inspection.file_faults.is_empty()
-        && inspection.frozen_pid.is_none()
+        && !has_started(host)
     {
         return Some(DataFault::Damaged(line.to_owned()));
     }
     let faults = credential_faults(cluster, host, inspection, true);
     (!faults.is_empty()).then(|| DataFault::Authorities(describe_credentials(&faults)))
+}
+
+/// Returns whether the node has opened its store. OpenRC calls a crashing service started, too.
+fn has_started(host: &HostObservation) -> bool {
+    host.service.as_ref().is_some_and(|service| service.active)
+        && host.facts.as_ref().is_none_or(|facts| facts.service_manager != "openrc")
 }
 
 /// Returns the advice for a cluster that `up` cannot repair. A server that was not inspected is

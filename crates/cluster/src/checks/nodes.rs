@@ -6,9 +6,11 @@ use super::advice::RUN_UP;
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
 use super::inspection::{HostInspection, Inspections};
+use super::limits::SETTLED_AFTER_S;
+use super::store::best_view;
 use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
 use crate::k3s::log::failure_message;
-use crate::layout::Role;
+use crate::layout::{Distribution, Role};
 
 /// Returns the findings for each reachable host that should run a node.
 pub(super) fn check(
@@ -52,6 +54,15 @@ fn check_node(
     }
     let (value, message) = match &host.view {
         Some(view) if view.ready => return Finding::passed(Check::Node, "ready"),
+        Some(_) if is_stuck_behind(cluster, host) => {
+            let message = "its store follows the leader but does not catch up, as when its log was \
+                 deleted or its disk was rolled back";
+            return Finding::failure(Check::Node, "not ready", message).with_action(format!(
+                "run `k3sup-rs replace {}`. If `k3sup-rs status` shows its lag shrinking, wait \
+                 instead",
+                host.name
+            ));
+        }
         Some(view) => {
             let reason = view.not_ready_reason.as_deref().unwrap_or("no reason given");
             let cause = cause_suffix(symptoms.causes_on(&host.name, OUTAGE_CAUSES).as_deref());
@@ -61,6 +72,18 @@ fn check_node(
     };
     let drop_ins = inspection.map(|it| it.foreign_drop_ins.as_slice()).unwrap_or_default();
     Finding::failure(Check::Node, value, message).with_action(repair(cluster, host, drop_ins))
+}
+
+/// Returns whether an unready server stays behind although the others have quorum. A leader never
+/// resends entries that a member has acknowledged. K3s's etcd panics in that state instead.
+fn is_stuck_behind(cluster: &ClusterFacts, host: &HostObservation) -> bool {
+    let (Some(own), Some(counters)) = (&host.view, &host.counters) else { return false };
+    let mut members = best_view(cluster).into_iter().flat_map(|view| &view.members);
+    cluster.distribution == Distribution::Embedded
+        && cluster.has_ready_server()
+        && own.leader_id.is_some()
+        && cluster.now_unix_s > counters.started_unix_s + SETTLED_AFTER_S
+        && members.any(|it| it.id == own.member_id && it.voter && it.healthy && it.lag > Some(0))
 }
 
 /// Explains why the node on `host` does not respond. Returns the service state as a short label and
@@ -92,10 +115,14 @@ pub(super) fn describe_unresponsive(
     (value, format!("{description}{}{log_note}", cause_suffix(cause.as_deref())))
 }
 
-/// Returns the error with which a node keeps failing. The log of one that responds, or that was
-/// stopped, holds only errors of the past.
+/// Returns the error with which a node keeps failing. The log of one that responds, was
+/// stopped, or has been up for a while holds only errors of the past.
 pub(super) fn last_failure(host: &HostObservation) -> Option<&str> {
     let service = host.service.as_ref().filter(|_| host.view.is_none())?;
+    let times = host.vitals.map(|vitals| vitals.clock_unix_ms).zip(service.active_since_unix_ms);
+    if times.is_some_and(|(now, since)| now.saturating_sub(since) > SETTLED_AFTER_S * 1000) {
+        return None;
+    }
     let log = host.last_words.as_deref().filter(|_| service.failed || host.is_running())?;
     // A process that is killed or cannot be started leaves only systemd's message.
     let exit = || log.lines().rev().find_map(|line| line.split_once(" process exited, "));

@@ -167,6 +167,13 @@ fn the_repair_of_lost_data_depends_on_what_is_left() {
         it.crash(2, "");
         it.views().for_each(|view| view.members.truncate(2));
     });
+    assert_diagnosis("s3: its store follows the leader but", "replace s3", |it| {
+        it.facts.now_unix_s = 100;
+        it.facts.hosts[2].counters = Some(crate::checks::counters::Counters::default());
+        it.views().for_each(|view| view.members[2].lag = Some(11));
+        let own = it.views().last().unwrap();
+        (own.ready, own.member_id) = (false, "s3".to_owned());
+    });
     assert_diagnosis("s3: it is fenced", "restore --resume", |it| {
         it.crash(1, "");
         it.s3().fence = Some(Fence::default());
@@ -180,6 +187,9 @@ fn no_data_is_discarded_without_evidence() {
         let host = it.crash(2, "");
         (host.lost, host.disk) = (Some("timeout".to_owned()), None);
         it.inspections.remove("s3");
+    });
+    assert_diagnosis("s3: its service is running but", "up", |it| {
+        it.crash(2, DAMAGED_LOG).service = Some(running());
     });
     assert_diagnosis("s3: its service is not running", "up", |it| {
         it.crash(2, DAMAGED_LOG).service = Some(ServiceFacts { active: false, ..running() });
