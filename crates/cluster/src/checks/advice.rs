@@ -57,9 +57,12 @@ pub(super) fn arrange(
     let symptoms: Vec<Finding> = symptoms.into_iter().map(inherit).collect();
     let mut findings = [causes, symptoms].concat();
     if let Some(advice) = instead_of_up {
+        let full_up = format!("run `{}`", cluster.command("up"));
         for action in findings.iter_mut().filter_map(|finding| finding.action.as_mut()) {
             // The alternatives to `up` no longer apply either.
-            if let Some((manual_steps, _)) = action.split_once(RUN_UP) {
+            if let Some((manual_steps, _)) =
+                action.split_once(RUN_UP).or_else(|| action.split_once(&full_up))
+            {
                 *action = format!("{manual_steps}{advice}");
             }
         }

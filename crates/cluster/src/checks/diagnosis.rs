@@ -30,9 +30,8 @@ pub fn diagnose(
         effects.into_iter().partition(|effect| is_cause(cluster, effect, &causes));
     causes.extend(further_causes);
     let is_full = cluster.servers().any(HostObservation::logs_full_store);
-    let repair =
-        member_data::cluster_repair(cluster, inspections).or(is_full.then_some(RUN_DEFRAG));
-    advice::arrange(cluster, causes, effects, repair)
+    let repair = member_data::cluster_repair(cluster, inspections);
+    advice::arrange(cluster, causes, effects, repair.as_deref().or(is_full.then_some(RUN_DEFRAG)))
 }
 
 fn find_causes(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Finding> {

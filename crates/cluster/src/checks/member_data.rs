@@ -114,24 +114,31 @@ fn has_started(host: &HostObservation) -> bool {
 
 /// Returns the advice for a cluster that `up` cannot repair. A server that was not inspected is
 /// assumed to have its data, so that no advice discards what it may hold.
-pub(super) fn cluster_repair(
-    cluster: &ClusterFacts,
-    inspections: &Inspections,
-) -> Option<&'static str> {
+pub(super) fn cluster_repair(cluster: &ClusterFacts, inspections: &Inspections) -> Option<String> {
     if let Some(fence) = inspections.values().find_map(|inspection| inspection.fence.as_ref()) {
-        return Some(match fence.operation {
+        let advice = match fence.operation {
             FenceOperation::Superseded => "run `k3sup-rs restore --resume`",
             FenceOperation::Rollback => "run `k3sup-rs restore --rollback`",
             FenceOperation::Restore | FenceOperation::Recover => {
                 "run `k3sup-rs restore --resume`. If the operation was a mistake, run `k3sup-rs \
                  restore --rollback` instead"
             }
-        });
+        };
+        return Some(advice.to_owned());
     }
     let (mut intact, mut lost) = (0, 0);
+    // `recover` compares the logs of all servers, and stops at one that it cannot read.
+    let mut preparations = Vec::new();
     for host in cluster.servers() {
         match inspections.get(&host.name).map(|it| data_fault(cluster, host, it)) {
-            Some(Some(DataFault::Wiped | DataFault::Damaged(_))) => lost += 1,
+            Some(Some(DataFault::Wiped)) => lost += 1,
+            Some(Some(DataFault::Damaged(_))) => {
+                lost += 1;
+                preparations.push(format!(
+                    "on {}, stop the service {} and move {}/server/db/etcd aside; then ",
+                    host.name, host.service_name, host.data_dir
+                ));
+            }
             Some(Some(DataFault::Removed)) => {}
             Some(_) if host.disk.is_none() => {}
             _ => intact += 1,
@@ -143,11 +150,13 @@ pub(super) fn cluster_repair(
         return None;
     }
     Some(if intact > 0 {
-        "run `k3sup-rs recover`, because too few servers have their data for a quorum. If their \
+        preparations.concat()
+            + "run `k3sup-rs recover`, because too few servers have their data for a quorum. If their \
          disks are only unmounted, or they never joined, mount them and run `k3sup-rs up` instead"
     } else {
         "run `k3sup-rs restore --snapshot latest`, because no server has usable data. If the \
          snapshots are lost too, pass a downloaded bundle instead of `latest`. If the disks are \
          only unmounted, or there never was a cluster, mount them and run `k3sup-rs up` instead"
+            .to_owned()
     })
 }

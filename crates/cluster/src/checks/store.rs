@@ -38,9 +38,11 @@ pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Find
     findings
 }
 
-/// Returns the view of a responding server, preferring one that sees a leader.
+/// Returns the view of a responding server, preferring a ready one: a server that is cut off in one
+/// direction may still see the leader, and all others as down.
 pub(super) fn best_view(cluster: &ClusterFacts) -> Option<&ClusterView> {
-    crate::split_brain::best_view(cluster.servers().filter_map(|host| host.view.as_ref()))
+    let views = || cluster.servers().filter_map(|host| host.view.as_ref());
+    crate::split_brain::best_view(views().filter(|view| view.ready).chain(views()))
 }
 
 /// Returns the finding for a cluster in which no server responds.
