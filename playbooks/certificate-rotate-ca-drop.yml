@@ -16,6 +16,10 @@
   serial: 1
   any_errors_fatal: true
   tasks:
+    - name: Check that another API server works
+      member:
+        state: api_spare
+      when: k3sup_node.has_api
     - name: Remove the old CAs
       command:
         argv:

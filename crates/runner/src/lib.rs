@@ -144,6 +144,7 @@ struct Run<'a> {
     changed: bool,
     /// The phases that have run or are about to.
     phases: BTreeSet<Phase>,
+    health_gate: phases::health_gate::HealthGate,
     token_policy: Option<&'a dyn TokenPolicy>,
     /// The reasons why there is no bootstrap plan.
     bootstrap_obstacles: Vec<SafetyFinding>,
@@ -311,6 +312,7 @@ impl<'a> Run<'a> {
             remaining_plays: Vec::new(),
             changed: false,
             phases: BTreeSet::from([Phase::ObserveCluster]),
+            health_gate: phases::health_gate::HealthGate::default(),
             token_policy: None,
             bootstrap_obstacles: Vec::new(),
         };

@@ -3,6 +3,8 @@
 //!
 //! Maps a cluster view to an order, a reason to wait or a refusal, without I/O.
 
+#[doc(hidden)]
+pub mod gates;
 pub mod skew;
 #[cfg(test)]
 mod tests;

@@ -5,10 +5,12 @@ mod replace;
 
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::health::{Aspect, HealthScope};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::members;
 use k3sup_rs_cluster::members::RemovalImpact;
-use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_cluster::rolling::gates;
+use k3sup_rs_cluster::safety::{SafetyFinding, node_of};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
@@ -18,7 +20,7 @@ pub use remove::{RemoveOutcome, remove};
 pub use replace::{ReplaceOutcome, ReplaceRequest, Replacement, replace};
 
 use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
-use crate::{Context, distribution, server, up};
+use crate::{Context, distribution, kubernetes, server, up};
 
 /// Selects no host.
 const NO_HOSTS: &str = "all:!all";
@@ -74,8 +76,38 @@ async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
     if keeps_running && distribution::select(inventory.distribution).removed_servers_rejoin() {
         return Err(would_rejoin(&inventory, node, &impact));
     }
+    if reachable {
+        check_api_remains(&inventory, &connector, &view, node).await?;
+    }
     let name = node.to_owned();
     Ok(LeavingNode { name, node: node_name, inventory, impact, reachable })
+}
+
+/// Refuses to remove the last working API server, before its node is drained.
+async fn check_api_remains(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+    view: &ClusterView,
+    name: &str,
+) -> Result<(), Failure> {
+    let has_joined = |host: &&str| {
+        let name = cluster_node_name(inventory, view, host).unwrap_or_default();
+        view.nodes.iter().any(|node| node.name == name)
+            || view.members.iter().any(|member| node_of(&member.name) == name)
+    };
+    let mut servers: Vec<&str> =
+        inventory.servers().map(|it| it.name.as_str()).filter(has_joined).collect();
+    let has_kubernetes = view.kubernetes.is_some()
+        || distribution::select(inventory.distribution).descriptor().has_kubernetes;
+    if !has_kubernetes || !servers.contains(&name) {
+        return Ok(());
+    }
+    let health =
+        kubernetes::health::observe(inventory, connector, HealthScope::ControlPlane).await?;
+    // A server that runs only etcd has neither assessment.
+    servers
+        .retain(|it| health.get(it, Aspect::ApiServer).or(health.get(it, Aspect::Reach)).is_some());
+    gates::check_api_remains(&health, &servers, &[name]).map_err(|finding| refused(&finding))
 }
 
 /// Returns the refusal to remove a running server that cannot be stopped.
@@ -103,7 +135,7 @@ fn install_only_on(inventory: &mut Inventory, joining: &[&str]) {
 ///
 /// # Errors
 /// Fails if `name` is a node whose host has a different name in the inventory.
-fn cluster_node_name(
+pub(crate) fn cluster_node_name(
     inventory: &Inventory,
     view: &ClusterView,
     name: &str,

@@ -140,6 +140,7 @@ impl Run<'_> {
             {
                 return Ok(PlayEnd::Stop);
             }
+            self.await_recovery().await?;
             if play_state.has_ended {
                 break;
             }

@@ -1,9 +1,10 @@
 //! Implements `order: rolling`: the cluster is observed again before each wave (`serial` batch of
-//! hosts), and the current leader goes last.
+//! hosts). Broken servers go first, and the current leader goes last.
 
+use k3sup_rs_cluster::health::HealthScope;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::rolling;
-use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_cluster::safety::{SafetyFinding, node_of};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
@@ -38,7 +39,22 @@ impl Run<'_> {
             let host = self.hosts.get(*index);
             host.and_then(|host| names.iter().position(|name| *name == node(host)))
         });
+        if self.guards_kubernetes() && host_indices.len() > 1 {
+            self.sort_broken_first(host_indices).await;
+        }
         Ok(())
+    }
+
+    /// A member that is down stays ahead of all others, because their stop needs its vote.
+    async fn sort_broken_first(&mut self, host_indices: &mut [usize]) {
+        let health = self.observe_health(HealthScope::ControlPlane).await;
+        host_indices.sort_by_cached_key(|index| {
+            let host = self.hosts.get(*index)?.name();
+            let mut members = self.best_view().into_iter().flat_map(|view| &view.members);
+            let is_down =
+                members.any(|it| !it.healthy && node_of(&it.name) == self.cluster.node_name(host));
+            Some((!is_down, rolling::gates::soundness(&health, host)))
+        });
     }
 
     /// Rereads the servers' disk and node state.

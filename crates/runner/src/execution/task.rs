@@ -73,6 +73,7 @@ impl Run<'_> {
         host_indices: &[usize],
     ) -> Result<Vec<Job>, Failure> {
         let mut jobs = self.plan_jobs(step, vars, host_indices).await;
+        self.check_spare(step, &mut jobs).await?;
         let mut findings = self.check_safety(&jobs).await?;
         if findings.is_some() && self.bootstrap_plan_changed(step, vars, host_indices) {
             jobs = self.plan_jobs(step, vars, host_indices).await;

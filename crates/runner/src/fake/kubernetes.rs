@@ -18,3 +18,23 @@ pub(super) fn answer(query: &ApiQuery) -> ReadResult {
         _ => ApiAnswer::Changes(Vec::new()),
     })
 }
+
+pub(super) fn refusal() -> ReadResult {
+    ReadResult::Kubernetes(ApiAnswer::Response(Err(ApiError::other("connection refused"))))
+}
+
+impl super::FakeWorld {
+    /// Returns whether `query` is a readiness check that the API server on `host` fails.
+    pub(super) fn fails_readiness(&self, host: &str, query: &ApiQuery) -> bool {
+        if !matches!(query, ApiQuery::Get(path) if path == "/readyz") {
+            return false;
+        }
+        if !self.started.iter().any(|name| name == host) {
+            return self.broken_apis.iter().any(|name| name == host);
+        }
+        let mut left = self.unready_replies.lock();
+        let fails = *left > 0;
+        *left = left.saturating_sub(1);
+        fails
+    }
+}

@@ -43,6 +43,10 @@ pub(super) struct FakeWorld {
     pub(super) distribution: Distribution,
     /// The hosts whose node was started, in order.
     pub(super) started: Vec<String>,
+    /// The servers whose API server fails until their node is started.
+    pub(super) broken_apis: Vec<String>,
+    /// The number of readiness checks that the API servers of started nodes have yet to fail.
+    pub(super) unready_replies: Arc<Mutex<u32>>,
     pub(super) hosts: BTreeMap<String, FakeHost>,
     /// The members of each cluster, mapping member ID to node name.
     pub(super) clusters: BTreeMap<String, BTreeMap<String, String>>,
@@ -196,6 +200,9 @@ impl FakeWorld {
                     enabled: if own { host.enabled } else { other.enabled },
                     ..ServiceFacts::default()
                 })
+            }
+            Read::Kubernetes { query, .. } if self.fails_readiness(name, query) => {
+                kubernetes::refusal()
             }
             Read::Kubernetes { query, .. } => kubernetes::answer(query),
             Read::Disk { .. } | Read::K3sDisk { .. } => {

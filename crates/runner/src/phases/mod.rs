@@ -6,6 +6,7 @@
 
 mod bootstrap;
 mod demand;
+pub(crate) mod health_gate;
 mod quorum;
 mod servers;
 

@@ -1,4 +1,4 @@
-//! Checks that the planned changes of a task leave the cluster its quorum.
+//! Checks that the planned changes of a task leave the cluster its quorum and an API server.
 
 use k3sup_rs_ansible::plan;
 use k3sup_rs_ansible::plan::QuorumHazard;
@@ -28,12 +28,17 @@ impl Run<'_> {
         let changed = changes_by_host.iter().filter(|(_, changes)| !changes.is_empty());
         self.observe_servers(&changed.map(|(index, _)| *index).collect::<Vec<_>>()).await?;
         let mut hazards: Vec<(String, QuorumHazard)> = Vec::new();
+        let mut stopping = Vec::new();
         for (host_index, changes) in &changes_by_host {
             let Some(host) = self.hosts.get(*host_index) else { continue };
             let Some(location) = self.cluster.locations.get(host.name()) else { continue };
             let service = &location.layout.service;
             let host_hazards =
                 changes.iter().filter_map(|change| QuorumHazard::from_change(change, service));
+            let stops = |hazard| matches!(hazard, QuorumHazard::Stops | QuorumHazard::Restarts);
+            if host.is_server() && host_hazards.clone().any(stops) {
+                stopping.push(*host_index);
+            }
             let node = self.cluster.node_name(host.name());
             hazards.extend(
                 host_hazards.filter(|_| host.is_server()).map(|hazard| (node.to_owned(), hazard)),
@@ -47,12 +52,17 @@ impl Run<'_> {
         if affects_quorum || !self.context.options.unlocked {
             self.lock.acquire(&self.context, &mut self.hosts).await?;
         }
+        self.record_disruptions(jobs).await;
         if !affects_quorum {
             return Ok(None);
         }
         self.reobserve_cluster().await;
         let named_hazards: Vec<(&str, QuorumHazard)> =
             hazards.iter().map(|(name, hazard)| (name.as_str(), hazard.clone())).collect();
-        Ok(Some(plan::check(&named_hazards, self.best_view())))
+        let mut findings = plan::check(&named_hazards, self.best_view());
+        if findings.is_empty() {
+            findings.extend(self.check_api_remains(&stopping).await);
+        }
+        Ok(Some(findings))
     }
 }

@@ -48,8 +48,10 @@ enum State {
     Absent,
     /// The member is not the leader.
     Follower,
-    /// The cluster keeps its quorum without the member.
+    /// The cluster keeps its quorum without the member. This includes [`Self::ApiSpare`].
     Spare,
+    /// The host's API server is not the last one that works.
+    ApiSpare,
     /// The member is a voter, is ready and has caught up.
     CaughtUp,
     /// The cluster has no node with this name.
@@ -165,6 +167,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             let until = WaitCondition::Spare { node: node()? };
             wait(&mut plan, observed, "the other servers to have quorum without this one", until);
         }
+        // The runner checks this, because it must ask every server.
+        State::ApiSpare => {}
         State::CaughtUp => {
             let until = WaitCondition::CaughtUp { node: node()? };
             wait(&mut plan, observed, "the node to become a voter and catch up", until);

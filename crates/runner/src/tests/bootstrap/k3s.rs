@@ -90,6 +90,25 @@ fn the_first_server_creates_the_cluster_and_the_others_join_in_order() {
 }
 
 #[test]
+fn the_last_working_api_server_restarts_only_after_the_broken_ones() {
+    let mut cluster = K3sCluster::running(3, 0);
+    cluster.stage.world.lock().broken_apis = vec!["server2".into(), "server3".into()];
+    cluster.stage.options.limit = Some("server1".into());
+    cluster.assert_refused("restart.yml", "stopping server1 would leave no working API server");
+    cluster.stage.options.limit = None;
+    assert_eq!(cluster.play("restart.yml"), ["server2", "server3", "server1"]);
+}
+
+#[test]
+fn a_single_server_restarts_and_is_awaited_until_its_api_works_again() {
+    let mut cluster = K3sCluster::running(1, 0);
+    let unready_replies = Arc::clone(&cluster.stage.world.lock().unready_replies);
+    *unready_replies.lock() = 2;
+    assert_eq!(cluster.play("restart.yml"), ["server1"]);
+    assert_eq!(*unready_replies.lock(), 0);
+}
+
+#[test]
 fn check_mode_changes_nothing() {
     let mut cluster = K3sCluster::empty(1, 1);
     cluster.stage.options.check = true;

@@ -1,0 +1,121 @@
+//! The conditions of a rolling change that concern Kubernetes rather than the store's quorum.
+
+use crate::checks::Severity;
+use crate::health::{Aspect, Assessment, ClusterHealth};
+use crate::safety::{SafetyFinding, SafetyRule};
+
+/// Returns a key that sorts the most broken servers first: stopping them costs the least, and may
+/// repair what the others need before they can stop.
+pub fn soundness(health: &ClusterHealth, host: &str) -> (bool, bool) {
+    let has_api_fault = health.faults_on(host).any(|fault| fault.aspect == Aspect::ApiServer);
+    (!has_api_fault, health.faults_on(host).next().is_none())
+}
+
+/// Checks that an API server keeps working while the hosts `stopping` are down. `api_servers` are the
+/// hosts that belong to the cluster and should run one.
+///
+/// # Errors
+/// Fails only if there is something to lose: not with a single API server, nor if none works.
+pub fn check_api_remains(
+    health: &ClusterHealth,
+    api_servers: &[&str],
+    stopping: &[&str],
+) -> Result<(), SafetyFinding> {
+    let working = health.ready_api_servers();
+    if api_servers.len() < 2
+        || working.is_empty()
+        || working.iter().any(|it| !stopping.contains(it))
+    {
+        return Ok(());
+    }
+    let broken: Vec<&str> =
+        api_servers.iter().copied().filter(|it| !working.contains(it)).collect();
+    let mut lines =
+        vec![format!("stopping {} would leave no working API server", working.join(", "))];
+    lines.extend(
+        broken.iter().filter_map(|host| health.faults_on(host).next()).map(Assessment::line),
+    );
+    let hint = if broken.is_empty() {
+        "set `serial: 1` on the play".to_owned()
+    } else {
+        let hosts = broken.join(", ");
+        format!("repair {hosts} first with `k3sup-rs up`; `k3sup-rs doctor` names the cause")
+    };
+    Err(SafetyFinding::new(SafetyRule::QuorumRisk, lines.join("; ")).hint(hint))
+}
+
+/// Returns the faults that restarting the hosts `restarted` has introduced, causes first.
+pub fn regressions<'a>(
+    before: &ClusterHealth,
+    after: &'a ClusterHealth,
+    restarted: &[&str],
+) -> Vec<&'a Assessment> {
+    let is_new = |fault: &&Assessment| {
+        let aspect = if fault.aspect == Aspect::Reach { Aspect::Service } else { fault.aspect };
+        let host = fault.host.as_deref();
+        let earlier = || before.assessments.iter().filter(move |it| it.aspect == aspect);
+        let was_good = earlier().any(|it| {
+            it.severity == Severity::Good && (host.is_none() || it.host.as_deref() == host)
+        });
+        let is_local =
+            aspect <= Aspect::ServiceRules && host.is_some_and(|host| restarted.contains(&host));
+        // A fault of the network also shows on other hosts, and an old one moves with the pods.
+        let is_new_in_network = (Aspect::ServiceRules..=Aspect::Dns).contains(&aspect)
+            && earlier().all(|it| it.severity != Severity::Bad);
+        was_good && (is_local || is_new_in_network)
+    };
+    after.faults().filter(is_new).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
+
+    /// Returns the health with one of `+` (good), `-` (bad) and `?` (not checked) for each server.
+    fn health(aspect: Aspect, states: &str) -> ClusterHealth {
+        let assess = |(host, state)| {
+            let severity = match state {
+                '+' => Severity::Good,
+                '-' => Severity::Bad,
+                _ => Severity::Unknown,
+            };
+            Assessment::new(aspect, severity, "down").on(host)
+        };
+        let assessments = SERVERS.into_iter().zip(states.chars()).map(assess).collect();
+        ClusterHealth { assessments, ..ClusterHealth::default() }
+    }
+
+    #[test]
+    fn only_the_last_working_api_server_of_several_must_stay() {
+        let check = |states, servers: &[&str], stopping: &[&str]| {
+            check_api_remains(&health(Aspect::ApiServer, states), servers, stopping)
+        };
+        assert_eq!(
+            check("-+-", &SERVERS, &["s2"]).unwrap_err().message,
+            "stopping s2 would leave no working API server; s1: down; s3: down"
+        );
+        assert!(check("+++", &SERVERS, &SERVERS).is_err());
+        assert_eq!(check("-+-", &SERVERS, &["s1", "s3"]), Ok(()));
+        assert_eq!(check("++-", &SERVERS, &["s2"]), Ok(()));
+        assert_eq!(check("---", &SERVERS, &["s2"]), Ok(()));
+        assert_eq!(check("+--", &["s1"], &["s1"]), Ok(()), "the others have yet to join");
+    }
+
+    #[test]
+    fn only_what_worked_before_must_work_again() {
+        for (aspect, before, after, count) in [
+            (Aspect::Kubelet, "+-+", "--+", 1),
+            (Aspect::Kubelet, "-++", "-++", 0),
+            (Aspect::Kubelet, "?++", "-++", 0),
+            (Aspect::Kubelet, "+++", "+-+", 0),
+            (Aspect::PodNetwork, "+++", "+-+", 1),
+            (Aspect::PodNetwork, "+-+", "-++", 0),
+        ] {
+            let later = health(aspect, after);
+            let found = regressions(&health(aspect, before), &later, &["s1"]);
+            assert_eq!(found.len(), count, "{aspect:?}: {before} to {after}");
+        }
+    }
+}
