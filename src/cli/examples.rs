@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use clap::CommandFactory;
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser};
 
 use super::Cli;
 
@@ -38,7 +38,7 @@ fn command(line: &str) -> Option<Vec<String>> {
 
 /// Returns the parse error for a command line, if any.
 fn parse_error(arguments: &[String]) -> Option<String> {
-    let error = Cli::try_parse_from(arguments).err()?;
+    let error = Cli::command().try_get_matches_from(arguments).err()?;
     let is_help_or_version =
         [ErrorKind::DisplayHelp, ErrorKind::DisplayVersion].contains(&error.kind());
     (!is_help_or_version).then(|| error.to_string())

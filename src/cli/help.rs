@@ -21,7 +21,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "reset", "adopt",
         ],
     ),
-    ("Diagnostics", &["preflight", "doctor", "verify", "nodes", "report", "runs"]),
+    ("Diagnostics", &["preflight", "doctor", "logs", "verify", "nodes", "report", "runs"]),
     ("Maintenance", &["restart", "reboot", "os", "defrag"]),
     ("Credentials", &["kubeconfig", "token", "certificate", "secrets-encrypt"]),
     (

@@ -26,6 +26,7 @@ pub mod k3sup;
 pub mod kubeconfig;
 pub mod lab;
 pub mod listing;
+mod logs;
 pub mod nodes;
 mod observer;
 mod options;
@@ -85,6 +86,7 @@ Exit codes: 0 ok, 1 error, 2 host failed, 4 unreachable, 5 bad input, 6 refused 
 /// Provision and run highly available clusters over SSH.
 #[derive(Debug, Parser)]
 #[command(name = "k3sup-rs", version = k3sup_rs_core::version::current_version(), about, after_help = AFTER_HELP, propagate_version = true)]
+#[command(subcommands = ExtraCommand::definitions())]
 pub struct Cli {
     /// The command to run.
     #[command(subcommand)]
@@ -200,6 +202,26 @@ pub enum Command {
     Version(version::Args),
 }
 
+/// Further commands. New ones go here, because [`Command`] is public and exhaustive.
+#[derive(Debug, Subcommand)]
+enum ExtraCommand {
+    /// Print the logs of the nodes and load balancers, merged by time
+    Logs(logs::Args),
+}
+
+impl ExtraCommand {
+    fn definitions() -> Vec<clap::Command> {
+        let parent = Self::augment_subcommands(clap::Command::default());
+        parent.get_subcommands().cloned().collect()
+    }
+
+    fn run(self) -> Result<(), Failure> {
+        match self {
+            Self::Logs(args) => block_on(logs::run(args)),
+        }
+    }
+}
+
 /// Parses the process's arguments, runs the command and returns the exit code.
 pub fn main() -> u8 {
     let arguments = arguments();
@@ -211,11 +233,16 @@ pub fn main() -> u8 {
         },
         Err(error) => Err(error),
     };
-    let cli = parsed.and_then(|mut matches| {
-        Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
+    let outcome = parsed.and_then(|mut matches| {
+        let outcome = if matches.subcommand_name().is_some_and(ExtraCommand::has_subcommand) {
+            ExtraCommand::from_arg_matches_mut(&mut matches).map(ExtraCommand::run)
+        } else {
+            Cli::from_arg_matches_mut(&mut matches).map(|cli| run(cli.command))
+        };
+        outcome.map_err(|error| error.format(&mut Cli::command()))
     });
-    match cli {
-        Ok(cli) => report_result(run(cli.command)),
+    match outcome {
+        Ok(result) => report_result(result),
         Err(error) => report_usage_error(&error),
     }
 }

@@ -15,6 +15,8 @@ pub mod fence;
 pub mod health;
 pub mod k3s;
 pub mod layout;
+#[doc(hidden)]
+pub mod logs;
 pub mod members;
 mod profile;
 pub mod protocol;

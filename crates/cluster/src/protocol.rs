@@ -11,6 +11,7 @@ mod extension;
 mod files;
 mod http;
 mod kubernetes;
+mod logs;
 mod machine;
 mod mark;
 mod measure;
@@ -31,6 +32,7 @@ pub use kubernetes::{
     DrainOptions, EmptySource, KubernetesApi, Maintenance, MaintenancePlan, Manifest,
     ManifestReport, ManifestSet, NodeMetadata, ObjectChange, ObjectChangeKind,
 };
+pub use logs::{LogLine, LogPage, LogPosition, LogQuery, LogSource, LogWriter};
 pub use machine::{MachineFacts, Mount, Nic, NicAddress};
 pub use mark::{PROTOCOL_FINGERPRINT, has_protocol_fingerprint};
 pub use measure::{

@@ -5,12 +5,17 @@ use k3sup_rs_cluster::protocol::{ChangeResult, HostAction, HostAnswer, HostQuery
 
 use crate::{Host, NodeAdmin, blocking, files};
 
-pub(crate) async fn answer(node: &dyn NodeAdmin, query: HostQuery) -> HostResult<ReadResult> {
+pub(crate) async fn answer(
+    host: &Host,
+    node: &dyn NodeAdmin,
+    query: HostQuery,
+) -> HostResult<ReadResult> {
     match query {
         HostQuery::FileTail { path, bytes_max } => {
             let tail = blocking(move || files::tail(&path, bytes_max)).await?;
             Ok(HostAnswer::FileTail(tail).into())
         }
+        HostQuery::Log(query) => Ok(HostAnswer::Log(host.manager.log_page(*query).await?).into()),
         _ => node.read(query.into()).await,
     }
 }

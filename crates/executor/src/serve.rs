@@ -57,7 +57,7 @@ impl Host {
 
     async fn read(&self, node: &dyn NodeAdmin, read: Read) -> HostResult<ReadResult> {
         if let Some(query) = read.host_query() {
-            return extension::answer(node, query.clone()).await;
+            return extension::answer(self, node, query.clone()).await;
         }
         match read {
             Read::Facts => facts::read(self).await.map(|facts| ReadResult::Facts(Box::new(facts))),

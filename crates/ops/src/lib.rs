@@ -115,6 +115,7 @@ pub mod kubeconfig;
 pub mod kubernetes;
 #[doc(hidden)]
 pub mod local_node;
+pub mod logs;
 pub mod maintenance;
 pub mod membership;
 #[doc(hidden)]

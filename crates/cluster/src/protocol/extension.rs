@@ -11,7 +11,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiAction, ApiAnswer, ApiQuery, Change, ChangeResult, KubernetesApi, Read, ReadResult,
+    ApiAction, ApiAnswer, ApiQuery, Change, ChangeResult, KubernetesApi, LogPage, LogQuery, Read,
+    ReadResult,
 };
 
 const NO_API: KubernetesApi = KubernetesApi { kubeconfig: String::new(), k3s: None };
@@ -32,6 +33,8 @@ pub enum HostQuery {
         /// The maximum length.
         bytes_max: u32,
     },
+    /// Lines of a log: [`HostAnswer::Log`].
+    Log(Box<LogQuery>),
 }
 
 /// An instruction that changes the host. It converts into a [`Change`].
@@ -55,6 +58,8 @@ pub enum HostAnswer {
     CredentialFiles(Vec<(String, bool)>),
     /// The end of the file; `None` if it does not exist.
     FileTail(Option<Bytes>),
+    /// The lines of the log.
+    Log(LogPage),
 }
 
 impl fmt::Display for HostAction {

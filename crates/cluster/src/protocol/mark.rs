@@ -12,7 +12,7 @@ const _: fn(CertificateView) -> (String, String, String, u64) =
     };
 
 /// The sources that determine the message format.
-const SOURCES: [&[u8]; 18] = [
+const SOURCES: [&[u8]; 19] = [
     env!("CARGO_PKG_VERSION").as_bytes(),
     include_bytes!("../protocol.rs"),
     include_bytes!("answers.rs"),
@@ -20,6 +20,7 @@ const SOURCES: [&[u8]; 18] = [
     include_bytes!("files.rs"),
     include_bytes!("http.rs"),
     include_bytes!("kubernetes.rs"),
+    include_bytes!("logs.rs"),
     include_bytes!("machine.rs"),
     include_bytes!("mark.rs"),
     include_bytes!("measure.rs"),

@@ -2,6 +2,7 @@
 //! `k3sup-rs lab`, whose directory is `lab_root`).
 
 mod lab;
+mod log;
 mod openrc;
 mod sources;
 mod systemd;

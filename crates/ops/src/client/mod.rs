@@ -14,6 +14,7 @@ macro_rules! expect_reply {
 }
 
 mod error;
+mod logs;
 mod new_snapshot;
 mod node;
 mod system;

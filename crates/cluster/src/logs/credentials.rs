@@ -1,0 +1,71 @@
+//! Masks credentials by their form, so that those which the control node does not know are covered.
+
+use std::sync::LazyLock;
+
+use k3sup_rs_core::secret::MASK;
+use regex::Regex;
+
+/// The endings of the names of secret settings.
+const NAME: &str =
+    "(?i-u:token|passw(?:or)?d|passphrase|secret[-_]?(?:access[-_]?)?key|client[-_]?secret)";
+
+/// Each pattern matches a credential, after a first group that is kept. So is a second group.
+static PATTERNS: LazyLock<Vec<Regex>> = LazyLock::new(|| {
+    let patterns = [
+        r#"(K10[0-9a-f]{64}::)[^\s"'\\]+"#,
+        // JSON web tokens, such as those of service accounts.
+        r"(?-u)()eyJ[\w-]{8,}\.[\w-]{8,}\.[\w-]*",
+        r"(?i-u)(bearer |authorization[[:punct:] ]{1,6}basic )[\w+/.~=-]{16,}",
+        r#"(://[^\s/:@"]*:)[^\s/"]+(@)"#,
+        r"(?s)(-----BEGIN [A-Z ]*PRIVATE KEY-----).+?(-----END|$)",
+        // A line of a PEM block.
+        r"^()(?:[A-Za-z0-9+/]{64}|[A-Za-z0-9+/]{10,63}==?)$",
+        &format!(r#"({NAME}(?:\\?"\s?:\s?|=|: )\\?["'])[^"'\\\n]+"#),
+        &format!(r#"({NAME}=)[^\s"'\\&]+"#),
+        // In prose, such as `invalid token: expired`, only a word with a digit counts.
+        &format!(r"(?-u)({NAME}: |-{NAME} )(?:[\w+-]{{5,}}\d|[\w+-]*\d[\w+-]{{5}})[\w+/.=-]*"),
+    ];
+    patterns.into_iter().filter_map(|pattern| Regex::new(pattern).ok()).collect()
+});
+
+/// Returns `text` without tokens, passwords and private keys, as far as their form reveals them.
+pub fn mask_credentials(text: &str) -> String {
+    let replacement = format!("${{1}}{MASK}${{2}}");
+    let mask =
+        |text: String, pattern: &Regex| pattern.replace_all(&text, &replacement).into_owned();
+    PATTERNS.iter().fold(text.to_owned(), mask)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_masked_and_their_context_is_kept() {
+        for (context, secret) in [
+            (format!("join K10{}::% now", "a".repeat(64)).as_str(), "server:hunter"),
+            ("got % back", "eyJhbGciOiJSUzI1.eyJhdWQiOlsi.c2ln"),
+            ("Authorization: Bearer %", "abcdef.0123456789abcdef"),
+            ("mysql://k3s:%@tcp(db:3306)/k3s", "p@ss"),
+            ("-----BEGIN EC PRIVATE KEY-----%-----END", "\\nMHcC\\n"),
+            ("%", &"MHc+".repeat(16)),
+            (r#"{"password":"%","user":"u"}"#, "two words"),
+            (r#"msg="token=\"%\" used""#, "hunter"),
+            ("AWS_SECRET_ACCESS_KEY=% set", "a/b+c"),
+            ("k3s agent --token % --debug", "hunter22"),
+        ] {
+            assert_eq!(mask_credentials(&context.replace('%', secret)), context.replace('%', MASK));
+        }
+    }
+
+    #[test]
+    fn messages_about_credentials_stay_readable() {
+        for text in [
+            "failed to fetch token: connection refused",
+            "invalid bearer token: x509: expired; --token is required",
+            "--token-file=/etc/token secret=\"kube-system/serving\" https://10.0.0.1:6443/a@b",
+        ] {
+            assert_eq!(mask_credentials(text), text);
+        }
+    }
+}

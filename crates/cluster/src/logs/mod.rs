@@ -1,0 +1,11 @@
+//! Interprets the lines of logs: their component, their time and the credentials in them.
+
+mod components;
+mod credentials;
+mod time;
+
+pub use components::{
+    CONTAINERD, NODE, SHARED_CODE, component_named_in, containerd_log, node_writer,
+};
+pub use credentials::mask_credentials;
+pub use time::time_of;
