@@ -9,6 +9,7 @@ pub(crate) mod include_vars;
 pub(crate) mod items;
 pub(crate) mod job;
 pub(crate) mod local_actions;
+pub(crate) mod log_quote;
 pub(crate) mod meta;
 pub(crate) mod pause_result;
 pub(crate) mod pending;

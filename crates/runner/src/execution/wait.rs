@@ -1,16 +1,14 @@
-//! Implements the waits of a task, and fetches a service's log when a wait fails.
+//! Implements the waits of a task.
 
 use std::time::{Duration, Instant};
 
 use k3sup_rs_ansible::modules::{Wait, WaitCondition};
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_distribution::Provisioner;
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json};
 
 use crate::context::RunContext;
-use crate::distribution::provisioner;
 use crate::hosts::host::HostRun;
 
 /// The interval at which a pause checks for an interruption.
@@ -18,9 +16,6 @@ const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The response timeout for a host that may be offline.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The number of log lines shown for a failed service.
-const LOG_LINES: u32 = 20;
 
 /// The outcome of a wait.
 pub(crate) struct WaitOutcome {
@@ -159,22 +154,4 @@ pub(crate) fn node_service(host: &HostRun) -> String {
         Some(facts) => Layout::on_host(host.distribution, role, facts).service,
         None => Layout::new(host.distribution, role, None).service,
     }
-}
-
-/// Returns the last lines of a service's log.
-pub(crate) async fn service_log(
-    context: &RunContext<'_>,
-    host: &mut HostRun,
-    user: Option<&str>,
-    name: &str,
-) -> Option<String> {
-    let node = (name == node_service(host)).then(|| provisioner(host.distribution));
-    let lines = node.map_or(LOG_LINES, Provisioner::log_lines);
-    let read = Read::ServiceLog { name: name.to_owned(), lines };
-    let text = match host.read_uncached(context, user, read).await {
-        Ok(Ok(ReadResult::Text(text))) if !text.trim().is_empty() => text,
-        _ => return None,
-    };
-    node.and_then(|node| node.explain_log(name, &text))
-        .or_else(|| Some(format!("the last lines of the log of {name}:\n{}", text.trim_end())))
 }

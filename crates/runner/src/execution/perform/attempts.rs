@@ -15,10 +15,11 @@ use super::{ItemRunner, time_limits};
 use crate::context::RunContext;
 use crate::event::{Event, Status};
 use crate::execution::job::{ItemOutcome, ItemStage, JobItem};
+use crate::execution::log_quote::service_log;
 use crate::execution::pause_result::pause_result;
 use crate::execution::pending;
 use crate::execution::result_conditions::{apply_result_conditions, vars_with_result};
-use crate::execution::wait::{node_service, pause, service_log, wait_for};
+use crate::execution::wait::{node_service, pause, wait_for};
 use crate::files::fetch_file::fetch;
 use crate::hosts::reconnect::{ChangeOutcome, already_applied, refuse_retry, remaining_plan};
 
@@ -164,7 +165,7 @@ impl ItemRunner<'_, '_> {
         if first_error.is_some_and(|error| error.kind == HostErrorKind::Service)
             && let Some(name) = service_of(planned)
         {
-            outcome.hint = service_log(context, self.host, user, name).await.or(outcome.hint);
+            outcome.hint = service_log(context, self.host, user, name, "").await.or(outcome.hint);
         }
         Ok(Some(outcome))
     }
@@ -187,7 +188,8 @@ impl ItemRunner<'_, '_> {
             outcome.fail(wait.message.clone().unwrap_or_else(default));
             if wait.until == WaitCondition::Ready {
                 let name = node_service(self.host);
-                outcome.hint = service_log(self.context, self.host, self.user, &name).await;
+                outcome.hint =
+                    service_log(self.context, self.host, self.user, &name, &reason).await;
             }
         }
         Ok(())
