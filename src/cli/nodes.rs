@@ -4,7 +4,7 @@ use k3sup_rs_core::error::Failure;
 
 use super::output::{self, Format};
 use super::target::Target;
-use crate::ops::{journal, server};
+use crate::ops::{journal, status};
 use crate::report;
 
 /// Arguments of `nodes`.
@@ -23,13 +23,17 @@ pub struct Args {
     output: Format,
 }
 
-/// Queries the first server that responds and prints the node list.
+/// Queries the servers and prints the node list.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let view = server::cluster_view(&args.target.context(args.output)).await?;
+    let context = args.target.context(args.output);
+    let overview = status::node_overview(&context, &context.inventory()?).await?;
+    for problem in &overview.problems {
+        output::error(&format!("warning: {problem}"));
+    }
     match args.output {
-        Format::Json => output::json(&view.nodes),
+        Format::Json => output::json(&report::overview::nodes_json(&overview)),
         Format::Text => {
-            output::line(&report::cluster::nodes(&view.nodes, journal::now_unix_s(), args.wide))
+            output::line(&report::cluster::node_table(&overview, journal::now_unix_s(), args.wide))
         }
     }
 }

@@ -10,7 +10,7 @@ use k3sup_rs_core::pki::files;
 use super::output::{self, Format};
 use super::target::Target;
 use crate::ops::verify::DRILL_FILE;
-use crate::ops::{certificate, cluster_state, journal, server};
+use crate::ops::{certificate, cluster_state, journal, status};
 use crate::report::page::{Drill, Page};
 
 /// The maximum number of runs in the report.
@@ -38,7 +38,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let context = args.target.context(Format::Text);
     let inventory = context.inventory()?;
     let connector = context.connector(&inventory)?;
-    let view = server::find_active(&inventory, &connector).await?.view;
+    let overview = status::node_overview(&context, &inventory).await?;
     let nodes = inventory.hosts.iter().filter(|host| host.role() != Some(Role::LoadBalancer));
     let listing = certificate::list_on(&inventory, &connector, nodes).await;
     let balancers = inventory.load_balancers().map(|host| {
@@ -52,7 +52,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     });
     let page = Page {
         at_unix_s: journal::now_unix_s(),
-        view,
+        view: overview.kubernetes_view(),
         balancers: balancers.collect(),
         certificates: listing.certificates,
         silent: listing.unreachable,
@@ -60,8 +60,9 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         drill: drill(&inventory.cluster_name)?,
         cluster: inventory.cluster_name,
     };
-    let Some(path) = args.output else { return output::write_all(page.html().as_bytes()) };
-    std::fs::write(&path, page.html()).map_err(|error| cluster_state::io_failure(&path, &error))?;
+    let html = page.html_with(&overview);
+    let Some(path) = args.output else { return output::write_all(html.as_bytes()) };
+    std::fs::write(&path, html).map_err(|error| cluster_state::io_failure(&path, &error))?;
     output::line(&format!("wrote {}", path.display()))
 }
 

@@ -7,7 +7,7 @@ use k3sup_rs_core::error::Failure;
 use super::output::{self, Format};
 use super::target::Target;
 use crate::ops::journal::now_unix_s;
-use crate::ops::status::{ensure_writable, status};
+use crate::ops::status::{ensure_writable, overview};
 use crate::report;
 
 /// Arguments of `status`.
@@ -30,17 +30,17 @@ pub struct Args {
     watch: Option<u64>,
 }
 
-/// Queries the first server that responds and prints the status. Fails if the cluster rejects
+/// Queries the servers and prints the status. Fails if the cluster rejects
 /// writes, so that scripts can detect it.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let context = args.target.context(args.output);
     if let Some(seconds) = args.watch {
         return watch::run(&context, args.output, seconds).await;
     }
-    let view = status(&context).await?;
+    let overview = overview(&context).await?;
     match args.output {
-        Format::Json => output::json(&view)?,
-        Format::Text => output::line(&report::cluster::status(&view, now_unix_s()))?,
+        Format::Json => output::json(&report::overview::status_json(&overview))?,
+        Format::Text => output::line(&report::cluster::full_status(&overview, now_unix_s()))?,
     }
-    ensure_writable(&context, &view)
+    ensure_writable(&context, &overview.view)
 }

@@ -10,6 +10,7 @@ use k3sup_rs_terminal::table::{render, table};
 
 #[doc(hidden)]
 pub use crate::compat::report_cluster::*;
+use crate::ops::status::Overview;
 use crate::ops::units::{age, bytes};
 
 /// Certificates that expire in fewer days than this are highlighted.
@@ -17,21 +18,35 @@ const CERTIFICATE_WARN_DAYS: u64 = 30;
 
 /// Renders the output of `status`: summary, members, nodes, certificates and warnings.
 pub fn status(view: &ClusterView, now_unix_s: u64) -> String {
+    full_status(&store_overview(view.clone()), now_unix_s)
+}
+
+/// Returns an overview that has nothing but `view`.
+fn store_overview(view: ClusterView) -> Overview {
+    let mut overview = Overview::default();
+    (overview.view, overview.kubernetes_nodes) = (view, Some(Vec::new()));
+    overview
+}
+
+/// Like [`status`], with Kubernetes' view.
+pub(crate) fn full_status(overview: &Overview, now_unix_s: u64) -> String {
+    let view = &overview.view;
     let mut text = summary(view);
     if let Some(kubernetes) = &view.kubernetes {
         let _ = write!(text, "\nKubernetes {}", kubernetes.version);
     }
+    text.extend(api_servers(overview).map(|line| format!("\n{line}")));
     if !view.members.is_empty() {
         let _ = write!(text, "\n\n{}", members(view));
     }
-    let _ = write!(text, "\n\n{}", nodes(&view.nodes, now_unix_s, false));
+    let _ = write!(text, "\n\n{}", node_table(overview, now_unix_s, false));
     if !view.certificates.is_empty() {
         let _ = write!(text, "\n\n{}", certificates(view, now_unix_s));
     }
     if !view.snapshots.is_empty() {
         let _ = write!(text, "\n\n{}", snapshots(view, now_unix_s));
     }
-    for warning in warnings(view, now_unix_s) {
+    for warning in warnings(overview, now_unix_s) {
         let _ = write!(text, "\nwarning: {warning}");
     }
     text
@@ -39,7 +54,14 @@ pub fn status(view: &ClusterView, now_unix_s: u64) -> String {
 
 /// Renders the compact output of `status --watch`: the fast-changing state and the hosts' `loads`.
 pub fn watch_status(view: &ClusterView, loads: &str, now_unix_s: u64) -> String {
+    compact_status(&store_overview(view.clone()), loads, now_unix_s)
+}
+
+/// Like [`watch_status`], with Kubernetes' view.
+pub(crate) fn compact_status(overview: &Overview, loads: &str, now_unix_s: u64) -> String {
+    let view = &overview.view;
     let mut text = summary(view);
+    text.extend(api_servers(overview).map(|line| format!("\n{line}")));
     if !view.members.is_empty() {
         let _ = write!(text, "\n\n{}", members(view));
     }
@@ -49,7 +71,7 @@ pub fn watch_status(view: &ClusterView, loads: &str, now_unix_s: u64) -> String 
         let remaining = age(first.not_after_unix_s.saturating_sub(now_unix_s));
         let _ = write!(text, "\n\nthe first certificate expires in {remaining}: {}", first.file);
     }
-    for warning in warnings(view, now_unix_s) {
+    for warning in warnings(overview, now_unix_s) {
         let _ = write!(text, "\nwarning: {warning}");
     }
     text
@@ -76,6 +98,21 @@ fn summary(view: &ClusterView) -> String {
          healthy, {needed} needed: {state}",
         view.cluster_id, view.term, view.revision
     )
+}
+
+/// Summarizes the API servers in one line, if the cluster has any.
+pub(crate) fn api_servers(overview: &Overview) -> Option<String> {
+    let servers = &overview.api_servers;
+    let hosts = |ready: Option<bool>| -> Vec<&str> {
+        servers.iter().filter(|it| it.ready == ready).map(|it| it.host.as_str()).collect()
+    };
+    let mut line = format!("API servers  {} of {} ready", hosts(Some(true)).len(), servers.len());
+    for (label, hosts) in [("NOT READY", hosts(Some(false))), ("not checked", hosts(None))] {
+        if !hosts.is_empty() {
+            let _ = write!(line, "; {label}: {}", hosts.join(", "));
+        }
+    }
+    (!servers.is_empty()).then_some(line)
 }
 
 fn member_name<'a>(view: &'a ClusterView, id: &'a str) -> &'a str {
@@ -123,12 +160,18 @@ fn role(view: &ClusterView, member: &MemberView) -> &'static str {
 
 /// Renders the nodes like `kubectl get nodes`, or like `-o wide` if `wide` is set.
 pub fn nodes(nodes: &[NodeView], now_unix_s: u64, wide: bool) -> String {
+    let view = ClusterView { nodes: nodes.to_vec(), ..ClusterView::default() };
+    node_table(&store_overview(view), now_unix_s, wide)
+}
+
+/// Like [`nodes`], with Kubernetes' view.
+pub(crate) fn node_table(overview: &Overview, now_unix_s: u64, wide: bool) -> String {
     let mut rows =
         if wide { wide_header() } else { table(["NAME", "STATUS", "ROLES", "AGE", "VERSION"]) };
-    for node in nodes {
+    for node in &overview.kubernetes_view().nodes {
         let mut row = vec![
             node.name.clone(),
-            if node.ready { "Ready" } else { "NotReady" }.to_owned(),
+            overview.node_status(node),
             if node.roles.is_empty() { "<none>".to_owned() } else { node.roles.join(",") },
             age(now_unix_s.saturating_sub(node.created_unix_s)),
             node.version.clone(),
@@ -181,10 +224,13 @@ fn snapshots(view: &ClusterView, now_unix_s: u64) -> String {
     render(&mut rows)
 }
 
-fn warnings(view: &ClusterView, now_unix_s: u64) -> Vec<String> {
+fn warnings(overview: &Overview, now_unix_s: u64) -> Vec<String> {
+    let view = &overview.view;
     let mut warnings: Vec<String> =
         view.alarms.iter().map(|alarm| format!("alarm {alarm}")).collect();
     let problem = view.kubernetes.as_ref().and_then(|kubernetes| kubernetes.problem.as_ref());
+    warnings.extend(overview.problems.iter().cloned());
+    let problem = problem.filter(|problem| !warnings.iter().any(|line| line.ends_with(*problem)));
     warnings.extend(problem.map(|problem| format!("Kubernetes on {}: {problem}", view.node_name)));
     let voters = view.members.iter().filter(|member| member.voter).count();
     if voters > 0 && voters.is_multiple_of(2) {

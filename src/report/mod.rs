@@ -10,6 +10,7 @@ mod heartbeat;
 pub(crate) mod inventory;
 mod live;
 pub mod loads;
+pub(crate) mod overview;
 pub mod page;
 pub(crate) mod secrets_encrypt;
 pub mod short;

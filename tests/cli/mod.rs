@@ -5,6 +5,7 @@ mod bad_input;
 mod everyday_commands;
 mod examples;
 mod kubeconfig;
+mod logs;
 mod options;
 mod preflight;
 mod project;

@@ -3,7 +3,6 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, SystemTime};
 
-use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_node::node::host::stop_signal;
 use serde::Serialize;
@@ -11,15 +10,18 @@ use serde::Serialize;
 use crate::cli::output::{self, Format};
 use crate::ops::Context;
 use crate::ops::journal::now_unix_s;
-use crate::ops::status::{Monitor, Sample};
+use crate::ops::status::{Monitor, Overview};
 use crate::report::cluster;
 use crate::report::loads::{HostLoad, loads};
+use crate::report::overview::status_json;
 
 /// The status at one refresh.
 #[derive(Debug, Serialize)]
 struct StatusFrame {
     at_unix_s: u64,
-    cluster: Option<ClusterView>,
+    cluster: Option<serde_json::Value>,
+    #[serde(skip)]
+    overview: Option<Overview>,
     hosts: Vec<HostLoad>,
 }
 
@@ -36,7 +38,7 @@ pub(super) async fn run(context: &Context, format: Format, seconds: u64) -> Resu
     loop {
         let status_frame = tokio::select! {
             () = &mut stop => break,
-            sample = monitor.sample() => frame(sample),
+            frame = next_frame(&mut monitor) => frame,
         };
         match (format, &screen) {
             (Format::Json, _) => {
@@ -63,7 +65,10 @@ pub(super) async fn run(context: &Context, format: Format, seconds: u64) -> Resu
     Ok(())
 }
 
-fn frame(sample: Sample) -> StatusFrame {
+async fn next_frame(monitor: &mut Monitor<'_>) -> StatusFrame {
+    let sample = monitor.sample().await;
+    let overview = monitor.overview(&sample).await;
+    let cluster = overview.as_ref().map(status_json);
     let hosts = sample.hosts.into_iter().map(|(host, vitals)| match vitals {
         Ok(vitals) => HostLoad {
             host,
@@ -74,14 +79,16 @@ fn frame(sample: Sample) -> StatusFrame {
         },
         Err(reason) => HostLoad::unknown(&host, &reason),
     });
-    StatusFrame { at_unix_s: now_unix_s(), cluster: sample.cluster, hosts: hosts.collect() }
+    StatusFrame { at_unix_s: now_unix_s(), cluster, overview, hosts: hosts.collect() }
 }
 
 fn text(frame: &StatusFrame) -> String {
     let time = humantime::format_rfc3339_seconds(SystemTime::now());
     let loads = loads(&frame.hosts);
-    match &frame.cluster {
-        Some(view) => format!("{time}\n\n{}", cluster::watch_status(view, &loads, frame.at_unix_s)),
+    match &frame.overview {
+        Some(overview) => {
+            format!("{time}\n\n{}", cluster::compact_status(overview, &loads, frame.at_unix_s))
+        }
         None => format!("{time}\n\nno server answers the status request\n\n{loads}"),
     }
 }

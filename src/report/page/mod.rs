@@ -12,6 +12,8 @@ use k3sup_rs_runner::history::{RunRecord, RunStatus};
 use serde::Deserialize;
 
 use super::checks::count;
+use super::cluster::api_servers;
+use crate::ops::status::Overview;
 use crate::ops::units::{age, bytes};
 
 /// Certificates that expire in fewer days than this are highlighted.
@@ -75,9 +77,14 @@ pub struct Outage {
 impl Page {
     /// Renders the report as HTML.
     pub fn html(&self) -> String {
+        self.html_with(&Overview::default())
+    }
+
+    /// Like [`Self::html`], with the API servers and the problems of `overview`.
+    pub(crate) fn html_with(&self, overview: &Overview) -> String {
         let name = escaped(&self.cluster);
         let parts = [
-            self.head(),
+            self.head(overview),
             section("Map", &draw::topology(&self.view, &self.balancers)),
             section("Nodes", &self.nodes()),
             section("Certificates", &self.certificates()),
@@ -94,7 +101,7 @@ impl Page {
     }
 
     /// Renders the header: the cluster's name and fault tolerance.
-    fn head(&self) -> String {
+    fn head(&self, overview: &Overview) -> String {
         let voters = self.view.members.iter().filter(|member| member.voter);
         let (voter_count, healthy) = voters.fold((0, 0), |(voter_count, healthy), member| {
             (voter_count + 1, healthy + usize::from(member.healthy))
@@ -122,7 +129,9 @@ impl Page {
             self.silent.iter().map(|(host, reason)| format!("{host} does not answer: {reason}"));
         let notes: Vec<String> = alarms
             .chain(unreachable)
+            .chain(overview.problems.iter().cloned())
             .map(|note| format!("<p class=\"bad\">{}</p>", escaped(&note)))
+            .chain(api_servers(overview).map(|line| format!("<p>{}</p>", escaped(&line))))
             .collect();
         format!(
             "<header>\n<h1>{}</h1>\n<p class=\"{class}\">{}</p>\n{}<p class=\"dim\">{}, by k3sup-rs {}</p>\n</header>",

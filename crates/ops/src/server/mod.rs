@@ -50,7 +50,8 @@ pub async fn find_active<'a>(
     inventory: &'a Inventory,
     connector: &InventoryConnector,
 ) -> Result<ActiveServer<'a>, Failure> {
-    probe_servers(inventory, connector).await.map_err(|errors| {
+    let (active, errors) = probe_servers(inventory, connector).await;
+    active.ok_or_else(|| {
         no_server_answers(&errors.into_iter().map(Failure::from).collect::<Vec<_>>())
     })
 }
@@ -59,18 +60,18 @@ pub(crate) fn no_server_answers(causes: &[Failure]) -> Failure {
     failures::combined(ExitCode::Unreachable, "no server answers", causes)
 }
 
-/// Like [`find_active`], but fails with the error of each server.
+/// Like [`find_active`], but also returns the errors of the servers that were tried in vain.
 pub(crate) async fn probe_servers<'a>(
     inventory: &'a Inventory,
     connector: &InventoryConnector,
-) -> Result<ActiveServer<'a>, Vec<ClientError>> {
+) -> (Option<ActiveServer<'a>>, Vec<ClientError>) {
     let (mut single_member, mut leaderless) = (None, None);
     let mut errors = Vec::new();
     for host in inventory.servers() {
         match probe_server(inventory, connector, host).await {
             Ok(active) if active.view.leader_id.is_some() => {
                 if active.view.members.len() != 1 {
-                    return Ok(active);
+                    return (Some(active), errors);
                 }
                 single_member = single_member.or(Some(active));
             }
@@ -78,7 +79,7 @@ pub(crate) async fn probe_servers<'a>(
             Err(error) => errors.push(ClientError { host: host.name.clone(), ..error }),
         }
     }
-    single_member.or(leaderless).ok_or(errors)
+    (single_member.or(leaderless), errors)
 }
 
 /// Opens a session on `host`, as the user that its variables specify.

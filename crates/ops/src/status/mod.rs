@@ -2,11 +2,16 @@
 
 mod monitor;
 mod outage;
+mod overview;
 
+use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::reach::InventoryConnector;
 pub use monitor::{Monitor, Sample};
+pub use overview::{ApiServerStatus, Overview};
 
+use crate::client::ErrorCause;
 use crate::{Context, distribution, server};
 
 /// Returns the cluster view of the first server that responds. If none responds, the error explains
@@ -14,18 +19,45 @@ use crate::{Context, distribution, server};
 pub async fn status(context: &Context) -> Result<ClusterView, Failure> {
     let inventory = context.inventory()?;
     let connector = context.connector(&inventory)?;
-    let mut view = match server::probe_servers(&inventory, &connector).await {
-        Ok(server) => server.view,
-        Err(errors) => {
-            return Err(
-                outage::explain(&errors, &inventory, &connector, &inventory_flag(context)).await
-            );
-        }
-    };
+    let (mut view, _) = read_view(context, &inventory, &connector).await?;
     distribution::select(inventory.distribution)
         .add_snapshot_status(&inventory, &connector, &mut view)
         .await;
     Ok(view)
+}
+
+/// Like [`status`], with Kubernetes' view and the causes of silent members. Only servers are contacted.
+pub async fn overview(context: &Context) -> Result<Overview, Failure> {
+    let inventory = context.inventory()?;
+    let connector = context.connector(&inventory)?;
+    let (mut view, unreachable) = read_view(context, &inventory, &connector).await?;
+    let overview = Box::pin(Overview::observe(&inventory, &connector, view.clone(), &unreachable));
+    let snapshots = distribution::select(inventory.distribution)
+        .add_snapshot_status(&inventory, &connector, &mut view);
+    let (mut overview, ()) = tokio::join!(overview, snapshots);
+    overview.view.snapshots = view.snapshots;
+    Ok(overview)
+}
+
+/// Like [`overview`], but does not wait for servers to list their snapshots.
+pub async fn node_overview(context: &Context, inventory: &Inventory) -> Result<Overview, Failure> {
+    let connector = context.connector(inventory)?;
+    let (view, unreachable) = read_view(context, inventory, &connector).await?;
+    Ok(Box::pin(Overview::observe(inventory, &connector, view, &unreachable)).await)
+}
+
+/// Returns a server's view, and the name and error of each host that was found to be unreachable.
+async fn read_view(
+    context: &Context,
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+) -> Result<(ClusterView, Vec<(String, String)>), Failure> {
+    let (active, errors) = server::probe_servers(inventory, connector).await;
+    let Some(active) = active else {
+        return Err(outage::explain(&errors, inventory, connector, &inventory_flag(context)).await);
+    };
+    let unreachable = errors.into_iter().filter(|it| matches!(it.cause, ErrorCause::Connection(_)));
+    Ok((active.view, unreachable.map(|error| (error.host, error.cause.to_string())).collect()))
 }
 
 /// Returns an error if the cluster has no leader or its store has an alarm.

@@ -1,5 +1,7 @@
 //! Samples a cluster and the load of its hosts repeatedly, over sessions that stay open.
 
+use std::time::{Duration, Instant};
+
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::layout::Role;
@@ -8,8 +10,12 @@ use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
 
+use super::Overview;
 use crate::client::{ClientError, ClientResult, ErrorCause, HostClient};
 use crate::{Context, server};
+
+/// The time for which an overview is reused, because it needs sessions of its own.
+const OVERVIEW_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The state of a cluster and its hosts at one moment.
 #[derive(Debug)]
@@ -25,6 +31,7 @@ pub struct Monitor<'a> {
     inventory: &'a Inventory,
     connector: InventoryConnector,
     hosts: Vec<MonitoredHost<'a>>,
+    last_overview: Option<(Instant, Overview)>,
 }
 
 impl<'a> Monitor<'a> {
@@ -32,12 +39,12 @@ impl<'a> Monitor<'a> {
     pub fn new(context: &Context, inventory: &'a Inventory) -> Result<Self, Failure> {
         let hosts =
             inventory.hosts.iter().map(|host| MonitoredHost { host, session: None }).collect();
-        Ok(Self { inventory, connector: context.connector(inventory)?, hosts })
+        Ok(Self { inventory, connector: context.connector(inventory)?, hosts, last_overview: None })
     }
 
     /// Takes a sample, reconnecting to hosts whose session was lost.
     pub async fn sample(&mut self) -> Sample {
-        let Self { inventory, connector, hosts } = self;
+        let Self { inventory, connector, hosts, .. } = self;
         let vitals = join_all(hosts.iter_mut().map(|host| host.vitals(connector))).await;
         let mut cluster: Option<ClusterView> = None;
         for host in hosts.iter_mut().filter(|host| host.host.role() == Some(Role::Server)) {
@@ -49,6 +56,30 @@ impl<'a> Monitor<'a> {
         let vitals = vitals.into_iter().map(|it| it.map_err(|error| error.cause.to_string()));
         let names = hosts.iter().map(|monitored| monitored.host.name.clone());
         Sample { cluster, hosts: names.zip(vitals).collect() }
+    }
+
+    /// Completes the cluster view of `sample`. The additions are renewed every 15 seconds, and when
+    /// a member's health changes.
+    pub async fn overview(&mut self, sample: &Sample) -> Option<Overview> {
+        let view = sample.cluster.clone()?;
+        let health =
+            |view: &ClusterView| view.members.iter().map(|it| it.healthy).collect::<Vec<_>>();
+        if let Some((taken_at, last)) = &self.last_overview
+            && taken_at.elapsed() < OVERVIEW_INTERVAL
+            && health(&last.view) == health(&view)
+        {
+            let view = ClusterView { kubernetes: last.view.kubernetes.clone(), ..view };
+            return Some(Overview { view, ..last.clone() });
+        }
+        let errors = sample
+            .hosts
+            .iter()
+            .filter_map(|(host, vitals)| Some((host.clone(), vitals.as_ref().err()?.clone())));
+        let errors: Vec<_> = errors.collect();
+        let overview =
+            Box::pin(Overview::observe(self.inventory, &self.connector, view, &errors)).await;
+        self.last_overview = Some((Instant::now(), overview.clone()));
+        Some(overview)
     }
 }
 

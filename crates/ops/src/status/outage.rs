@@ -1,14 +1,20 @@
-//! Explains why no server responds: a full store, a crash, a restart, or stopped services.
+//! Explains why servers do not respond: a full store, a crash, a restart, or stopped services.
+
+use std::time::Duration;
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::k3s::log::{failure_message, is_store_full};
+use k3sup_rs_cluster::logs::mask_credentials;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::client::{ClientError, ClientResult, ErrorCause};
 use crate::distribution;
 use crate::server::{ServerSession, no_server_answers};
+
+/// The time that the status of a running cluster waits for the cause of a silent member.
+const CAUSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The state of a server whose node does not respond.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,6 +48,28 @@ pub(super) async fn explain(
     with_states(errors, &states, flags)
 }
 
+/// Returns a line that says why the member on `host` does not answer the other servers.
+pub(super) async fn explain_member(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+    host: &Host,
+) -> String {
+    let state = tokio::time::timeout(CAUSE_TIMEOUT, read_server_state(inventory, connector, host));
+    let cause = match state.await {
+        Err(_) => format!("its host did not respond within {} s", CAUSE_TIMEOUT.as_secs()),
+        Ok(Err(error)) => error.cause.to_string(),
+        Ok(Ok(ServerState::Stopped)) => "its service is not running".to_owned(),
+        Ok(Ok(ServerState::Starting)) => {
+            "its service runs, but is starting, hung or cut off from the other servers".to_owned()
+        }
+        Ok(Ok(ServerState::Restarting(reason))) => {
+            format!("its service last failed with: {reason}")
+        }
+        Ok(Ok(ServerState::StoreFull)) => "its store has reached its quota".to_owned(),
+    };
+    format!("{}: {cause}", host.name)
+}
+
 async fn read_server_state(
     inventory: &Inventory,
     connector: &InventoryConnector,
@@ -60,7 +88,7 @@ async fn read_server_state(
     if is_store_full(&log) {
         return Ok(ServerState::StoreFull);
     }
-    let restarting = |message: &str| ServerState::Restarting(message.to_owned());
+    let restarting = |message: &str| ServerState::Restarting(mask_credentials(message));
     Ok(failure_message(&log).map_or(ServerState::Starting, restarting))
 }
 

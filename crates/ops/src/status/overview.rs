@@ -1,0 +1,167 @@
+//! Adds Kubernetes' view, and the causes of silent members, to a server's view of the cluster.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_cluster::checks::Severity;
+use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, HealthScope, NodeState};
+use k3sup_rs_cluster::safety::node_of;
+use k3sup_rs_cluster::view::{ClusterView, NodeView};
+use k3sup_rs_runner::reach::InventoryConnector;
+use serde::Serialize;
+use tokio::time::timeout;
+
+use super::outage;
+use crate::logs::KnownSecrets;
+use crate::membership::cluster_node_name;
+use crate::{distribution, kubernetes};
+
+/// The time after which the status is shown without Kubernetes' view.
+const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The state of a cluster's store and of its Kubernetes.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Overview {
+    /// The cluster as a server's node sees it.
+    pub view: ClusterView,
+    /// The API servers; empty without Kubernetes.
+    pub api_servers: Vec<ApiServerStatus>,
+    /// The Node objects, if they could be read.
+    pub kubernetes_nodes: Option<Vec<NodeState>>,
+    /// What is broken or could not be checked, causes first. Each begins with its host, if it has one.
+    pub problems: Vec<String>,
+}
+
+/// The state of one server's own API server.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct ApiServerStatus {
+    /// The host's name in the inventory.
+    pub host: String,
+    /// Whether it is ready; `None` if it could not be asked.
+    pub ready: Option<bool>,
+}
+
+impl Overview {
+    /// Returns the Node object of `node`.
+    pub fn kubernetes_node(&self, node: &NodeView) -> Option<&NodeState> {
+        self.kubernetes_nodes.iter().flatten().find(|state| state.name == node.name)
+    }
+
+    /// Returns the status of `node` as `kubectl get nodes` prints it, or `Unknown` without an API.
+    pub fn node_status(&self, node: &NodeView) -> String {
+        let state = self.kubernetes_node(node);
+        let is_ready = node.ready
+            && !self.is_unregistered(node)
+            && state.is_none_or(|it| it.problem.is_none());
+        let status = match (is_ready, &self.view.kubernetes, &self.kubernetes_nodes) {
+            (false, ..) => "NotReady",
+            (true, Some(_), None) => "Unknown",
+            _ => "Ready",
+        };
+        let cordon =
+            if state.is_some_and(|it| it.is_cordoned) { ",SchedulingDisabled" } else { "" };
+        format!("{status}{cordon}")
+    }
+
+    /// Returns the view with the readiness and the versions that Kubernetes reports for the nodes.
+    pub fn kubernetes_view(&self) -> ClusterView {
+        let mut view = self.view.clone();
+        for node in &mut view.nodes {
+            node.ready = !self.node_status(node).starts_with("NotReady");
+            if let Some(state) = self.kubernetes_node(node) {
+                node.version.clone_from(&state.version);
+            }
+        }
+        view
+    }
+
+    /// Returns whether an agent lacks its Node. A server may run no kubelet, and no lab host does.
+    fn is_unregistered(&self, node: &NodeView) -> bool {
+        let runs_kubelets = self.view.nodes.iter().any(|it| self.kubernetes_node(it).is_some());
+        runs_kubelets && node.roles.is_empty() && self.kubernetes_node(node).is_none()
+    }
+
+    /// Completes `view`. `unreachable` are the hosts that are not tried again, and their errors.
+    pub(super) async fn observe(
+        inventory: &Inventory,
+        connector: &InventoryConnector,
+        view: ClusterView,
+        unreachable: &[(String, String)],
+    ) -> Self {
+        let has_failed = |host: &Host| unreachable.iter().any(|(name, _)| *name == host.name);
+        let is_silent = |host: &Host| {
+            let name = cluster_node_name(inventory, &view, &host.name).unwrap_or_default();
+            view.members.iter().any(|member| !member.healthy && node_of(&member.name) == name)
+        };
+        // Waiting for a server that is known to be down would make every status slow.
+        let skipped: Vec<&Host> =
+            inventory.servers().filter(|it| has_failed(it) || is_silent(it)).collect();
+        let silent = skipped.iter().filter(|host| !has_failed(host));
+        let causes =
+            join_all(silent.map(|host| outage::explain_member(inventory, connector, host)));
+        let has_kubernetes = view.kubernetes.is_some()
+            || distribution::select(inventory.distribution).descriptor().has_kubernetes;
+        let health = async {
+            if has_kubernetes {
+                Some(read_health(inventory, connector, &skipped).await)
+            } else {
+                None
+            }
+        };
+        let (mut problems, health) = tokio::join!(causes, health);
+        problems.extend(unreachable.iter().map(|(host, error)| format!("{host}: {error}")));
+        let mut overview = Self { view, problems, ..Self::default() };
+        if let Some(health) = health {
+            overview.add_health(inventory, &health);
+        }
+        // Problems quote logs.
+        let own = overview.view.kubernetes.iter_mut().filter_map(|it| it.problem.as_mut());
+        KnownSecrets::on_control_node(inventory).mask(overview.problems.iter_mut().chain(own));
+        overview
+    }
+
+    fn add_health(&mut self, inventory: &Inventory, health: &ClusterHealth) {
+        self.kubernetes_nodes.clone_from(&health.nodes);
+        for Host { name, .. } in inventory.servers() {
+            let ready = health.get(name, Aspect::ApiServer).map(|it| it.severity == Severity::Good);
+            // A server that responds, but has no such assessment, runs only etcd.
+            if ready.is_some() || health.get(name, Aspect::Service).is_none() {
+                self.api_servers.push(ApiServerStatus { host: name.clone(), ready });
+            }
+        }
+        let mut hosts = Vec::new();
+        for fault in health.faults().filter(|fault| fault.host.is_some()) {
+            if !hosts.contains(&&fault.host) {
+                hosts.push(&fault.host);
+                self.problems.push(fault.line());
+            }
+        }
+        let unregistered = self.view.nodes.iter().filter(|node| self.is_unregistered(node));
+        let unregistered =
+            unregistered.map(|it| format!("{0}: Kubernetes has no Node {0}", it.name));
+        let unchecked = health.assessments.iter().filter(|it| it.severity == Severity::Unknown);
+        let more: Vec<String> = unregistered.chain(unchecked.map(Assessment::line)).collect();
+        self.problems.extend(more);
+    }
+}
+
+async fn read_health(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+    skipped: &[&Host],
+) -> ClusterHealth {
+    let inventory = skipped.iter().fold(inventory.clone(), |rest, host| rest.without(&host.name));
+    let health = kubernetes::health::observe(&inventory, connector, HealthScope::Nodes);
+    let reason = match timeout(KUBERNETES_TIMEOUT, health).await {
+        Ok(Ok(health)) => return health,
+        Ok(Err(failure)) => failure.message,
+        Err(_) => format!("no response within {} s", KUBERNETES_TIMEOUT.as_secs()),
+    };
+    let message = format!("Kubernetes was not checked: {reason}");
+    let mut health = ClusterHealth::default();
+    health.assessments.push(Assessment::new(Aspect::Node, Severity::Unknown, message));
+    health
+}
