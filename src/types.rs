@@ -8,7 +8,7 @@ pub use {
     k3sup_rs_cluster::checks::{Check, Finding, Severity},
     k3sup_rs_cluster::drill::{DrillFailureKind, DrillRow},
     k3sup_rs_cluster::fence::FenceOperation,
-    k3sup_rs_cluster::health::NodeState,
+    k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, HealthScope, NodeState},
     k3sup_rs_cluster::layout::{Distribution, Role},
     k3sup_rs_cluster::protocol::Vitals,
     k3sup_rs_cluster::restore::{RestoreIntent, RestoreStep},
