@@ -2,6 +2,7 @@
 
 mod benchmark;
 pub mod cluster;
+mod health;
 mod removal;
 mod rotation;
 mod total_loss;
@@ -56,6 +57,7 @@ fn a_manifest_provides_the_network_with_cni_none() {
     cluster.ok("up", &["--yes"]);
     wait_for("the Service", || cluster.is_serving("server1", WEB).then_some(()));
     assert_eq!(cluster.fleet.on("server1", "ls /var/lib/cni/networks").trim(), "pods");
+    health::doctor_finds_stale_dns_and_dead_extensions(&cluster);
     assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
     rotation::pods_and_dns_outlive_a_ca_rotation(&mut cluster);
 }
