@@ -114,6 +114,7 @@ pub static SHARED: &[(&str, &str)] = embed![
     "maintenance-start.yml",
     "manifests-check.yml",
     "os-upgrade.yml",
+    "plays/addresses.yml",
     "plays/check-servers.yml",
     "plays/delete-node.yml",
     "plays/leave-cluster.yml",

@@ -55,6 +55,8 @@
       import_tasks: kubernetes-install.yml
       when: kubernetes_source is defined
 
+- import_playbook: plays/addresses.yml
+
 - name: Start the existing servers in parallel
   hosts: servers
   tasks:

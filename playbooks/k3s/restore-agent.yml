@@ -2,7 +2,14 @@
 # cluster no longer has, and its certificates may be from another CA. Its pods keep running. `k3s_after_restore` is
 # `new-token` if the token or the CA has changed.
 
-# An agent that k3sup-rs installed already has the current token and server URL.
+# All servers that the agent knows may have new addresses.
+- name: Write the URL of a restored server
+  template:
+    src: k3s/register.yaml.j2
+    dest: "{{ layout.config_file }}.d/bootstrap.yaml"
+    mode: "0600"
+  when: not k3s_adopted
+# An agent that k3sup-rs installed already has the current token.
 - name: Update an adopted agent
   when: k3s_adopted
   vars:

@@ -36,6 +36,8 @@
         mode: "0600"
       when: layout.token_file in (k3sup_stale_token_files | default({})).get(inventory_hostname, []) and not run.past_fence
 
+- import_playbook: plays/addresses.yml
+
 - name: Start the existing servers in parallel
   hosts: servers
   tasks:

@@ -1,5 +1,6 @@
 //! Operations on clusters of the built-in node.
 
+pub(crate) mod addresses;
 mod admission;
 mod control_node;
 mod data_formats;

@@ -1,5 +1,6 @@
 //! Operations on K3s clusters. The Python package `fake_k3s` in this directory stands in for K3s.
 
+mod addresses;
 mod adopt;
 mod agent_token;
 mod bootstrap;

@@ -5,6 +5,8 @@
 //!
 //! Pure: no I/O, no clock, no randomness.
 
+#[doc(hidden)]
+pub mod addresses;
 pub mod bootstrap;
 pub mod checks;
 mod compat;

@@ -114,6 +114,9 @@ pub fn ensure_running(host: &LabHost) -> Result<LabAccess, LabError> {
     if host.process().is_some() && is_listening(host) {
         return Ok(access(host));
     }
+    if LabHost::read(&paths).is_ok_and(|known| known.address != host.address) {
+        stop(host)?;
+    }
     paths.create_dirs()?;
     let definition = serde_json::to_vec_pretty(host).unwrap_or_default();
     let file = paths.definition();

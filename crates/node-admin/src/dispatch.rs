@@ -6,8 +6,8 @@ use k3sup_rs_builtin::host as builtin;
 use k3sup_rs_cluster::k3s::log::relevant_lines;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    ApiError, ApiQuery, Change, ChangeResult, HostAnswer, HostError, HostQuery, KubernetesApi,
-    MeasureRequest, MeasureResult, Read, ReadResult, ServiceAction,
+    ApiAction, ApiError, ApiQuery, Change, ChangeResult, HostAction, HostAnswer, HostError,
+    HostQuery, KubernetesApi, MeasureRequest, MeasureResult, Read, ReadResult, ServiceAction,
 };
 use k3sup_rs_executor::{Host, NodeAdmin, blocking};
 use k3sup_rs_k3s::host as k3s;
@@ -90,6 +90,10 @@ async fn read(read: Read) -> HostResult<ReadResult> {
             hash.map(|(revision, hash)| ReadResult::StoreHash(revision, hash))
         }
         Read::K3sTokenHash { data_dir } => k3s::token::hash(&data_dir).await.map(ReadResult::Text),
+        Read::Kubernetes { query: ApiQuery::Host(HostQuery::K3sPeerUrl { store_dir }), .. } => {
+            blocking(move || Ok(HostAnswer::PeerUrl(k3s::peer_url::recorded(&store_dir)).into()))
+                .await
+        }
         Read::Kubernetes { api, query } => k3sup_rs_kube::answer(&kubernetes_client(&api), query)
             .await
             .map_err(|error| api_error(&error)),
@@ -164,6 +168,10 @@ async fn apply(host: &Host, change: Change) -> HostResult<ChangeResult> {
         Change::DeleteK3sSnapshot { node, name } => {
             k3s::snapshots::delete(host.lab_root(), &node, &name).await?;
         }
+        Change::Kubernetes {
+            action: ApiAction::Host(HostAction::SetK3sPeerUrl { data_dir, url }),
+            ..
+        } => return k3s::peer_url::set(&data_dir, url).await.map(|()| HostAnswer::Done.into()),
         Change::Kubernetes { api, action } => {
             let answer = k3sup_rs_kube::perform(&kubernetes_client(&api), action).await;
             return answer.map(ChangeResult::Kubernetes).map_err(|error| api_error(&error));

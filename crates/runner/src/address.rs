@@ -1,21 +1,26 @@
 //! Derives a node's addresses, ports and paths from the inventory and the host's facts.
 //!
-//! This module performs no I/O and does not interpret responses. It is shared by runs and read-only
+//! This module performs no I/O. It is shared by runs and read-only
 //! commands, so that both query the same node.
 
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_cluster::addresses::{InstalledNode, NodeAddresses, first_address};
 use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{Facts, Read};
+use k3sup_rs_cluster::view::{Datastore, DiskView};
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::AGENT_HEALTH_PORT;
 use k3sup_rs_distribution::network::NodeNetwork;
-use k3sup_rs_distribution::settings::{configured_address, server_port, server_url};
+use k3sup_rs_distribution::settings::{configured_address, eval_host_var, server_port, server_url};
 use k3sup_rs_distribution::{KubernetesNode, NodeInputs};
 use serde_json::Value as Json;
 
 use crate::distribution::{node_reads, provisioner};
+
+/// The maximum size of a configuration file to read.
+const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The location of a host's node and the means of querying it.
 #[derive(Clone, Debug)]
@@ -88,6 +93,50 @@ impl NodeLocation {
             port,
             node_ip,
         }
+    }
+
+    /// Returns the addresses that the node of `host` has and should have. `config` is the content
+    /// of its configuration file.
+    #[doc(hidden)]
+    pub fn addresses(
+        &self,
+        engine: &Engine,
+        host: &str,
+        vars: &Vars,
+        facts: &Facts,
+        config: Option<&[u8]>,
+        disk: Option<&DiskView>,
+    ) -> NodeAddresses {
+        let setting = |key: &str| {
+            vars.get("config")?;
+            eval_host_var(engine, vars, &format!("config['{key}']"))
+        };
+        let file = &self.layout.config_file;
+        let mut node = NodeAddresses::default();
+        host.clone_into(&mut node.host);
+        let name = self.k3s.as_ref().map_or(host, |k3s| &k3s.name);
+        node.node = setting("node-name").unwrap_or_else(|| name.to_owned());
+        node.desired = first_address(&self.node_ip);
+        node.on_host = facts.addresses.iter().filter_map(|it| it.parse().ok()).collect();
+        let member = disk.filter(|disk| disk.datastore == Datastore::Etcd && !disk.removed);
+        node.member = member.map(|disk| disk.member_name.clone());
+        let adopted = facts.k3s.iter().find(|it| !it.is_own && it.service == self.layout.service);
+        node.installed = match adopted {
+            Some(adopted) => {
+                let address = adopted.settings.get("node-ip").and_then(|list| list.first());
+                let address = address.filter(|_| setting("node-ip").is_none());
+                let mut installed = InstalledNode::default();
+                installed.unmanaged_address = address.and_then(|it| first_address(it));
+                Some(installed)
+            }
+            None => config.map(|text| InstalledNode::parse(file, &String::from_utf8_lossy(text))),
+        };
+        node
+    }
+
+    /// Returns the read of the node's configuration file.
+    pub(crate) fn config_read(&self) -> Read {
+        Read::File { path: self.layout.config_file.clone(), bytes_max: CONFIG_BYTES_MAX }
     }
 
     /// Returns the reads that observe the node's state.

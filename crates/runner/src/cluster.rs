@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k3sup_rs_ansible::template::{Engine, Var};
+use k3sup_rs_cluster::addresses::AddressPlan;
 use k3sup_rs_cluster::bootstrap;
 use k3sup_rs_cluster::bootstrap::{Action, BootstrapPlan, Observation};
 use k3sup_rs_cluster::layout::{Role, ServerComponents};
@@ -58,6 +59,8 @@ fn is_valid_san(name: &str) -> bool {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterState {
     pub(super) locations: BTreeMap<String, NodeLocation>,
+    /// The addresses that differed from the inventory at the start of the run.
+    pub(super) addresses: AddressPlan,
     /// The bootstrap plan, decided once from the state at the start of the run.
     pub(super) plan: Option<BootstrapPlan>,
     /// Whether each host's node was ready at the start of the run.
@@ -257,21 +260,30 @@ impl ClusterState {
         if host.is_out {
             return None;
         }
+        let mut disk = match host.host_state.peek(&location.disk_read()) {
+            Some(ReadResult::Disk(disk)) => disk.clone(),
+            _ => None::<DiskView>,
+        };
+        if let Some((disk, change)) = disk.as_mut().zip(self.addresses.change_of(host.name())) {
+            disk.removed |= change.replaced_member.as_ref() == Some(&disk.member_name);
+        }
         Some(Observation {
             name: host.name().to_owned(),
             node: location.k3s.as_ref().map(|node| node.name.clone()),
             reachable: true,
-            disk: match host.host_state.peek(&location.disk_read()) {
-                Some(ReadResult::Disk(disk)) => disk.clone(),
-                _ => None::<DiskView>,
-            },
-            view: self.view(host).cloned(),
+            disk,
+            view: self.view(host).filter(|_| !self.must_stop(host.name())).cloned(),
             storeless: !self.components(host.name()).store,
         })
     }
 
+    /// Returns whether the node of `host` cannot keep running until it gets its new address.
+    fn must_stop(&self, host: &str) -> bool {
+        self.addresses.change_of(host).is_some_and(|it| it.is_lost || it.replaced_member.is_some())
+    }
+
     /// Returns the components that the server `name` runs.
-    fn components(&self, name: &str) -> ServerComponents {
+    pub(super) fn components(&self, name: &str) -> ServerComponents {
         self.components.get(name).copied().unwrap_or_default()
     }
 
@@ -328,6 +340,8 @@ impl ClusterState {
                 "supervisor": supervisor,
                 "has_kubelet": self.has_kubelet(host),
                 "has_api": self.has_api(host),
+                "must_stop": self.must_stop(host),
+                "servers_move": servers.iter().any(|it| self.addresses.change_of(it).is_some()),
             });
             if self.has_kubernetes() {
                 set("k3sup_api_host", json!(self.api_host(host, servers)));

@@ -35,6 +35,12 @@ pub enum HostQuery {
     },
     /// Lines of a log: [`HostAnswer::Log`].
     Log(Box<LogQuery>),
+    /// The peer URL that a K3s server's etcd database records for its own member:
+    /// [`HostAnswer::PeerUrl`].
+    K3sPeerUrl {
+        /// The absolute path of `server/db/etcd`, or of a backup of it.
+        store_dir: String,
+    },
 }
 
 /// An instruction that changes the host. It converts into a [`Change`].
@@ -45,6 +51,13 @@ pub enum HostAction {
     RemoveEmptyDirectory {
         /// Absolute path.
         path: String,
+    },
+    /// Sets the peer URL of a K3s server's etcd member. Fails unless it is the only member.
+    SetK3sPeerUrl {
+        /// K3s's data directory.
+        data_dir: String,
+        /// The new URL.
+        url: String,
     },
 }
 
@@ -58,6 +71,8 @@ pub enum HostAnswer {
     CredentialFiles(Vec<(String, bool)>),
     /// The end of the file; `None` if it does not exist.
     FileTail(Option<Bytes>),
+    /// The URL; `None` if the database cannot be read.
+    PeerUrl(Option<String>),
     /// The lines of the log.
     Log(LogPage),
 }
@@ -67,6 +82,7 @@ impl fmt::Display for HostAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RemoveEmptyDirectory { path } => write!(f, "remove {path} if it is empty"),
+            Self::SetK3sPeerUrl { url, .. } => write!(f, "set the member's peer URL to {url}"),
         }
     }
 }

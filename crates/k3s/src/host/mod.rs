@@ -7,6 +7,7 @@
 
 pub mod authorities;
 mod disk;
+pub mod peer_url;
 mod removal;
 mod settings;
 pub mod snapshots;

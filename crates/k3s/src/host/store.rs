@@ -8,8 +8,8 @@ use futures::FutureExt;
 use k3sup_rs_executor::ports;
 use k3sup_rs_store::rpc::client::{Client, TlsFiles, connect};
 use k3sup_rs_store::rpc::pb::etcdserverpb::{
-    Member as StoreMember, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest, RangeRequest,
-    StatusRequest, StatusResponse,
+    Member as StoreMember, MemberListRequest, MemberRemoveRequest, MemberUpdateRequest,
+    MoveLeaderRequest, RangeRequest, StatusRequest, StatusResponse,
 };
 use serde_json::{Value as Json, json};
 
@@ -142,6 +142,20 @@ pub(super) async fn remove(data_dir: &str, endpoint: &str, id: u64) -> Result<()
         Ok(_) => Ok(()),
         Err(_) => Err("the request to etcd timed out".to_owned()),
     }
+}
+
+/// Sets the peer URL of the local member, if it is the only one.
+pub(super) async fn update_only_member(data_dir: &str, url: String) -> Result<(), String> {
+    let mut cluster = client(data_dir, LOCAL_ENDPOINT)?.cluster;
+    let update = async {
+        let list = cluster.member_list(MemberListRequest { linearizable: false }).await;
+        let members = list.map_err(|status| status.message().to_owned())?.into_inner().members;
+        let [only] = members.as_slice() else { return Err("etcd has other members".to_owned()) };
+        let request = MemberUpdateRequest { id: only.id, peer_ur_ls: vec![url] };
+        cluster.member_update(request).await.map(drop).map_err(|status| status.message().to_owned())
+    };
+    let timed_out = |_| "the request to etcd timed out".to_owned();
+    tokio::time::timeout(TIMEOUT, update).await.map_err(timed_out)?
 }
 
 /// Transfers leadership to another voter if the local member is the leader.

@@ -41,6 +41,7 @@ mod renewal;
 pub mod reset;
 pub mod secrets;
 pub mod server;
+mod server_addresses;
 pub mod snapshots;
 pub mod supervisor;
 pub mod tasks;

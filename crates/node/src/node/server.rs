@@ -40,7 +40,7 @@ use super::records::{ClusterSettingsRecord, unix_now};
 use super::snapshots::manager::SnapshotManager;
 use super::snapshots::metrics::SnapshotMetrics;
 use super::snapshots::schedule;
-use super::{bundle, fence, host, reset, supervisor, tasks};
+use super::{bundle, fence, host, reset, server_addresses, supervisor, tasks};
 
 /// The interval at which readiness is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -51,6 +51,8 @@ const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// A running server.
 pub struct Server {
     context: Arc<ServerContext>,
+    /// The member as it is configured.
+    member: MemberRecord,
     data: DataDir,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -100,7 +102,9 @@ impl Server {
             observers: observers.map_err(|error| startup_failure(&error))?,
             ..options
         };
-        let raft = RaftNode::start(options, Arc::clone(&state));
+        let member = options.member.clone();
+        let locate = server_addresses::peer_locator(data.path());
+        let raft = RaftNode::start_relocatable(options, Arc::clone(&state), locate);
         let raft = raft.await.map_err(|error| match error {
             StartError::Superseded { by } => self::fence_as_superseded(&data, by),
             error => startup_failure(&error),
@@ -131,8 +135,8 @@ impl Server {
         context.kubernetes =
             config.node.kubernetes.clone().map(|it| Kubernetes::new(it, keys.generation()));
         let context = Arc::new(context);
-        let server =
-            Self { context, data, stop: CancellationToken::new(), tasks: TaskTracker::new() };
+        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let server = Self { context, member, data, stop, tasks };
         server.start_listeners(&config, metrics).await?;
         let settings = server.initial_settings(&config)?;
         if let Some(kubernetes) = &server.context.kubernetes {
@@ -160,9 +164,7 @@ impl Server {
         loop {
             self.check_alive()?;
             let reason = match self.context.ready().await {
-                Ok(()) if !self.is_published() => {
-                    "this member's client URLs are not known yet".to_owned()
-                }
+                Ok(()) if !self.is_published() => "this member's URLs are not known yet".to_owned(),
                 Ok(())
                     if !self
                         .context
@@ -241,10 +243,9 @@ impl Server {
         &self.context
     }
 
-    /// Returns whether this member's client URLs appear in the member list.
+    /// Returns whether this member's current URLs appear in the member list.
     fn is_published(&self) -> bool {
-        let record = self.context.state.member(self.context.identity.member_id);
-        record.is_some_and(|record| !record.client_urls.is_empty())
+        self.context.state.member(self.member.id).as_ref() == Some(&self.member)
     }
 
     fn check_alive(&self) -> Result<(), Failure> {

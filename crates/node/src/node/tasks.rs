@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k3sup_rs_core::limits::PEER_PORT;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_store::store::state::State;
 use tokio_util::sync::CancellationToken;
@@ -74,7 +73,7 @@ async fn write_initial_settings(
     }
 }
 
-/// Writes the node's current record, and its peer URL if the address has changed.
+/// Writes the node's current record.
 async fn register(
     context: &ServerContext,
     config: &ServerConfig,
@@ -82,11 +81,6 @@ async fn register(
 ) -> Result<(), String> {
     context.consensus.read_barrier().await.map_err(|error| error.to_string())?;
     let id = context.identity.member_id;
-    let peer_urls = vec![config.url(PEER_PORT)];
-    if context.state.member(id).is_some_and(|member| member.peer_urls != peer_urls) {
-        let updated = context.consensus.member_update(id, peer_urls).await;
-        updated.map_err(|error| error.to_string())?;
-    }
     let existing = context.records.node(&config.node.name);
     let matching = existing.clone().filter(|node| secrets::matches(&node.password, password));
     let password = match matching {

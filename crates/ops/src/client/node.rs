@@ -2,13 +2,16 @@
 //!
 //! Where the distributions use different instructions for one question, the caller passes it in.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
+use k3sup_rs_cluster::addresses::address_of_url;
 use k3sup_rs_cluster::fence::{FENCE_PATH, LAST_RESTORE_PATH};
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb, Change, ChangeResult,
-    HostError, HostErrorKind, KubernetesApi, MeasureRequest, MeasureResult, Read, ReadResult,
-    StoreEndpoint, StorePage, StoreStatus,
+    HostAnswer, HostError, HostErrorKind, HostQuery, KubernetesApi, MeasureRequest, MeasureResult,
+    Read, ReadResult, StoreEndpoint, StorePage, StoreStatus,
 };
 use k3sup_rs_cluster::restore::LogEnd;
 use k3sup_rs_cluster::snapshots::{ServerSnapshotStatus, SnapshotView};
@@ -40,6 +43,16 @@ impl HostClient<'_> {
     /// Returns the state of the node's data directory, or `None` if it has no data.
     pub(crate) async fn disk(&mut self, node: &NodeLocation) -> ClientResult<Option<DiskView>> {
         expect_reply!(self, self.read(node.disk_read()).await?, ReadResult::Disk(disk) => disk)
+    }
+
+    /// Returns the address that the K3s member in `store_dir` has recorded for itself.
+    pub(crate) async fn k3s_peer_address(
+        &mut self,
+        store_dir: String,
+    ) -> ClientResult<Option<IpAddr>> {
+        let reply = self.read(HostQuery::K3sPeerUrl { store_dir }.into()).await?;
+        let url = expect_reply!(self, reply.host_answer(), Some(HostAnswer::PeerUrl(url)) => url)?;
+        Ok(url.as_deref().and_then(address_of_url))
     }
 
     /// Returns the end of the server's Raft log, if it has one.

@@ -106,14 +106,12 @@ pub(super) async fn run_checks(
     Ok(notes)
 }
 
-/// Selects the server to recover from, which is `from` or the one with the most recent log, and
-/// returns it with notes for the user.
-pub(super) async fn select_recovery_source(
-    job: &RestoreJob<'_>,
-    servers: &mut RestoreServers<'_>,
+/// Refuses to recover a cluster that has a quorum or, unless `is_forced`, can regain it.
+pub(super) fn require_lost_quorum(
+    servers: &RestoreServers<'_>,
     states: &[RestoreServerState],
-    from: Option<&str>,
-) -> Result<(String, Vec<String>), Failure> {
+    is_forced: bool,
+) -> Result<(), Failure> {
     if let Some(view) = servers.connected.iter().find_map(|server| {
         server.view.as_ref().filter(|view| view.leader_id.is_some() && view.ready)
     }) {
@@ -123,6 +121,26 @@ pub(super) async fn select_recovery_source(
         ))
         .hint("`k3sup-rs up` starts stopped servers; `k3sup-rs restore` restores a snapshot"));
     }
+    let servers_with_data = states.iter().filter(|host| host.cluster().is_some()).count();
+    let views = servers.connected.iter().filter_map(|server| server.view.as_ref());
+    let voters = views.map(|view| view.members.len()).max().unwrap_or(states.len());
+    if !is_forced && states.iter().all(|host| host.reachable) && servers_with_data >= quorum(voters)
+    {
+        return Err(refusal_error(format!(
+            "{servers_with_data} of {voters} servers are reachable and have their data, which is a quorum"
+        ))
+        .hint("`k3sup-rs up` starts them; `recover --from SERVER` forces a recovery"));
+    }
+    Ok(())
+}
+
+/// Selects the server to recover from, which is `from` or the one with the most recent log, and
+/// returns it with notes for the user.
+pub(super) async fn select_recovery_source(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    from: Option<&str>,
+) -> Result<(String, Vec<String>), Failure> {
     let mut log_ends: Vec<(LogEnd, String)> = Vec::new();
     for server in &mut servers.connected {
         if job.is_left_out(&server.name) {
@@ -131,18 +149,6 @@ pub(super) async fn select_recovery_source(
         if let Some(end) = server.client.log_end(&server.location).await? {
             log_ends.push((end, server.name.clone()));
         }
-    }
-    let servers_with_data = states.iter().filter(|host| host.cluster().is_some()).count();
-    let views = servers.connected.iter().filter_map(|server| server.view.as_ref());
-    let voters = views.map(|view| view.members.len()).max().unwrap_or(states.len());
-    if from.is_none()
-        && states.iter().all(|host| host.reachable)
-        && servers_with_data >= quorum(voters)
-    {
-        return Err(refusal_error(format!(
-            "{servers_with_data} of {voters} servers are reachable and have their data, which is a quorum"
-        ))
-        .hint("`k3sup-rs up` starts them; `recover --from SERVER` forces a recovery"));
     }
     log_ends.sort();
     let best = match from {

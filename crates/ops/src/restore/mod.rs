@@ -8,6 +8,7 @@
 //!
 //! An intent identifies one restore and its servers.
 
+mod addresses;
 pub(crate) mod check;
 pub(crate) mod execution;
 mod finalize;
@@ -48,6 +49,7 @@ pub async fn restore(
     }
     let (snapshot, first) = source::choose(&job, &mut servers, request).await?;
     let mut notes = check::run_checks(&job, &mut servers, &states, &first, Some(&snapshot)).await?;
+    notes.extend(addresses::check(&addresses::plan(&job, &mut servers).await?)?);
     let intent = job.new_intent(FenceOperation::Restore, first, &states, &now)?;
     notes.insert(0, snapshot.describe());
     let views = || servers.connected.iter().filter_map(|server| server.view.as_ref());
@@ -86,7 +88,8 @@ pub async fn rollback(context: &Context, leave_out: &[String]) -> Result<Restore
     undo_last(&job, servers, &states).await
 }
 
-/// Rebuilds a cluster that has lost its quorum from the data of one surviving server.
+/// Rebuilds a cluster that has lost its quorum from the data of one surviving server. On K3s, this
+/// also moves a majority of the servers to new addresses.
 pub async fn recover(
     context: &Context,
     request: &RecoverRequest,
@@ -103,9 +106,14 @@ pub async fn recover(
         }
         return continue_unfinished(&job, servers, intent).await;
     }
-    let (first, mut notes) =
-        check::select_recovery_source(&job, &mut servers, &states, request.from.as_deref()).await?;
+    let from = request.from.as_deref();
+    let address_plan = addresses::plan(&job, &mut servers).await?;
+    if !address_plan.needs_reset() {
+        check::require_lost_quorum(&servers, &states, from.is_some())?;
+    }
+    let (first, mut notes) = check::select_recovery_source(&job, &mut servers, from).await?;
     notes.extend(check::run_checks(&job, &mut servers, &states, &first, None).await?);
+    notes.extend(addresses::check(&address_plan)?);
     let intent = job.new_intent(FenceOperation::Recover, first, &states, &now)?;
     let question = format!(
         "Make {} the first server of a new cluster? Writes that only the other servers \
@@ -174,6 +182,7 @@ async fn undo_last(
     let intent = rollback_intent(job.without_left_out(intent), &states);
     let states = servers.observe(Some(&intent)).await?;
     job.distribution.check_rollback(job, &mut servers, &states).await?;
+    addresses::check(&addresses::plan(job, &mut servers).await?)?;
     let notes = [format!("rolling back {}", intent.id)];
     let question =
         "Roll back to the old data? Everything written since the restore is moved aside.";

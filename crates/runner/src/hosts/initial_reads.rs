@@ -69,6 +69,9 @@ impl Run<'_> {
             if let Some(location) = self.cluster.locations.get(host.name()) {
                 if self.has_phase(Phase::ObserveCluster) {
                     planned_reads.extend(location.state_reads());
+                    if host.fleet.role != Some(Role::LoadBalancer) {
+                        planned_reads.push(location.config_read());
+                    }
                 }
                 planned_reads.extend(crate::token::reads(&location.layout));
                 if self.has_phase(Phase::ResolveRelease) {
@@ -84,6 +87,9 @@ impl Run<'_> {
             }
         }
         self.read_all(planned_reads).await;
+        if self.has_phase(Phase::ObserveCluster) {
+            self.plan_addresses().await;
+        }
         let new_hosts = self.hosts.iter_mut().zip(is_new).filter(|(_, is_new)| *is_new);
         let tasks = new_hosts.map(|(host, _)| host.read_run_files(&self.context));
         self.context.for_all_hosts(tasks).await;

@@ -4,6 +4,7 @@
 //! An operation lists its phases. A playbook adds those whose variables or modules it refers to,
 //! and cannot remove any.
 
+mod addresses;
 mod bootstrap;
 mod demand;
 pub(crate) mod health_gate;
@@ -140,6 +141,7 @@ impl Run<'_> {
     async fn run_phase(&mut self, phase: Phase, playbook: &Playbook) -> Result<(), Failure> {
         match phase {
             Phase::ObserveCluster => {
+                self.check_addresses()?;
                 self.refuse_differing_settings()?;
                 self.plan_bootstrap();
             }

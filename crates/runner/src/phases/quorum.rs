@@ -35,6 +35,10 @@ impl Run<'_> {
             let service = &location.layout.service;
             let host_hazards =
                 changes.iter().filter_map(|change| QuorumHazard::from_change(change, service));
+            // A server that has lost its address cannot serve the cluster until it is stopped.
+            let has_lost_address = self.cluster.addresses.is_lost(host.name());
+            let host_hazards =
+                host_hazards.filter(|hazard| !(has_lost_address && *hazard == QuorumHazard::Stops));
             let stops = |hazard| matches!(hazard, QuorumHazard::Stops | QuorumHazard::Restarts);
             if host.is_server() && host_hazards.clone().any(stops) {
                 stopping.push(*host_index);

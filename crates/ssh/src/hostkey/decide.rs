@@ -96,6 +96,15 @@ pub(super) fn revoked(
     records.iter().find(revokes).map(record_location)
 }
 
+/// Returns a line that records `key` for any host.
+pub(super) fn location_of(
+    records: &[KnownHostsRecord],
+    key: &PublicKey,
+) -> Option<KnownHostsLocation> {
+    let mut plain = records.iter().filter(|record| record.marker == Marker::None);
+    plain.find(|record| record.key.key_data() == key.key_data()).map(record_location)
+}
+
 /// Returns whether any authority is trusted for `host` on `port`.
 pub(super) fn has_authority(records: &[KnownHostsRecord], host: &str, port: u16) -> bool {
     let has_authority_for = |name: &str| {

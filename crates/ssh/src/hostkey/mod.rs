@@ -127,7 +127,14 @@ impl HostKeys {
                          but the host offers {fingerprint}"
                 ),
                 format!(
-                    "if the host was rebuilt: ssh-keygen -R '{name}' -f '{}'",
+                    "{}: ssh-keygen -R '{name}' -f '{}'",
+                    match decide::location_of(&records, key) {
+                        Some(other) => format!(
+                            "this key is known for another address ({other}); correct the \
+                             inventory or, if that machine has moved here"
+                        ),
+                        None => "if the host was rebuilt".to_owned(),
+                    },
                     place.file.display()
                 ),
             )),

@@ -223,3 +223,15 @@ fn unterminated_last_line_is_preserved() {
     keys.check("second", 22, &key()).unwrap();
     assert_eq!(keys.check("first", 22, &known), Ok(KeyAcceptance::Known));
 }
+
+#[test]
+fn the_key_of_another_address_is_refused_and_located() {
+    let (file, moved) = (tempfile::NamedTempFile::new().unwrap(), key());
+    std::fs::write(&file, format!("a {}\nb {}\n", text(&key()), text(&moved))).unwrap();
+    let files = vec![file.path().to_owned()];
+    let keys = HostKeys { files, learn_into: None, hashed: false, mode: HostKeyMode::AcceptNew };
+    let Err(RemoteError::HostKey { hint: Some(hint), .. }) = keys.check("a", 22, &moved) else {
+        panic!("the key was accepted");
+    };
+    assert!(hint.contains(&format!("another address ({}:2)", file.path().display())), "{hint}");
+}

@@ -186,7 +186,7 @@ impl RaftShared {
         }
     }
 
-    async fn call_at(
+    pub(super) async fn call_at(
         &self,
         leader: MemberId,
         call: ForwardRequest,

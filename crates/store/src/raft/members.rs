@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::api::{ConsensusError, RaftStatus};
 use super::config::peer_addresses;
+use super::net::link::answers_at;
 use super::net::wire::Lane;
 use super::shared::RaftShared;
 use super::status::{refresh_status, wait_for_membership};
@@ -203,7 +204,15 @@ impl RaftShared {
         let addresses = peer_addresses(&peer_urls);
         let Ok(addresses) = addresses else { return Err(ConsensusError::PeerUrlExists) };
         if others.iter().any(has_url_conflict) {
-            return Err(ConsensusError::PeerUrlExists);
+            // When members swap addresses, one must take a URL that the other has not given up yet.
+            let is_there = if id == self.id {
+                peer_urls == self.member.peer_urls
+            } else {
+                answers_at(&self.links.context, id, &addresses).await
+            };
+            if !is_there {
+                return Err(ConsensusError::PeerUrlExists);
+            }
         }
         let roster = self.links.context.roster.load_full();
         let mut node = roster.nodes.get(&id).cloned().ok_or(ConsensusError::MemberNotFound)?;

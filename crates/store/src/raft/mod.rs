@@ -24,6 +24,7 @@ mod members;
 mod net;
 mod node;
 mod read;
+mod relocation;
 pub mod reset;
 mod rounds;
 mod shared;
@@ -36,7 +37,7 @@ mod types;
 
 pub use checkpoint::{CHECKPOINT, CheckpointHandle};
 pub use config::{Observer, Observers, RaftOptions, StartError, Timing};
-pub use net::identity::{Identify, PeerClaim, PeerTls};
+pub use net::identity::{Identify, LocatePeer, PeerClaim, PeerTls};
 pub use net::link::fetch_cluster_info;
 pub use net::traffic::{Traffic, TrafficDirection};
 pub use net::wire::ClusterInfo;

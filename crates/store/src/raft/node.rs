@@ -25,7 +25,7 @@ use super::journal::{Journal, RecoveredLog};
 use super::leases::LeaseKeeper;
 use super::log::LogStore;
 use super::machine::{StateMachine, StateMachineParts};
-use super::net::identity::{PeerContext, Roster};
+use super::net::identity::{LocatePeer, PeerContext, Roster};
 use super::net::links::Links;
 use super::net::network::PeerFactory;
 use super::net::{link, server};
@@ -34,7 +34,7 @@ use super::rounds::PendingProposal;
 use super::shared::RaftShared;
 use super::snapshot::SnapshotStore;
 use super::types::MemberNode;
-use super::{leader, status};
+use super::{leader, relocation, status};
 use crate::store::state::State;
 use crate::store::types::{Command, LeaseId, MemberId, MemberRecord};
 use crate::store::wal::{Wal, WalOptions};
@@ -71,10 +71,29 @@ impl RaftNode {
         state: Arc<State>,
     ) -> futures::future::BoxFuture<'static, Result<Self, StartError>> {
         // Without the box, every crate that awaits this would compile all of openraft again.
-        Box::pin(Self::open(options, state))
+        Box::pin(Self::open(options, state, None))
     }
 
-    async fn open(options: RaftOptions, state: Arc<State>) -> Result<Self, StartError> {
+    /// Like [`Self::start`], for a cluster whose addresses may have changed. The member also looks
+    /// for its peers where `locate` says, and commits its own peer URLs once there is a quorum.
+    pub fn start_relocatable(
+        options: RaftOptions,
+        state: Arc<State>,
+        locate: LocatePeer,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let node = Self::open(options, state, Some(locate)).await?;
+            let task = tokio::spawn(relocation::announce(node.shared.clone()));
+            node.tasks.lock().push(AbortOnDropHandle::new(task));
+            Ok(node)
+        })
+    }
+
+    async fn open(
+        options: RaftOptions,
+        state: Arc<State>,
+        locate: Option<LocatePeer>,
+    ) -> Result<Self, StartError> {
         let wal_options = WalOptions {
             cache_bytes: WAL_CACHE_BYTES,
             observer: options.observers.wal_sync.clone(),
@@ -90,7 +109,7 @@ impl RaftNode {
         let wal_result = wal_task.await.map_err(|error| StartError::Data(error.to_string()))?;
         let (wal, recovered) = wal_result?;
         let resources = StartupResources { journal: Arc::new(wal), recovered, updater, bound };
-        Self::start_with(options, state, resources).await
+        Self::start_with(options, state, resources, locate).await
     }
 
     /// Starts a member on a journal that was opened by the caller.
@@ -102,14 +121,15 @@ impl RaftNode {
     ) -> Result<Self, StartError> {
         let bound = bind(&options.listen)?;
         let updater = open_checkpoint(&options, &state).await;
-        Self::start_with(options, state, StartupResources { journal, recovered, updater, bound })
-            .await
+        let resources = StartupResources { journal, recovered, updater, bound };
+        Self::start_with(options, state, resources, None).await
     }
 
     async fn start_with(
         options: RaftOptions,
         state: Arc<State>,
         resources: StartupResources,
+        locate: Option<LocatePeer>,
     ) -> Result<Self, StartError> {
         let StartupResources { journal, recovered, updater, bound: (sockets, addresses) } =
             resources;
@@ -120,6 +140,7 @@ impl RaftNode {
             name: options.member.name.clone(),
             cluster: options.cluster,
             tls: options.tls.clone(),
+            locate,
             roster: ArcSwap::from_pointee(Roster::default()),
             removed: watch::Sender::new(false),
             supersedes: options.supersedes.clone(),

@@ -26,10 +26,10 @@ use super::balancer::{
 };
 use super::config::AgentConfig;
 use super::context::HEARTBEAT_INTERVAL;
-use super::host;
 use super::http::{Connector, HttpError, SupervisorResponse};
 use super::kubernetes::{Kubernetes, WorkerAccess, WorkerRequest};
 use super::wire::SupervisorList;
+use super::{host, server_addresses};
 
 /// The timeout for a request to one server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,7 +88,10 @@ impl Agent {
     async fn start_inner(config: AgentConfig) -> Result<Self, Failure> {
         let files = AgentFiles::open(&config.node.data_dir).map_err(|error| to_failure(&error))?;
         host::check_ports(&listen_addresses(&config))?;
-        let saved_servers = balancer::load(&files.server_list_path(), &url(&config));
+        let mut saved_servers = balancer::load(&files.server_list_path(), &url(&config));
+        if !saved_servers.is_empty() {
+            add_missing(&mut saved_servers, server_addresses::supervisors(&config.node.data_dir));
+        }
         let default = config.node.server.as_ref().map(|server| server.host.as_str());
         let pool = Arc::new(ServerPool::new(hosts(&saved_servers), default));
         let probe_connector = SharedProbeConnector::default();
@@ -180,6 +183,11 @@ impl AgentState {
                 Err(error) => last_error = error,
             }
         }
+        // All servers may have moved. The next heartbeat that succeeds replaces this list.
+        let mut servers = self.pool.servers();
+        let supplied = server_addresses::supervisors(&self.config.node.data_dir);
+        add_missing(&mut servers, hosts(&supplied));
+        self.pool.set_servers(&servers);
         Err(last_error)
     }
 
@@ -404,6 +412,11 @@ fn hosts(authorities: &[String]) -> Vec<String> {
         host.trim_start_matches('[').trim_end_matches(']').to_owned()
     };
     authorities.iter().map(host).collect()
+}
+
+fn add_missing(servers: &mut Vec<String>, mut more: Vec<String>) {
+    more.retain(|server| !servers.contains(server));
+    servers.append(&mut more);
 }
 
 fn port_of(authority: &str) -> Option<u16> {

@@ -150,8 +150,10 @@ impl RestoreSteps for Builtin {
         _states: &[RestoreServerState],
         name: &str,
     ) -> Result<(), Failure> {
-        // A server that recovers from its own data is installed already.
-        if execution.intent.operation != FenceOperation::Recover {
+        // A server that recovers from its own data is installed already, unless it has moved.
+        if execution.intent.operation != FenceOperation::Recover
+            || servers.get(name)?.addresses(execution.job).await?.outdated_address().is_some()
+        {
             execution.install(servers, name, None).await?;
         }
         let server = servers.get(name)?;

@@ -31,6 +31,9 @@ pub struct PeerClaim {
 /// `None` if it is not a peer certificate.
 pub type Identify = Arc<dyn Fn(&CertificateDer<'_>) -> Option<PeerClaim> + Send + Sync>;
 
+/// Returns the addresses (`host:port`) to which the member with this name may have moved.
+pub type LocatePeer = Arc<dyn Fn(&str) -> Vec<String> + Send + Sync>;
+
 /// The TLS settings with which members authenticate each other.
 #[derive(Clone)]
 pub struct PeerTls {
@@ -61,6 +64,8 @@ pub(crate) struct PeerContext {
     pub(crate) cluster: ClusterId,
     /// The TLS settings, or `None` for plain TCP.
     pub(crate) tls: Option<PeerTls>,
+    /// The source of addresses besides those of the roster.
+    pub(crate) locate: Option<LocatePeer>,
     pub(crate) roster: ArcSwap<Roster>,
     /// Set when the cluster reports that this member was removed.
     pub(crate) removed: watch::Sender<bool>,

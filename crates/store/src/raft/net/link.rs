@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::select_ok;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -182,10 +183,24 @@ impl Dialer {
         }
     }
 
+    /// Connects to the recorded addresses and, at the same time, to those that the member may have
+    /// moved to. The handshake succeeds only where it is.
     async fn connect(&self) -> io::Result<Stream> {
+        let roster = self.context.roster.load_full();
+        let lookup = self.context.locate.as_ref().zip(roster.nodes.get(&self.target));
+        let mut others = lookup.map_or_else(Vec::new, |(locate, node)| locate(&node.name));
+        others.retain(|address| !self.addresses.contains(address));
+        let mut attempts = vec![Box::pin(self.connect_in_order(&self.addresses))];
+        for address in others.chunks(1) {
+            attempts.push(Box::pin(self.connect_in_order(address)));
+        }
+        Ok(select_ok(attempts).await?.0)
+    }
+
+    async fn connect_in_order(&self, addresses: &[String]) -> io::Result<Stream> {
         let mut last_error =
             io::Error::new(io::ErrorKind::AddrNotAvailable, "the member has no peer address");
-        for address in &self.addresses {
+        for address in addresses {
             match timeout(CONNECT_TIMEOUT, self.connect_to(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => {
@@ -289,6 +304,22 @@ pub(crate) async fn probe(context: &Arc<PeerContext>, peers: Vec<(MemberId, Vec<
         async move { drop(timeout(PROBE_TIMEOUT, dialer.connect()).await) }
     });
     futures::future::join_all(probes).await;
+}
+
+/// Returns whether the member `target` itself answers at each of `addresses`.
+pub(crate) async fn answers_at(
+    context: &Arc<PeerContext>,
+    target: MemberId,
+    addresses: &[String],
+) -> bool {
+    let dialer =
+        Dialer { context: context.clone(), target, addresses: Vec::new(), lane: Lane::Urgent };
+    for address in addresses.chunks(1) {
+        if dialer.connect_in_order(address).await.is_err() {
+            return false;
+        }
+    }
+    true
 }
 
 /// The requests that await a response, and the send time of the outstanding ping.

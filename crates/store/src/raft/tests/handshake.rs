@@ -25,6 +25,7 @@ fn context(
         name: name(id),
         cluster,
         tls: Some(ca.member(&format!("server{id}"), id)),
+        locate: None,
         roster: ArcSwap::from_pointee(Roster::default()),
         removed: watch::Sender::new(false),
         supersedes: supersedes.to_vec(),

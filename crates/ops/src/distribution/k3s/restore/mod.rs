@@ -9,12 +9,14 @@ mod credentials;
 mod fence;
 mod join;
 mod nodes;
+mod peer_url;
 mod reset;
 mod shell;
 mod versions;
 
 use async_trait::async_trait;
 use credentials::backup_directory;
+use futures::future::{Either, select};
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::fence::{Fence, FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::{Change, Read};
@@ -22,6 +24,7 @@ use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, cluster_of_k3
 use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotView};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::NodeLocation;
+use peer_url::PeerUrlUpdate;
 use versions::version_variables;
 
 use super::K3s;
@@ -80,6 +83,7 @@ impl RestoreChecks for K3s {
         servers: &mut RestoreServers<'_>,
         states: &[RestoreServerState],
     ) -> Result<(), Failure> {
+        peer_url::check_rollback(job, servers, states).await?;
         versions::check_rollback_versions(job, servers, states).await
     }
 
@@ -193,7 +197,13 @@ impl RestoreSteps for K3s {
         states: &[RestoreServerState],
         name: &str,
     ) -> Result<(), Failure> {
-        execution.reset_k3s(servers, states, name).await
+        let update = PeerUrlUpdate::prepare(execution, servers.get(name)?).await?;
+        let reset = Box::pin(execution.reset_k3s(servers, states, name));
+        let Some(update) = update else { return reset.await };
+        match select(reset, Box::pin(update.apply())).await {
+            Either::Left((result, _)) => result,
+            Either::Right(((), reset)) => reset.await,
+        }
     }
 
     async fn set_aside(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {

@@ -116,6 +116,8 @@ impl Execution<'_> {
         if is_restore {
             let version = self.version_for_empty_server(servers.get(name)?, states).await?;
             self.install(servers, name, version.map(version_variables)).await?;
+        } else if servers.get(name)?.addresses(self.job).await?.outdated_address().is_some() {
+            self.install(servers, name, None).await?;
         }
         let server = servers.get(name)?;
         self.save_store(server, states, is_restore).await?;

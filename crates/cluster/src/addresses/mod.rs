@@ -1,0 +1,351 @@
+//! Finds the nodes whose address changes, and the reasons not to follow the inventory.
+
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::quorum::quorum;
+use k3sup_rs_core::yaml;
+
+use crate::safety::node_of;
+use crate::view::ClusterView;
+
+/// What a reachable host and the inventory say about the host's node.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct NodeAddresses {
+    /// The name in the inventory.
+    pub host: String,
+    /// The name that the node should have.
+    pub node: String,
+    /// The address that the node should have, unless the inventory gives a DNS name.
+    pub desired: Option<IpAddr>,
+    /// The addresses of the host's interfaces.
+    pub on_host: Vec<IpAddr>,
+    /// The node that is installed on the host.
+    pub installed: Option<InstalledNode>,
+    /// The name of the store member whose data is on the host.
+    pub member: Option<String>,
+    /// The member's address according to its own data, for when no server responds.
+    pub on_disk: Option<IpAddr>,
+    /// Whether the node is ready; `None` if it does not respond.
+    pub ready: Option<bool>,
+}
+
+/// The name and address in a node's configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct InstalledNode {
+    /// The path of the configuration file.
+    pub file: String,
+    /// `node-name`.
+    pub name: Option<String>,
+    /// The first `node-ip`, in a file that k3sup-rs writes.
+    pub address: Option<IpAddr>,
+    /// The first `node-ip`, in the settings of another installer.
+    pub unmanaged_address: Option<IpAddr>,
+}
+
+impl InstalledNode {
+    /// Reads a configuration file. An invalid one has no settings.
+    pub fn parse(file: &str, text: &str) -> Self {
+        let settings = yaml::parse(file, text).map(|it| it.root().to_json()).unwrap_or_default();
+        let text = |pointer| settings.pointer(pointer)?.as_str();
+        Self {
+            file: file.to_owned(),
+            name: text("/node-name").map(str::to_owned),
+            address: text("/node-ip").or_else(|| text("/node-ip/0")).and_then(first_address),
+            unmanaged_address: None,
+        }
+    }
+}
+
+/// Parses the first address of a comma-separated list.
+pub fn first_address(list: &str) -> Option<IpAddr> {
+    list.split(',').next()?.trim().parse().ok()
+}
+
+/// Returns the IP address in a peer URL.
+pub fn address_of_url(url: &str) -> Option<IpAddr> {
+    url.strip_prefix("https://")?.parse().ok().map(|socket: SocketAddr| socket.ip())
+}
+
+/// The cluster to which the nodes belong.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct ClusterAddresses<'a> {
+    /// The node names of all hosts in the inventory.
+    pub names: &'a [String],
+    /// The view of a responding node.
+    pub view: Option<&'a ClusterView>,
+    /// Whether a member cannot change its address, as in K3s.
+    pub has_fixed_members: bool,
+    /// The number of store servers that cannot be reached.
+    pub unreachable_servers: usize,
+}
+
+/// A node that gets another address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AddressChange {
+    /// The name in the inventory.
+    pub host: String,
+    /// The old address.
+    pub from: IpAddr,
+    /// The new address.
+    pub to: IpAddr,
+    /// Whether the node cannot serve at the old address until its turn to restart.
+    pub is_lost: bool,
+    /// The member that must be replaced, because it cannot change its address.
+    pub replaced_member: Option<String>,
+}
+
+impl fmt::Display for AddressChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the address of {} changes from {} to {}", self.host, self.from, self.to)
+    }
+}
+
+/// The kind of an [`Obstacle`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ObstacleKind {
+    /// The machine has another node than the inventory says.
+    OtherNode,
+    /// The node is running on another machine.
+    RunsElsewhere,
+    /// The machine does not have the node's address.
+    MissingAddress,
+    /// Too few members keep their addresses to admit the others again.
+    NeedsReset,
+}
+
+/// A reason not to change a host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Obstacle {
+    /// The kind.
+    pub kind: ObstacleKind,
+    /// The name in the inventory.
+    pub host: String,
+    /// What is wrong.
+    pub message: String,
+    /// What to do.
+    pub hint: String,
+}
+
+/// Fails with all `obstacles`, if there are any.
+pub fn refuse(obstacles: &[&Obstacle]) -> Result<(), Failure> {
+    if obstacles.is_empty() {
+        return Ok(());
+    }
+    let messages: Vec<&str> = obstacles.iter().map(|it| it.message.as_str()).collect();
+    let mut failure = Failure::new(ExitCode::Refused, messages.join("\n"));
+    failure.hints.extend(obstacles.iter().map(|it| it.hint.clone()));
+    failure.hints.dedup();
+    Err(failure)
+}
+
+/// The differences between the inventory's addresses and the cluster's.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AddressPlan {
+    /// The nodes that get another address.
+    pub changes: Vec<AddressChange>,
+    /// The reasons not to continue.
+    pub obstacles: Vec<Obstacle>,
+}
+
+impl AddressPlan {
+    /// Compares the addresses of `nodes` with those that they had.
+    pub fn new(nodes: &[NodeAddresses], cluster: &ClusterAddresses<'_>) -> Self {
+        let mut plan = Self::default();
+        for node in nodes {
+            let record = node.record(cluster.view);
+            let obstacle = node
+                .other_node(cluster.names, record)
+                .or_else(|| node.runs_elsewhere(record?))
+                .or_else(|| node.missing_address());
+            match obstacle {
+                Some(obstacle) => plan.obstacles.push(obstacle),
+                None => plan.changes.extend(node.change(record, cluster.has_fixed_members)),
+            }
+        }
+        plan.check_remaining_quorum(nodes, cluster);
+        plan
+    }
+
+    /// Returns the change of `host`.
+    pub fn change_of(&self, host: &str) -> Option<&AddressChange> {
+        self.changes.iter().find(|change| change.host == host)
+    }
+
+    /// Returns whether the node of `host` cannot serve at its old address.
+    pub fn is_lost(&self, host: &str) -> bool {
+        self.change_of(host).is_some_and(|change| change.is_lost)
+    }
+
+    /// Returns whether only a cluster reset can move the servers.
+    pub fn needs_reset(&self) -> bool {
+        self.obstacles.iter().any(|obstacle| obstacle.kind == ObstacleKind::NeedsReset)
+    }
+
+    /// Replaces members only if the others are a quorum.
+    fn check_remaining_quorum(&mut self, nodes: &[NodeAddresses], cluster: &ClusterAddresses<'_>) {
+        let members = || nodes.iter().filter(|node| node.member.is_some());
+        let staying = members().filter(|node| self.change_of(&node.host).is_none()).count();
+        let listed = cluster.view.map(|view| view.members.iter().filter(|it| it.voter).count());
+        let voters = listed.unwrap_or(0).max(members().count() + cluster.unreachable_servers);
+        if staying >= quorum(voters) {
+            return;
+        }
+        let hint = if staying + cluster.unreachable_servers >= quorum(voters) {
+            "switch the other servers on, then run `k3sup-rs up`"
+        } else {
+            "`k3sup-rs recover` moves all servers, through a cluster reset that keeps the data"
+        };
+        for change in &mut self.changes {
+            if change.replaced_member.take().is_some() {
+                self.obstacles.push(Obstacle {
+                    kind: ObstacleKind::NeedsReset,
+                    host: change.host.clone(),
+                    message: format!(
+                        "{change}, but it cannot join again: {staying} of {voters} etcd members \
+                         are reachable at their old addresses, which is not a quorum"
+                    ),
+                    hint: hint.to_owned(),
+                });
+            }
+        }
+    }
+}
+
+/// The cluster's record of a node.
+#[derive(Clone, Copy)]
+struct Record {
+    address: IpAddr,
+    is_alive: bool,
+    /// Whether the record is a member's. Only then is `is_alive` current: a node stays ready for a
+    /// while after its last heartbeat.
+    is_member: bool,
+}
+
+impl NodeAddresses {
+    fn record(&self, view: Option<&ClusterView>) -> Option<Record> {
+        let of_member = || {
+            let member = view?.members.iter().find(|it| node_of(&it.name) == self.node)?;
+            let address = address_of_url(member.peer_urls.first()?)?;
+            Some(Record { address, is_alive: member.healthy, is_member: true })
+        };
+        let of_disk = || Some(Record { address: self.on_disk?, is_alive: false, is_member: true });
+        let of_node = || {
+            let node = view?.nodes.iter().find(|node| node.name == self.node)?;
+            let address = first_address(&node.internal_ip)?;
+            Some(Record { address, is_alive: node.ready, is_member: false })
+        };
+        of_member().or_else(of_disk).or_else(of_node)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.installed.is_none() && self.member.is_none()
+    }
+
+    /// Returns whether `address` is neither this host's nor meant to be.
+    fn is_foreign(&self, address: IpAddr) -> bool {
+        !self.on_host.contains(&address) && Some(address) != self.desired
+    }
+
+    /// Returns the configured address, if it will be replaced.
+    pub fn outdated_address(&self) -> Option<IpAddr> {
+        let desired = self.desired?;
+        self.installed.as_ref()?.address.filter(|address| *address != desired)
+    }
+
+    fn obstacle(&self, kind: ObstacleKind, message: String, hint: String) -> Obstacle {
+        Obstacle { kind, host: self.host.clone(), message, hint }
+    }
+
+    fn other_node(&self, names: &[String], record: Option<Record>) -> Option<Obstacle> {
+        let installed = self.installed.as_ref()?;
+        let name = installed.name.as_ref().filter(|name| **name != self.node)?;
+        // The data decides over a configuration that was copied from another host.
+        if self.member.as_deref().map(node_of) == Some(&self.node) {
+            return None;
+        }
+        let is_only_renamed = !names.contains(name)
+            && self.outdated_address().is_none()
+            && !record.is_some_and(|record| self.is_foreign(record.address));
+        let (host, file) = (&self.host, &installed.file);
+        (!is_only_renamed).then(|| {
+            self.obstacle(
+                ObstacleKind::OtherNode,
+                format!("the machine that the inventory calls {host} has the node {name:?}"),
+                format!(
+                    "correct ansible_host of {host} in the inventory (a node keeps its name when it \
+                     moves) or, if this machine is to become {host}, delete its {file}; then run \
+                     `k3sup-rs up`"
+                ),
+            )
+        })
+    }
+
+    fn runs_elsewhere(&self, record: Record) -> Option<Obstacle> {
+        let Record { address, is_alive, is_member } = record;
+        // A lab host can still listen on the loopback address that it had.
+        let is_copy = is_member && self.ready.is_none() && !address.is_loopback();
+        let host = &self.host;
+        (is_alive && self.is_foreign(address) && (self.is_empty() || is_copy)).then(|| {
+            self.obstacle(
+                ObstacleKind::RunsElsewhere,
+                format!("{host} is running at {address}, but the inventory names another machine"),
+                format!(
+                    "correct ansible_host of {host} in the inventory or, to give the node to the \
+                     other machine, switch the old one off; then run `k3sup-rs up`"
+                ),
+            )
+        })
+    }
+
+    fn missing_address(&self) -> Option<Obstacle> {
+        let installed = self.installed.as_ref()?;
+        let (address, place) = match installed.unmanaged_address {
+            Some(address) => (address, "node-ip in the settings of its K3s"),
+            None => (self.desired?, "its node_ip in the inventory"),
+        };
+        let keeps_working = self.ready == Some(true) && self.outdated_address().is_none();
+        let is_usable = address.is_loopback() || self.on_host.contains(&address);
+        if keeps_working || is_usable || self.on_host.is_empty() {
+            return None;
+        }
+        let host = &self.host;
+        let actual: Vec<String> = self.on_host.iter().map(IpAddr::to_string).collect();
+        Some(self.obstacle(
+            ObstacleKind::MissingAddress,
+            format!(
+                "{host} does not have its node's address {address}, only {}",
+                actual.join(", ")
+            ),
+            format!("give {host} that address, or correct {place}; then run `k3sup-rs up`"),
+        ))
+    }
+
+    fn change(&self, record: Option<Record>, has_fixed_members: bool) -> Option<AddressChange> {
+        let to = self.desired.filter(|_| !self.is_empty())?;
+        let recorded = record.map(|record| record.address);
+        let from = match self.outdated_address() {
+            Some(configured) => recorded.unwrap_or(configured),
+            // Settings outside the inventory may give a working node any address.
+            None => recorded.filter(|it| self.is_foreign(*it) && self.ready != Some(true))?,
+        };
+        (from != to).then(|| AddressChange {
+            host: self.host.clone(),
+            from,
+            to,
+            is_lost: self.is_foreign(from),
+            replaced_member: self.member.clone().filter(|_| has_fixed_members),
+        })
+    }
+}
