@@ -217,7 +217,9 @@ fn action(server: &Observation, view: Option<&ClusterView>) -> Action {
     if member_data(server).is_some_and(|disk| disk.datastore == Datastore::Sqlite) {
         return Action::Migrate;
     }
-    if let (Some(live), Some(_)) = (&server.view, &server.disk) {
+    if let (Some(live), Some(disk)) = (&server.view, &server.disk)
+        && (live.ready || !disk.removed)
+    {
         // A running node that is not ready yet is awaited like one that was just started. A running
         // node whose disk was removed does not count as a member.
         return if live.ready { Action::None } else { Action::Start };

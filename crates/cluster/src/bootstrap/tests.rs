@@ -62,6 +62,14 @@ fn the_first_server_without_its_disk_joins_the_others() {
 }
 
 #[test]
+fn a_removed_member_that_still_runs_joins_again() {
+    let mut servers = cluster().observe();
+    servers[2].disk.as_mut().unwrap().removed = true;
+    servers[2].view.as_mut().unwrap().ready = false;
+    assert_eq!(decide(&servers, false).unwrap().step("server3").unwrap().action, Action::Rejoin);
+}
+
+#[test]
 fn stopped_servers_with_data_start_first() {
     let mut simulation = cluster();
     for name in ["server1", "server2", "server3"] {
