@@ -29,6 +29,9 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
             ApiAnswer::Changes(manifests::plan(client, &ManifestSet::new(objects)).await?.changes)
         }
         ApiQuery::ManifestSet(set) => ApiAnswer::Manifests(manifests::plan(client, &set).await?),
+        ApiQuery::WorkloadsRecovered(node) => {
+            return maintenance::check_recovered(client, &node).await.map(ReadResult::Ready);
+        }
         ApiQuery::NodesReady(names) => {
             return Ok(ReadResult::Ready(check_ready(client, &names).await));
         }

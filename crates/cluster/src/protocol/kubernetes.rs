@@ -114,6 +114,8 @@ pub enum ApiQuery {
     ClusterHealth,
     /// The results of probes from this host: [`ApiAnswer::HealthProbes`].
     HealthProbes(Vec<HealthProbe>),
+    /// Whether the recorded workloads of a node have recovered: [`super::ReadResult::Ready`].
+    WorkloadsRecovered(String),
 }
 
 /// A change to the cluster's objects.

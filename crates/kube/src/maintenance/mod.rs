@@ -124,6 +124,16 @@ pub(crate) async fn is_unfinished(client: &Client, node: &str) -> Result<bool, A
     Ok(node.as_ref().and_then(Record::of).is_some())
 }
 
+/// Returns the workloads that [`finish`] would wait for, as the inner error.
+pub(crate) async fn check_recovered(
+    client: &Client,
+    node: &str,
+) -> Result<Result<(), String>, ApiError> {
+    let node = client.find::<Node>(&node_path(node)).await?;
+    let record = node.as_ref().and_then(Record::of).unwrap_or_default();
+    Ok(recovery::wait(client, &record.workloads, Duration::ZERO, false).await)
+}
+
 /// Undoes the cordon. With a `timeout`, also waits for the workloads and drops the record.
 pub(crate) async fn finish(
     client: &Client,

@@ -24,6 +24,9 @@ pub(super) struct Workload {
     api_version: Option<String>,
     /// The number of its pods that were ready.
     pub(super) ready: usize,
+    /// The disrupted node, if the pod belongs to it. Its peers on other nodes do not replace it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    node: Option<String>,
 }
 
 impl Workload {
@@ -41,6 +44,7 @@ impl Workload {
             uid: owner.uid.clone(),
             api_version: Some(owner.api_version.clone()),
             ready: 0,
+            node: (owner.kind == "DaemonSet").then(|| pod.spec.node_name.clone()),
         };
         Some(Self { ready: workload.count_ready(pods), ..workload })
     }
@@ -84,6 +88,12 @@ impl Workload {
         pods.iter().filter(|pod| self.owns(pod) && pod.is_ready()).count()
     }
 
+    fn has_recovered(&self, pods: &[Pod]) -> bool {
+        let is_local = |pod: &&Pod| self.node.as_ref() == Some(&pod.spec.node_name);
+        self.count_ready(pods) >= self.ready
+            || pods.iter().filter(is_local).any(|pod| self.owns(pod) && pod.is_ready())
+    }
+
     /// Returns the scheduler's explanation if one of the workload's pods fits on no node.
     pub(super) fn scheduling_problem<'a>(&self, pods: &'a [Pod]) -> Option<&'a str> {
         pods.iter().filter(|pod| self.owns(pod)).find_map(Pod::scheduling_problem)
@@ -124,7 +134,7 @@ async fn lacking(
     let mut lacking = Vec::new();
     for workload in workloads {
         let (ready, problem) = (workload.count_ready(&pods), workload.scheduling_problem(&pods));
-        if ready >= workload.ready || (skips_unschedulable && problem.is_some()) {
+        if workload.has_recovered(&pods) || (skips_unschedulable && problem.is_some()) {
             continue;
         }
         let needed = workload.needed_pods(client, discovery).await?;
@@ -153,6 +163,16 @@ mod tests {
         );
         pods[0].spec.restart_policy = "OnFailure".to_owned();
         assert!(Workload::of(&pods[0], &pods).is_none());
+    }
+
+    #[test]
+    fn a_daemon_set_is_awaited_only_on_the_disrupted_node() {
+        for (kind, is_enough) in [("DaemonSet", true), ("ReplicaSet", false)] {
+            let pods = [pod("web-1", "a", Some(kind)), pod("web-2", "b", Some(kind))];
+            let workload = Workload::of(&pods[0], &pods).unwrap();
+            assert_eq!(workload.has_recovered(&pods[..1]), is_enough);
+            assert!(!workload.has_recovered(&pods[1..]));
+        }
     }
 
     #[test]
