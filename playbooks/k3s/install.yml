@@ -25,9 +25,9 @@
     dest: "{{ layout.binary }}"
     mode: "0755"
   notify: restart the node
-  when: k3s_source.binary | length > 0
+  when: k3s_source.binary | length > 0 and not k3sup_keeps_release | default(false)
 - name: Install the binary from a download
-  when: k3s_source.url | length > 0
+  when: k3s_source.url | length > 0 and not k3sup_keeps_release | default(false)
   block:
     - name: Download a release
       import_tasks: k3s/download.yml
@@ -48,6 +48,29 @@
 
 - name: Install the air-gap images
   import_tasks: k3s/images.yml
+- name: Read the list of copied image archives
+  slurp:
+    src: "{{ layout.data_dir }}/agent/k3sup-images"
+  failed_when: false
+  register: k3sup_copied_images
+- name: Remove the image archives that left the inventory
+  vars:
+    k3sup_unlisted_images: >-
+      {{ (k3sup_copied_images.content | default('') | b64decode).splitlines() | select('match', '[^/]+[.][a-z0-9]+$')
+      | difference(k3s_source.images | map('basename') | list) }}
+  when: not k3sup_keeps_release | default(false) and k3sup_joining_hosts is not defined and not run.past_fence
+  block:
+    - name: Remove the unlisted image archives
+      file:
+        path: "{{ layout.data_dir }}/agent/images/{{ item }}"
+        state: absent
+      loop: "{{ k3sup_unlisted_images }}"
+    - name: Update the list of copied image archives
+      lineinfile:
+        path: "{{ layout.data_dir }}/agent/k3sup-images"
+        line: "{{ item }}"
+        state: absent
+      loop: "{{ k3sup_unlisted_images }}"
 - name: Write the registry configuration
   copy:
     content: "{{ k3s_registries if k3s_registries is string else k3s_registries | to_config_yaml }}"

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::support::k3s::{beside, lab, lab_for_refusals, state};
+use crate::support::k3s::{beside, lab, lab_for_refusals, state, write_image_archive};
 use crate::support::{Lab, prerequisites, shown, wait_for};
 
 /// Adds the servers with these numbers to the inventory, before the existing ones.
@@ -295,7 +295,7 @@ fn an_external_datastore_has_no_founder_and_no_members() {
 fn images(lab: &Lab) -> Vec<u8> {
     let bytes: Vec<u8> = (0..20_000_003_u32).map(|n| (n / 251).to_le_bytes()[0]).collect();
     let path = lab.dir.path().join("images.tar");
-    std::fs::write(&path, &bytes).unwrap();
+    let bytes = write_image_archive(&path, &bytes);
     lab.add_vars(&format!("    k3s_airgap_images: {}\n", path.display()));
     bytes
 }
@@ -309,6 +309,10 @@ fn the_kubeconfig_is_fetched_and_merged() {
     let pushed = lab.host_dir("server1").join("var/lib/rancher/k3s/agent/images/images.tar");
     assert!(std::fs::read(&pushed).unwrap() == images, "a large file arrives intact");
     assert!(!pushed.with_file_name("images.tar.k3sup-part").exists());
+    let foreign = pushed.with_file_name("foreign.tar");
+    std::fs::write(&foreign, "").unwrap();
+    lab.up(&["-e", r#"{"k3s_airgap_images": []}"#]);
+    assert!(foreign.exists() && !pushed.exists(), "only the archive that `up` copied is removed");
     let kept = lab.bundle().join("kubeconfig");
     let mode = std::fs::metadata(&kept).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode, 0o600);

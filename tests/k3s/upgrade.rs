@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value as Json, json};
 
 use crate::support::Lab;
-use crate::support::k3s::{Release, VERSION, beside, fake, kubectl, lab, state};
+use crate::support::k3s::{
+    Release, VERSION, beside, fake, kubectl, lab, state, write_image_archive,
+};
 
 const NEXT: &str = "v1.36.4+k3s1";
 
@@ -167,17 +169,17 @@ fn only_an_upgrade_that_has_work_saves_a_snapshot() {
 fn air_gap_images_reach_all_nodes_before_the_first_restart() {
     let lab = lab(1, 1, "");
     let archive = lab.dir.path().join("images.tar");
-    std::fs::write(&archive, "old images").unwrap();
+    write_image_archive(&archive, b"old images");
     lab.add_vars(&format!("    k3s_airgap_images: {}\n", archive.display()));
     lab.up(&[]);
-    std::fs::write(&archive, "new images").unwrap();
+    let new_images = write_image_archive(&archive, b"new images");
     // The run ends at the first server.
     let broken = release(&lab, NEXT, true);
     let printed = lab.refused("upgrade", &["--to", &broken, "-e", "k3s_start_timeout=3"], 2);
     assert!(printed.contains("-e k3s_airgap_images=FILE"), "{printed}");
     for host in ["server1", "agent1"] {
         let copy = lab.host_dir(host).join("var/lib/rancher/k3s/agent/images/images.tar");
-        assert_eq!(std::fs::read_to_string(copy).unwrap(), "new images", "{host}");
+        assert!(std::fs::read(copy).unwrap() == new_images, "{host}");
     }
 }
 

@@ -149,3 +149,13 @@ pub fn issue_certificates(lab: &Lab) {
         std::fs::write(beside(lab, &format!("fake-k3s.{name}")), text).expect("a file");
     }
 }
+
+/// Writes an image archive with the layer `content` to `path`, and returns its bytes.
+pub fn write_image_archive(path: &Path, content: &[u8]) -> Vec<u8> {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("manifest.json"), "[]").unwrap();
+    std::fs::write(dir.path().join("layer"), content).unwrap();
+    let status = Command::new("tar").arg("-cf").arg(path).arg(".").current_dir(&dir).status();
+    assert!(status.unwrap().success());
+    std::fs::read(path).unwrap()
+}

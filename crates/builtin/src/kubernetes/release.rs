@@ -8,7 +8,8 @@ use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_distribution::release::{
-    DownloadError, ReleaseDownloader, check_architecture, expand_path, program_version,
+    DownloadError, ReleaseDownloader, check_architecture, check_image_archives, expand_path,
+    program_version,
 };
 use serde_json::{Value as Json, json};
 
@@ -112,6 +113,7 @@ impl ReleaseResolver {
             }
             images.push(path);
         }
+        check_image_archives(&images, "kubernetes_images")?;
         Ok(
             json!({ "version": choice.target, "current": choice.current, "programs": programs, "images": images }),
         )

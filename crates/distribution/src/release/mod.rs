@@ -2,6 +2,7 @@
 
 mod download;
 mod elf;
+mod images;
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_core::fs::expand_home;
 
 pub use download::{DownloadError, ReleaseDownloader};
+pub use images::check_image_archives;
 
 /// Makes a path absolute, expanding `~/` to the current user's home directory.
 pub fn expand_path(path: &str) -> PathBuf {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_distribution::release::{
-    DownloadError, ReleaseDownloader, check_architecture, expand_path,
+    DownloadError, ReleaseDownloader, check_architecture, check_image_archives, expand_path,
 };
 use serde_json::{Value as Json, json};
 
@@ -159,7 +159,9 @@ impl K3sSourceResolver {
     ) -> Result<Json, Failure> {
         let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
         let release = release(architecture).map_err(bad_input)?;
-        let mut source = json!({ "binary": "", "images": images(settings, &release).map_err(bad_input)?,
+        let images = images(settings, &release).map_err(bad_input)?;
+        check_images(&images)?;
+        let mut source = json!({ "binary": "", "images": images,
             "url": "", "sums_url": "", "file": "", "version": choice.version() });
         let file = format!("k3s{}", release.suffix);
         let mut set = |key: &str, value: Json| {
@@ -327,6 +329,25 @@ fn images(settings: &SourceSettings, release: &ReleaseArchitecture) -> Result<Ve
     Ok(paths.iter().map(|path| path.to_string_lossy().into_owned()).collect())
 }
 
+/// Checks that K3s can import `images`. It selects the format by the name, and skips other files
+/// (`pkg/agent/containerd/watcher.go`).
+fn check_images(images: &[String]) -> Result<(), Failure> {
+    const CHECKED: [&str; 5] = [".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst"];
+    const OTHERS: [&str; 4] = [".tar.bz2", ".tbz", ".tar.lz4", ".txt"];
+    let mut archives = Vec::new();
+    for image in images {
+        if CHECKED.iter().any(|ending| image.ends_with(ending)) {
+            archives.push(PathBuf::from(image));
+        } else if !OTHERS.iter().any(|ending| image.ends_with(ending)) {
+            let message = format!("K3s would ignore {image} (`k3s_airgap_images`)");
+            let endings = [CHECKED.as_slice(), &OTHERS].concat().join(", ");
+            return Err(Failure::new(ExitCode::BadInput, message)
+                .hint(format!("its name must end in one of {endings}; nothing was changed")));
+        }
+    }
+    check_image_archives(&archives, "k3s_airgap_images")
+}
+
 /// Returns the absolute paths in the variables `names`, keyed by variable name. An unset variable
 /// yields an empty string.
 pub(super) fn files(
@@ -377,15 +398,20 @@ mod tests {
     async fn files_are_found_by_architecture() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().to_string_lossy().into_owned();
-        for name in ["k3s", "k3s-arm64", "k3s-airgap-images-arm64.tar.zst"] {
+        for name in ["k3s", "k3s-arm64", "index.json", "k3s-airgap-images-arm64.tar.gz"] {
             std::fs::write(dir.path().join(name), "#!/bin/sh\n").unwrap();
         }
         let by_dir = json!({ "k3s_bin_dir": root });
+        let damaged = resolved(&by_dir, "aarch64").await.unwrap_err();
+        assert!(damaged.contains("is not a usable image archive"), "{damaged}");
+        let mut tar = std::process::Command::new("tar");
+        tar.args(["-czf", "k3s-airgap-images-arm64.tar.gz", "index.json"]).current_dir(&dir);
+        assert!(tar.status().unwrap().success());
         let x86 = resolved(&by_dir, "x86_64").await.unwrap();
         assert_eq!((&x86["binary"], &x86["images"]), (&json!(format!("{root}/k3s")), &json!([])));
         let arm = resolved(&by_dir, "aarch64").await.unwrap();
         assert_eq!(arm["binary"], json!(format!("{root}/k3s-arm64")));
-        assert_eq!(arm["images"], json!([format!("{root}/k3s-airgap-images-arm64.tar.zst")]));
+        assert_eq!(arm["images"], json!([format!("{root}/k3s-airgap-images-arm64.tar.gz")]));
         let map = json!({ "k3s_binary": { "amd64": format!("{root}/k3s") } });
         assert_eq!(resolved(&map, "x86_64").await.unwrap()["binary"], x86["binary"]);
         let none = resolved(&map, "aarch64").await.unwrap_err();
