@@ -82,6 +82,15 @@ fn version_read(layout: &Layout) -> Read {
     Read::Command(CommandSpec { argv, timeout_ms: VERSION_TIMEOUT_MS, ..CommandSpec::default() })
 }
 
+/// Returns the reads of the binary's metadata and first bytes, which cost less than running it.
+fn binary_reads(layout: &Layout) -> [Read; 2] {
+    let path = || layout.binary.clone();
+    [
+        Read::Path { path: path(), follow: true, hash: false },
+        Read::FilePart { path: path(), offset: 0, bytes_max: 4 },
+    ]
+}
+
 /// Returns the cluster's datastore type, and each node's current version and the version that `up`
 /// would install. Changes nothing (the resolver is in check mode) and enforces no version rules.
 ///
@@ -211,7 +220,8 @@ impl ReleasePlanner<'_> {
     /// none.
     async fn read_versions(&mut self) {
         let state_reads = |host: RunHost<'_>| {
-            node_reads(host).map(|reads| vec![reads.disk(), reads.cluster()]).unwrap_or_default()
+            let Some(reads) = node_reads(host) else { return Vec::new() };
+            [[reads.disk(), reads.cluster()], binary_reads(reads.layout)].concat()
         };
         let reads = self.run.hosts().into_iter().map(state_reads).collect();
         self.run.read_hosts(reads).await;
@@ -237,7 +247,18 @@ impl ReleasePlanner<'_> {
     /// Returns the version of the node on the host `name` if it is ready, which proves that this
     /// binary is running.
     fn running_version(&self, name: &str) -> Option<&str> {
-        let node = self.node_for_host(name)?;
+        let (node, reads) = (self.node_for_host(name)?, node_reads(self.run.host(name)?)?);
+        // A node stays Ready for a while after it has stopped, or has lost its binary.
+        let is_intact = |read: &Read| match self.run.observed(name, read) {
+            Some(ReadResult::Cluster(view)) => view.is_some(),
+            Some(ReadResult::Path(Some(binary))) => binary.mode & 0o100 != 0,
+            Some(ReadResult::File(Some(it))) => it.starts_with(b"\x7fELF") || it.starts_with(b"#!"),
+            // Only a run that installs K3s reads the binary.
+            other => other.is_none(),
+        };
+        if !is_intact(&reads.cluster()) || !binary_reads(reads.layout).iter().all(is_intact) {
+            return None;
+        }
         Some(node.version.as_str()).filter(|version| node.ready && !version.is_empty())
     }
 
