@@ -57,24 +57,26 @@
 
 - import_playbook: plays/addresses.yml
 
-- name: Start the existing servers in parallel
+- name: Repair the token files
   hosts: servers
   tasks:
     # `k3sup_stale_token_files` lists, by host, the files that have another token than the cluster.
+    - name: Create the directory of the token file
+      file:
+        path: "{{ layout.config_dir }}"
+        state: directory
+      when: inventory_hostname in k3sup_stale_token_files | default({})
     - name: Repair the token files
       copy:
         content: "{{ k3sup_cluster.token }}\n"
         dest: "{{ item }}"
         mode: "0600"
       loop: "{{ (k3sup_stale_token_files | default({})).get(inventory_hostname, []) }}"
-    - name: Start the service
-      service:
-        name: "{{ layout.service }}"
-        state: started
-      when: k3sup_bootstrap.action == 'start'
+
+- import_playbook: plays/repair.yml
 
 - name: Set up the servers, one at a time
-  hosts: servers
+  hosts: "{{ k3sup_repairs.servers | default('servers', true) }}"
   serial: 1
   any_errors_fatal: true
   tasks:
@@ -85,95 +87,8 @@
         name: "{{ layout.service }}"
         state: stopped
       when: k3sup_bootstrap.action in ['init', 'join', 'rejoin']
-    - name: Create the directories
-      file:
-        path: "{{ item }}"
-        state: directory
-        mode: "0700"
-      loop:
-        - "{{ layout.config_dir }}"
-        - "{{ layout.config_dir }}/config.yaml.d"
-        - "{{ layout.data_dir }}"
-    - name: Create the snapshot directory
-      file:
-        path: "{{ config['etcd-snapshot-dir'] }}"
-        state: directory
-        mode: "0700"
-      when: config is defined and config['etcd-snapshot-dir'] is defined
-    - name: Install the binary
-      binary:
-        path: "{{ layout.binary }}"
-      notify: restart the node
-      # `replace` and `remove` change the version of no node that stays.
-      when: inventory_hostname in k3sup_joining_hosts | default([inventory_hostname]) or not k3sup_node.ready
-    - name: Write the inventory's files
-      import_tasks: host-files.yml
-    - name: Configure Kubernetes
-      import_tasks: kubernetes-configure.yml
-      when: kubernetes_source is defined
-    - name: Request a pod check
-      import_tasks: pod-check-request.yml
-      when: k3sup_node.has_kubelet
-    - name: Write the configuration
-      template:
-        src: server.yaml.j2
-        dest: "{{ layout.config_file }}"
-        mode: "0600"
-      notify: restart the node
-    - name: Write the S3 snapshot configuration
-      template:
-        src: snapshot-s3.yaml.j2
-        dest: "{{ layout.config_dir }}/config.yaml.d/snapshot-s3.yaml"
-        mode: "0600"
-      no_log: true
-      when: snapshot is defined and snapshot.s3 is defined
-      notify: restart the node
-    - name: Remove the unused S3 configuration
-      file:
-        path: "{{ layout.config_dir }}/config.yaml.d/snapshot-s3.yaml"
-        state: absent
-      when: snapshot is not defined or snapshot.s3 is not defined
-      notify: restart the node
-    - name: Write the load balancer TLS SANs
-      template:
-        src: loadbalancer.yaml.j2
-        dest: "{{ layout.config_dir }}/config.yaml.d/loadbalancer.yaml"
-        mode: "0600"
-      when: entry_names
-      notify: restart the node
-    - name: Remove unused load balancer TLS SANs
-      file:
-        path: "{{ layout.config_dir }}/config.yaml.d/loadbalancer.yaml"
-        state: absent
-      when: not entry_names
-      notify: restart the node
-    - name: Write the agent token
-      copy:
-        content: "{{ agent_token }}\n"
-        dest: "{{ layout.config_dir }}/agent-token"
-        mode: "0600"
-      when: agent_token is defined
-      notify: restart the node
-    - name: Remove the unused agent token
-      file:
-        path: "{{ layout.config_dir }}/agent-token"
-        state: absent
-      when: agent_token is not defined
-      notify: restart the node
-    - name: Write the service unit
-      template:
-        src: "server.{{ 'openrc' if ansible_facts.service_mgr == 'openrc' else 'service' }}.j2"
-        dest: "{{ layout.unit_file }}"
-        mode: "{{ '0755' if ansible_facts.service_mgr == 'openrc' else '0644' }}"
-      notify: restart the node
-    - name: Write the service environment
-      template:
-        src: env.j2
-        dest: "{{ layout.env_file }}"
-        mode: "0600"
-      no_log: true
-      notify: restart the node
-
+    - name: Configure the server
+      import_tasks: configure-server.yml
     - name: Create or join the cluster
       when: k3sup_bootstrap.action in ['init', 'join', 'rejoin']
       block:
@@ -217,15 +132,27 @@
         name: "{{ layout.service }}"
         state: started
       register: started
-    - name: Restart if something changed
-      meta: flush_handlers
-    - name: Enable the service
-      service:
-        name: "{{ layout.service }}"
-        enabled: true
-    - name: Wait until the server is a ready voter
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+    - name: Run the node with its new files
+      block:
+        - name: Restart if something changed
+          meta: flush_handlers
+        - name: Enable the service
+          service:
+            name: "{{ layout.service }}"
+            enabled: true
+        - name: Wait until the server is a ready voter
+          ready:
+            timeout: "{{ k3sup_timeout('ready') }}"
+            fail_on_crash: true
+          register: k3sup_start
+        - name: Discard the copies of the previous files
+          file:
+            path: "{{ layout.data_dir }}/k3sup-previous"
+            state: absent
+          changed_when: false
+      always:
+        - name: Roll back after a failed start
+          import_tasks: start-finish.yml
     # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
     # a second cluster.
     - name: Write the rejoin configuration
@@ -246,22 +173,25 @@
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
-      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
         name: "{{ layout.service }}"
         state: restarted
+      register: k3sup_start
       when: not started.changed
     - name: Wait until the node is ready again
       listen: restart the node
       ready:
         timeout: "{{ k3sup_timeout('ready') }}"
+        fail_on_crash: true
+      register: k3sup_start
       when: not started.changed
     - name: Return the node to service
       listen: restart the node
       include_tasks: maintenance-finish.yml
-      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
 
 - import_playbook: plays/loadbalancers.yml
 
@@ -269,59 +199,11 @@
   hosts: agents
   serial: "{{ k3sup_rollout.batches_of_up | default(0) }}"
   tasks:
-    - name: Create the directories
-      file:
-        path: "{{ item }}"
-        state: directory
-        mode: "0700"
-      loop:
-        - "{{ layout.config_dir }}"
-        - "{{ layout.config_dir }}/config.yaml.d"
-        - "{{ layout.data_dir }}"
-    - name: Install the binary
-      binary:
-        path: "{{ layout.binary }}"
-      notify: restart the node
-      # `replace` and `remove` change the version of no node that stays.
-      when: inventory_hostname in k3sup_joining_hosts | default([inventory_hostname]) or not k3sup_node.ready
-    - name: Write the inventory's files
-      import_tasks: host-files.yml
-    - name: Configure Kubernetes
-      import_tasks: kubernetes-configure.yml
-      when: kubernetes_source is defined
-    - name: Request a pod check
-      import_tasks: pod-check-request.yml
-      when: k3sup_node.has_kubelet
-    - name: Provide the agent token
-      import_tasks: agent-token.yml
-    - name: Write the configuration
-      template:
-        src: agent.yaml.j2
-        dest: "{{ layout.config_file }}"
-        mode: "0600"
-      notify: restart the node
-    # A registered agent knows all servers, so the URL that it first registered with no longer matters.
-    - name: Write the server URL
-      template:
-        src: bootstrap.yaml.j2
-        dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
-        mode: "0600"
-      vars:
-        enter: true
-      when: not k3sup_node.ready
-    - name: Write the service unit
-      template:
-        src: "agent.{{ 'openrc' if ansible_facts.service_mgr == 'openrc' else 'service' }}.j2"
-        dest: "{{ layout.unit_file }}"
-        mode: "{{ '0755' if ansible_facts.service_mgr == 'openrc' else '0644' }}"
-      notify: restart the node
-    - name: Write the service environment
-      template:
-        src: env.j2
-        dest: "{{ layout.env_file }}"
-        mode: "0600"
-      no_log: true
-      notify: restart the node
+    - name: Continue the repair
+      include_tasks: repair-agent-late.yml
+      when: k3sup_repair is defined and k3sup_repaired is not defined and not ansible_check_mode
+    - name: Configure the agent
+      import_tasks: configure-agent.yml
     # A stopped node is started here. A node that was already running with an older binary or configuration is restarted
     # by the handlers.
     - name: Start the service
@@ -329,15 +211,27 @@
         name: "{{ layout.service }}"
         state: started
       register: started
-    - name: Restart if something changed
-      meta: flush_handlers
-    - name: Enable the service
-      service:
-        name: "{{ layout.service }}"
-        enabled: true
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+    - name: Run the node with its new files
+      block:
+        - name: Restart if something changed
+          meta: flush_handlers
+        - name: Enable the service
+          service:
+            name: "{{ layout.service }}"
+            enabled: true
+        - name: Wait until the node is ready
+          ready:
+            timeout: "{{ k3sup_timeout('ready') }}"
+            fail_on_crash: true
+          register: k3sup_start
+        - name: Discard the copies of the previous files
+          file:
+            path: "{{ layout.data_dir }}/k3sup-previous"
+            state: absent
+          changed_when: false
+      always:
+        - name: Roll back after a failed start
+          import_tasks: start-finish.yml
   handlers: *restart_handlers
 
 - name: Apply the labels, taints and manifests
@@ -345,6 +239,11 @@
   vars:
     workload_servers: "{{ servers | selectattr('api') | map(attribute='name') | select('in', ansible_play_hosts + k3sup_ready_servers) | list }}"
   tasks:
+    - name: Check that the node is still ready
+      ready:
+        timeout: "{{ k3sup_timeout('ready') }}"
+        fail_on_crash: true
+      when: not run.past_fence and not ansible_check_mode
     - name: Apply the inventory's objects
       import_tasks: workloads.yml
     # With `cni: none`, nodes stay NotReady until the user has installed a plugin.

@@ -11,6 +11,7 @@
     - name: Wait until the node is ready
       ready:
         timeout: "{{ k3sup_timeout('upgrade') }}"
+        fail_on_crash: true
     - name: Wait until the member has caught up
       member:
         state: caught_up

@@ -29,6 +29,11 @@
 - name: Repair the token files
   hosts: servers:agents
   tasks:
+    - name: Create the directory of the token file
+      file:
+        path: "{{ layout.config_dir }}"
+        state: directory
+      when: inventory_hostname in k3sup_stale_token_files | default({})
     - name: Replace the wrong token
       copy:
         content: "{{ (k3sup_cluster.token if role == 'server' else k3sup_cluster.agent_token) | k3sup.token_secret }}\n"
@@ -38,7 +43,7 @@
 
 - import_playbook: plays/addresses.yml
 
-- name: Start the existing servers in parallel
+- name: Check the password files
   hosts: servers
   tasks:
     - name: Check the password file
@@ -46,44 +51,8 @@
     - name: Record the password file
       set_fact:
         passwd_before: "{{ passwd_files.results[0].stat }}"
-    # A reinstalled host that kept its data disk has no service to start yet.
-    - name: Look for the K3s binary and unit
-      stat:
-        path: "{{ item }}"
-        get_checksum: false
-      loop: ["{{ layout.binary }}", "{{ layout.unit_file }}"]
-      register: installed_files
-    - name: Reinstall K3s around the existing data
-      when: k3sup_bootstrap.action == 'start' and not (installed_files.results[0].stat.exists and installed_files.results[1].stat.exists)
-      block:
-        - name: Reinstall K3s
-          import_tasks: k3s/install.yml
-        - name: Restore the server configuration
-          import_tasks: k3s/server.yml
-        - name: Restore the token file
-          copy:
-            content: "{{ k3sup_cluster.token }}\n"
-            dest: "{{ layout.token_file }}"
-            mode: "0600"
-        - name: Restore the join configuration
-          template:
-            src: k3s/bootstrap.yaml.j2
-            dest: "{{ layout.config_file }}.d/bootstrap.yaml"
-            mode: "0600"
-          vars:
-            enter: false
-          when: not k3s_external
-    - name: Start the service
-      service:
-        name: "{{ layout.service }}"
-        state: started
-        timeout: "{{ k3sup_timeout('start_cluster') }}"
-      when: k3sup_bootstrap.action == 'start'
-  handlers:
-    - name: Skip the redundant restart
-      listen: restart the node
-      debug:
-        msg: nothing to restart
+
+- import_playbook: plays/repair.yml
 
 - name: Migrate a single server from SQLite to etcd
   hosts: servers
@@ -155,7 +124,7 @@
             timeout: "{{ k3sup_timeout('ready') }}"
 
 - name: Set up the servers, one at a time
-  hosts: servers
+  hosts: "{{ k3sup_repairs.servers | default('servers', true) }}"
   serial: 1
   any_errors_fatal: true
   tasks:
@@ -166,12 +135,8 @@
         name: "{{ layout.service }}"
         state: stopped
       when: k3sup_bootstrap.action in ['init', 'join', 'rejoin']
-    - name: Check the encryption of Secrets
-      import_tasks: k3s/encryption.yml
-    - name: Install K3s
-      import_tasks: k3s/install.yml
-    - name: Configure the server
-      import_tasks: k3s/server.yml
+    - name: Install and configure the server
+      import_tasks: k3s/configure-server.yml
     - name: Create or join the cluster
       when: k3sup_bootstrap.action in ['init', 'join', 'rejoin']
       block:
@@ -226,23 +191,36 @@
 
     - name: Request a pod check
       import_tasks: pod-check-request.yml
-    - name: Restart if something changed
-      meta: flush_handlers
-    # The unit has `Type=notify`: it counts as started once the server is a voter and its API responds.
-    - name: Start and enable the service
-      service:
-        name: "{{ layout.service }}"
-        state: started
-        enabled: true
-        timeout: "{{ k3sup_timeout('start') }}"
-    # The manifests may hold the CNI plugin, without which no node becomes Ready.
-    - name: Start the manifests
-      kube_manifests:
-        state: started
-      when: k3sup_node.has_api and not k3sup_node.ready and not run.past_fence and not ansible_check_mode
-    - name: Wait until the server is a ready voter
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+    - name: Run the node with its new files
+      block:
+        - name: Restart if something changed
+          meta: flush_handlers
+        # The unit has `Type=notify`: it counts as started once the server is a voter and its API responds.
+        - name: Start and enable the service
+          service:
+            name: "{{ layout.service }}"
+            state: started
+            enabled: true
+            timeout: "{{ k3sup_timeout('start') }}"
+          register: k3sup_start
+        # The manifests may hold the CNI plugin, without which no node becomes Ready.
+        - name: Start the manifests
+          kube_manifests:
+            state: started
+          when: k3sup_node.has_api and not k3sup_node.ready and not run.past_fence and not ansible_check_mode
+        - name: Wait until the server is a ready voter
+          ready:
+            timeout: "{{ k3sup_timeout('ready') }}"
+            fail_on_crash: true
+          register: k3sup_start
+        - name: Discard the copies of the previous files
+          file:
+            path: "{{ layout.data_dir }}/k3sup-previous"
+            state: absent
+          changed_when: false
+      always:
+        - name: Roll back after a failed start
+          import_tasks: start-finish.yml
     # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
     # a second cluster.
     - name: Write the rejoin configuration
@@ -286,22 +264,25 @@
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
-      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
         name: "{{ layout.service }}"
         state: restarted
         timeout: "{{ k3sup_timeout('start') }}"
+      register: k3sup_start
     - name: Wait until the node is ready again
       listen: restart the node
       ready:
         timeout: "{{ k3sup_timeout('ready') }}"
-      when: k3sup_node.ready
+        fail_on_crash: true
+      register: k3sup_start
+      when: k3sup_node.ready or k3sup_repaired is defined
     - name: Return the node to service
       listen: restart the node
       include_tasks: maintenance-finish.yml
-      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
 
 - name: Store the S3 credentials in the cluster
   hosts: servers
@@ -318,83 +299,40 @@
   hosts: agents
   serial: "{{ k3sup_rollout.batches_of_up | default(0) }}"
   tasks:
-    - name: Install K3s
-      import_tasks: k3s/install.yml
-    - name: Check the new settings
-      import_tasks: k3s/check-settings.yml
-    - name: Configure an adopted K3s
-      when: k3s_adopted
-      vars:
-        k3s_wanted: "{% include 'k3s/agent.yaml.j2' %}"
-        k3s_changes: "{{ k3s_wanted | from_yaml | k3s_changes(k3s_settings) }}"
-      block:
-        - name: Check whether k3sup-rs manages the token
-          stat:
-            path: "{{ layout.config_file }}.d/zz-k3sup-rs-token.yaml"
-            get_checksum: false
-          register: token_setting
-        # Adopted servers may have an agent token that the inventory lacks. Their agents never get the servers' token.
-        - name: Update the agent's token
-          import_tasks: k3s/token-file.yml
-          vars:
-            node_token: "{{ k3sup_cluster.agent_token }}"
-            have_agent_token: "{{ groups.servers | map('extract', hostvars) | selectattr('k3s_adopted', 'defined') | map(attribute='k3s_has_agent_token', default=false) | list }}"
-          when: agent_token is defined or (token_setting.stat.exists and have_agent_token | k3sup.agents_share_token)
-        - name: Apply the settings that differ
-          import_tasks: k3s/configure-adopted.yml
-    - name: Configure the agent
-      when: not k3s_adopted
-      vars:
-        k3s_template: k3s/agent.yaml.j2
-      block:
-        # K3s reads its token once, and keeps retrying with one that is rejected.
-        - name: Write the token file of an agent that is not ready
-          copy:
-            content: "{{ k3sup_cluster.agent_token }}\n"
-            dest: "{{ layout.token_file }}"
-            mode: "0600"
-          when: not k3sup_node.ready
-          notify: restart the node
-        - name: Write the token file
-          copy:
-            content: "{{ k3sup_cluster.agent_token }}\n"
-            dest: "{{ layout.token_file }}"
-            mode: "0600"
-        - name: Update the labels and taints in the configuration
-          import_tasks: k3s/relabel.yml
-        - name: Write the configuration
-          template:
-            src: k3s/agent.yaml.j2
-            dest: "{{ layout.config_file }}"
-            mode: "0600"
-          when: not k3s_relabels | default(false)
-          notify: restart the node
-        - name: Write the server URL
-          template:
-            src: k3s/register.yaml.j2
-            dest: "{{ layout.config_file }}.d/bootstrap.yaml"
-            mode: "0600"
-          when: not k3sup_node.ready or api_endpoint is defined or k3sup_setting('join_through_loadbalancer') | bool
-          notify: restart the node
+    - name: Continue the repair
+      include_tasks: repair-agent-late.yml
+      when: k3sup_repair is defined and k3sup_repaired is not defined and not ansible_check_mode
+    - name: Install and configure the agent
+      import_tasks: k3s/configure-agent.yml
     - name: Update the agent after a restore
       import_tasks: k3s/restore-agent.yml
       when: k3s_after_restore is defined
-    - name: Remove a stale node password
-      import_tasks: k3s/delete-node-password.yml
-      when: not k3sup_node.ready
     - name: Request a pod check
       import_tasks: pod-check-request.yml
-    - name: Restart if something changed
-      meta: flush_handlers
-    - name: Start and enable the service
-      service:
-        name: "{{ layout.service }}"
-        state: started
-        enabled: true
-        timeout: "{{ k3sup_timeout('join_agent') }}"
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+    - name: Run the node with its new files
+      block:
+        - name: Restart if something changed
+          meta: flush_handlers
+        - name: Start and enable the service
+          service:
+            name: "{{ layout.service }}"
+            state: started
+            enabled: true
+            timeout: "{{ k3sup_timeout('join_agent') }}"
+          register: k3sup_start
+        - name: Wait until the node is ready
+          ready:
+            timeout: "{{ k3sup_timeout('ready') }}"
+            fail_on_crash: true
+          register: k3sup_start
+        - name: Discard the copies of the previous files
+          file:
+            path: "{{ layout.data_dir }}/k3sup-previous"
+            state: absent
+          changed_when: false
+      always:
+        - name: Roll back after a failed start
+          import_tasks: start-finish.yml
   handlers:
     - name: Schedule a pod check after the restart
       listen: restart the node
@@ -406,28 +344,36 @@
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
-      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
       service:
         name: "{{ layout.service }}"
         state: restarted
         timeout: "{{ k3sup_timeout('join_agent') }}"
+      register: k3sup_start
     - name: Wait until the node is ready again
       listen: restart the node
       ready:
         timeout: "{{ k3sup_timeout('ready') }}"
-      when: k3sup_node.ready
+        fail_on_crash: true
+      register: k3sup_start
+      when: k3sup_node.ready or k3sup_repaired is defined
     - name: Return the node to service
       listen: restart the node
       include_tasks: maintenance-finish.yml
-      when: k3sup_node.ready and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
 
 - name: Apply the labels, taints and manifests
   hosts: servers:agents
   vars:
     workload_servers: "{{ servers | selectattr('api') | map(attribute='name') | select('in', ansible_play_hosts + k3sup_ready_servers) | list }}"
   tasks:
+    - name: Check that the node is still ready
+      ready:
+        timeout: "{{ k3sup_timeout('ready') }}"
+        fail_on_crash: true
+      when: not run.past_fence and not ansible_check_mode
     - name: Apply the inventory's objects
       import_tasks: workloads.yml
     # A restore runs this playbook on a few hosts at a time, and must finish even if pods cannot start.

@@ -137,6 +137,10 @@ impl<S: EventSink> EventSink for ResultFilter<S> {
         self.fields = Some((fields.clone(), is_message));
     }
 
+    fn waiting(&mut self, host: &str, reason: &str) {
+        self.sink.waiting(host, reason);
+    }
+
     fn aborted(&mut self) {
         self.sink.aborted();
     }

@@ -173,6 +173,13 @@ impl<W: Write + Send> EventSink for TextSink<W> {
         self.fields = Some(ResultFields::new(fields, is_message));
     }
 
+    fn waiting(&mut self, host: &str, reason: &str) {
+        if self.live.is_some() || self.heartbeat.is_some() {
+            let line = format!("  {host}: still waiting: {}", super::text::clean(reason));
+            k3sup_rs_terminal::output::error(&line);
+        }
+    }
+
     fn aborted(&mut self) {
         if let LineFormatter::Short(compact) | LineFormatter::Quiet(compact, _) =
             &mut self.formatter

@@ -97,7 +97,7 @@ fn a_running_store_becomes_a_control_plane_that_the_inventory_owns() {
     assert_eq!(try_kubectl(&lab, "auth can-i get secrets --as nobody").stdout, b"no\n");
 
     manifests_follow_the_inventory(&lab);
-    a_wrong_argument_restarts_nothing(&lab);
+    a_wrong_argument_is_refused_or_rolled_back(&lab);
     lab.operate_ok(&["certificate", "rotate"]);
     assert_eq!(kubectl(&lab, "get secret login -o jsonpath={.data.password}"), "aHVudGVyMg==");
     assert!(
@@ -130,7 +130,7 @@ fn manifests_follow_the_inventory(lab: &Lab) {
     assert!(names.contains("foreign") && !names.contains("settings"), "{names}");
 }
 
-fn a_wrong_argument_restarts_nothing(lab: &Lab) {
+fn a_wrong_argument_is_refused_or_rolled_back(lab: &Lab) {
     let typo = r#"{"config": {"kube-scheduler-arg": ["profiling", "--v+=2", "leader-elct=true"]}}"#;
     for arguments in [&["-e", typo, "--check"][..], &["-e", typo]] {
         let output = lab.refused("up", arguments, 2);
@@ -142,6 +142,13 @@ fn a_wrong_argument_restarts_nothing(lab: &Lab) {
     assert!(output.contains(&format!("kube-apiserver-arg names {policy}")), "{output}");
     let with_file = format!("{{{config}, files: [{{dest: /etc/audit.yaml, content: rules}}]}}");
     lab.refused("up", &["--check", "-e", &with_file], 7);
+    assert!(lab.up(&[]).contains("nothing to change"));
+    // Only the API server can tell that the policy is invalid.
+    let output = lab.refused("up", &["-e", &with_file], 2);
+    for part in ["kube-apiserver keeps crashing", "audit policy", "It was rolled back"] {
+        assert!(output.contains(part), "{part}: {output}");
+    }
+    assert!(!std::path::Path::new(&policy).exists());
     assert!(lab.up(&[]).contains("nothing to change"));
 }
 

@@ -339,6 +339,10 @@ impl EventSink for SharedSink {
         self.sink.lock().result_fields(fields, is_message);
     }
 
+    fn waiting(&mut self, host: &str, reason: &str) {
+        self.sink.lock().waiting(host, reason);
+    }
+
     fn aborted(&mut self) {
         self.sink.lock().aborted();
     }

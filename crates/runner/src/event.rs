@@ -171,6 +171,10 @@ pub trait EventSink: Send {
     /// otherwise verbose output was requested. They are not part of the serialized events.
     fn result_fields(&mut self, _fields: &serde_json::Value, _is_message: bool) {}
 
+    /// Reports why the current task is still waiting for `host`. This is not part of the serialized
+    /// events.
+    fn waiting(&mut self, _host: &str, _reason: &str) {}
+
     /// Announces that the run was refused or interrupted, so the recap that follows is incomplete.
     fn aborted(&mut self) {}
 

@@ -112,6 +112,7 @@ fn is_stale(text: &str) -> bool {
             line,
             "NeedDaemonReload=yes"
                 | "LoadState=not-found"
+                | "LoadState=masked"
                 | "LoadState=error"
                 | "LoadState=bad-setting"
         )

@@ -315,6 +315,8 @@ fn exit_outcome(command: &str, status: std::io::Result<ExitStatus>, unit: &Unit)
 async fn terminate(child: &mut Child, limit: Duration) {
     if let Some(process) = child.id().and_then(ProcessHandle::from_pid) {
         process.signal(Signal::TERM);
+        // As with systemd, a stopped process gets to handle the signal.
+        process.signal(Signal::CONT);
     }
     if tokio::time::timeout(limit, child.wait()).await.is_err() {
         // The process may have just exited.

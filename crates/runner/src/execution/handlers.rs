@@ -43,6 +43,10 @@ impl Run<'_> {
         let mut selected = Vec::new();
         for &host_index in wave {
             let Some(host) = self.hosts.get_mut(host_index) else { continue };
+            // The restart of a node that has left the play stays pending.
+            if host.ended_play && !self.context.library.is_user_playbook() {
+                host.postpone_handlers();
+            }
             let is_forced = play_state.force_handlers && host.has_notifications();
             if host.is_out || (host.flow.is_dead() && !is_forced) {
                 continue;

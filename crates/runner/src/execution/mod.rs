@@ -18,6 +18,8 @@ pub(crate) mod play;
 pub(crate) mod play_hosts;
 pub(crate) mod play_keywords;
 pub(crate) mod play_setup;
+mod progress;
+mod readiness;
 pub(crate) mod result_conditions;
 pub(crate) mod rolling;
 pub(crate) mod selection;

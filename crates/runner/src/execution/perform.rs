@@ -15,10 +15,12 @@ use k3sup_rs_ssh::RemoteError;
 use self::outcome::outcome_from_results;
 use super::job::{ItemOutcome, ItemStage, Job, JobItem};
 use super::pending;
+use super::progress::change_with_progress;
 use crate::context::RunContext;
 use crate::event::Status;
 use crate::hosts::host::HostRun;
 use crate::hosts::reconnect::ChangeOutcome;
+use crate::phases::repair::previous_files;
 
 /// The maximum number of times that a module may request more observations before producing a plan.
 const OBSERVATION_ROUNDS_MAX: usize = 8;
@@ -156,19 +158,38 @@ impl ItemRunner<'_, '_> {
         }
     }
 
+    /// Sends `changes` after those that record their notifications and the files that they replace.
+    /// Also returns the number of these preceding changes.
+    async fn send(
+        &mut self,
+        changes: Vec<Change>,
+        notify: &[String],
+        was_in_flight: bool,
+    ) -> Result<(usize, ChangeOutcome), RemoteError> {
+        let (context, user, host) = (self.context, self.user, &mut *self.host);
+        let mut request = pending::mark_pending(context, host, user, notify, was_in_flight).await?;
+        let saving = Box::pin(previous_files::save_before(context, host, user, notify, &changes));
+        request.extend(saving.await?);
+        let offset = request.len();
+        request.extend(changes);
+        let outcome = Box::pin(change_with_progress(context, host, user, request)).await?;
+        if !matches!(&outcome, ChangeOutcome::Results(all) if all.iter().all(Result::is_ok)) {
+            Box::pin(previous_files::reload(context, host, user)).await?;
+        }
+        Ok((offset, outcome))
+    }
+
     /// Sends the changes of `items` in one request.
     async fn run_batch(&mut self, items: &mut [JobItem]) -> Result<(), RemoteError> {
-        let (context, user) = (self.context, self.user);
+        let user = self.user;
         for input in items.iter().filter_map(|item| item.stage.input()) {
             self.host.end_sessions_of_users_in(&input.args, user).await;
         }
         let notify: Vec<String> =
             items.iter().flat_map(|item| item.task_keywords.notify.clone()).collect();
-        let mut changes = pending::mark_pending(context, self.host, user, &notify, false).await?;
-        let mut offset = changes.len();
-        changes.extend(items.iter().flat_map(JobItem::changes).cloned());
-        let ChangeOutcome::Results(responses) = self.host.change(context, user, changes).await?
-        else {
+        let changes = items.iter().flat_map(JobItem::changes).cloned().collect();
+        let (mut offset, outcome) = self.send(changes, &notify, false).await?;
+        let ChangeOutcome::Results(responses) = outcome else {
             for item in items {
                 let ItemStage::Planned(input, planned) = &item.stage else { continue };
                 let interrupted_plan = planned.clone();

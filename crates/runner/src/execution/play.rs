@@ -17,6 +17,7 @@ use super::play_keywords::ResolvedKeywords;
 use super::selection::wave_sizes;
 use crate::Run;
 use crate::event::Event;
+use crate::phases::repair;
 use crate::variables::vars::{PlayVars, VarScope};
 use crate::variables::vars_files::has_templated_vars_files;
 
@@ -62,6 +63,7 @@ impl Run<'_> {
         if is_user_defined {
             self.use_variable_files_of(play)?;
         }
+        self.prepare_play(play).await;
         let vars = self.play_vars(play, &[])?;
         let keywords = self.resolve_keywords(play, &vars)?;
         let pattern = self.host_pattern(play, &vars)?;
@@ -109,6 +111,9 @@ impl Run<'_> {
         }
         self.begin_play(&mut play_state, names, &hosts)?;
         self.sort_hosts(keywords.order, &mut hosts);
+        if repair::follows_plan(play) {
+            self.sort_as_listed(&pattern, &mut hosts);
+        }
         self.run_waves(play_state, &keywords, &gathering, hosts).await
     }
 
@@ -139,6 +144,10 @@ impl Run<'_> {
                 || self.too_many_failed(&play_state, &wave)
             {
                 return Ok(PlayEnd::Stop);
+            }
+            // The repair play ends for all its hosts. Those that failed have yet to be rolled back.
+            if wave.iter().filter_map(|index| self.hosts.get(*index)).any(|host| host.ended_play) {
+                drop(std::mem::take(&mut self.health_gate));
             }
             self.await_recovery().await?;
             if play_state.has_ended {

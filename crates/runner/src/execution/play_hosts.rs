@@ -52,6 +52,14 @@ impl Run<'_> {
         }
     }
 
+    /// Sorts `hosts` by their position in `pattern`, a list of names.
+    pub(super) fn sort_as_listed(&self, pattern: &str, hosts: &mut [usize]) {
+        hosts.sort_by_cached_key(|host_index| {
+            let name = self.hosts.get(*host_index)?.name();
+            pattern.split(',').position(|listed| listed == name)
+        });
+    }
+
     pub(crate) fn host_names(&self, host_indices: &[usize]) -> Vec<String> {
         let hosts = host_indices.iter().filter_map(|host_index| self.hosts.get(*host_index));
         hosts.map(|host| host.name().to_owned()).collect()

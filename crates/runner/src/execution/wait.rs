@@ -8,6 +8,8 @@ use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json};
 
+use super::progress::WaitProgress;
+use super::readiness::NodeWait;
 use crate::context::RunContext;
 use crate::hosts::host::HostRun;
 
@@ -27,21 +29,29 @@ pub(crate) struct WaitOutcome {
     pub(crate) result_fields: Map<String, Json>,
 }
 
+/// The events that end a wait before its own timeout.
+#[derive(Clone, Copy)]
+pub(crate) struct WaitLimits {
+    pub(crate) deadline: Option<Instant>,
+    /// Whether a wait for a node ends when the node keeps crashing.
+    pub(crate) fails_on_crash: bool,
+}
+
 /// Performs a chain of waits in order. If a wait has `through_cuts` set, the host may be
-/// unreachable during it, as in a reboot. No wait lasts beyond `deadline`.
+/// unreachable during it, as in a reboot.
 pub(crate) async fn wait_for(
     context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,
     wait: &Wait,
-    deadline: Option<Instant>,
+    limits: WaitLimits,
 ) -> Result<WaitOutcome, RemoteError> {
     let started_at = Instant::now();
     let mut result_fields = Map::new();
     let mut next = Some(wait);
     let mut result = Ok(());
     while let Some(wait) = next.filter(|_| result.is_ok()) {
-        result = wait_once(context, host, user, wait, deadline, &mut result_fields).await?;
+        result = wait_once(context, host, user, wait, limits, &mut result_fields).await?;
         next = wait.then.as_deref();
     }
     // Observations from before the wait are now stale.
@@ -58,7 +68,7 @@ async fn wait_once(
     host: &mut HostRun,
     user: Option<&str>,
     wait: &Wait,
-    deadline: Option<Instant>,
+    WaitLimits { deadline, fails_on_crash }: WaitLimits,
     result_fields: &mut Map<String, Json>,
 ) -> Result<Result<(), String>, RemoteError> {
     let until_deadline = |millis: u64| {
@@ -77,7 +87,13 @@ async fn wait_once(
         result_fields.insert("user_input".to_owned(), input.into());
         return Ok(Ok(()));
     }
-    let started_at = Instant::now();
+    if matches!(wait.read, Read::Ready { .. } | Read::K3sReady { .. }) {
+        let wait = NodeWait { context, host, user, read: wait.read.clone(), fails_on_crash };
+        let result = Box::pin(wait.run(limit)).await?;
+        result_fields.insert("ready".to_owned(), result.is_ok().into());
+        return Ok(result);
+    }
+    let (started_at, mut progress) = (Instant::now(), WaitProgress::start());
     loop {
         let unmet_condition = match observe(context, host, user, wait).await? {
             Ok(observed) => match wait.until.check(&observed) {
@@ -95,6 +111,10 @@ async fn wait_once(
                 "{unmet_condition} (after {} s)",
                 started_at.elapsed().as_secs()
             )));
+        }
+        // The condition of a user's task may be subject to `no_log`.
+        if !context.library.is_user_playbook() {
+            progress.report(context, host.name(), &unmet_condition);
         }
         pause(context, Duration::from_millis(wait.interval_ms).min(remaining)).await;
     }

@@ -224,6 +224,11 @@ impl FakeWorld {
             Read::Space { .. } => {
                 ReadResult::Space { free_bytes: 1 << 40, total_bytes: 1 << 40, writable: Ok(()) }
             }
+            Read::Command(spec) if spec.argv.last().is_some_and(|it| it == "--version") => {
+                let binary = host.files.get(&spec.argv[0]).and_then(|file| file.content.clone());
+                let (status, stdout) = binary.map_or((127, Bytes::new()), |content| (0, content));
+                ReadResult::Output(Output { status, stdout, ..Output::default() })
+            }
             Read::Command(_) => ReadResult::Output(Output::default()),
             Read::LogEnd { .. } | Read::K3sLogEnd { .. } => ReadResult::LogEnd(None),
             Read::StoreHash { .. } | Read::K3sStoreHash { .. } => ReadResult::StoreHash(1, 0),
@@ -255,6 +260,12 @@ impl FakeWorld {
                 let content = match content {
                     FileContent::Bytes(bytes) => bytes.clone(),
                     FileContent::Secret(text) => Bytes::from(text.0.expose().to_owned()),
+                    FileContent::CopyOf { path: source, .. }
+                        if [path, source].iter().any(|it| it.contains("/k3sup-previous/")) =>
+                    {
+                        let file = self.hosts[name].files.get(source);
+                        file.and_then(|it| it.content.clone()).ok_or_else(|| not_found(source))?
+                    }
                     FileContent::CopyOf { sha256, .. } | FileContent::Local { sha256, .. } => {
                         Bytes::from(format!("binary {sha256}"))
                     }

@@ -182,6 +182,9 @@ impl FakeWorld {
         if !self.hosts[name].files.contains_key(&layout.binary) {
             return Err(refuse(format!("{} is not there", layout.binary)));
         }
+        if self.text(name, &layout.config_file).contains("fatal") {
+            return Err(refuse("a setting is fatal"));
+        }
         let bootstrap =
             self.text(name, &format!("{}/config.yaml.d/bootstrap.yaml", layout.config_dir));
         let token = self.text(name, &layout.token_file);

@@ -19,6 +19,7 @@ use super::run_files::HostRunFiles;
 use crate::context::RunContext;
 use crate::event::HostRecap;
 use crate::execution::play_setup::LOCALHOST;
+use crate::phases::repair::previous_files::PreviousFiles;
 use crate::variables::host_facts::GatheredFacts;
 
 /// The pseudo-user that identifies the session of an earlier login, which holds the run's lock and
@@ -76,6 +77,10 @@ pub(crate) struct HostRun {
     /// different login.
     lock_login: Option<(FleetHost, Option<String>)>,
     pub(crate) run_files: HostRunFiles,
+    /// The files that a rollback would restore, if the run may roll the node back.
+    pub(crate) previous_files: Option<PreviousFiles>,
+    /// The read that tells why the host's node is not ready.
+    pub(crate) ready_read: Option<Read>,
     /// The most recently gathered facts.
     pub(crate) gathered: GatheredFacts,
     /// The handler names that tasks have notified in this play.
@@ -158,6 +163,8 @@ impl HostRun {
             observed_as: None,
             lock_login: None,
             run_files: HostRunFiles::default(),
+            previous_files: None,
+            ready_read: None,
             gathered: GatheredFacts::default(),
             changes: Vec::new(),
             predicted: Vec::new(),

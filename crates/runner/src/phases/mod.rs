@@ -9,6 +9,7 @@ mod bootstrap;
 mod demand;
 pub(crate) mod health_gate;
 mod quorum;
+pub(crate) mod repair;
 mod servers;
 
 use std::collections::BTreeSet;

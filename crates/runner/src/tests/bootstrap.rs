@@ -1,6 +1,7 @@
 //! Tests that `site.yml` converges from any state to one ready cluster.
 
 mod k3s;
+mod repair;
 
 use bytes::Bytes;
 

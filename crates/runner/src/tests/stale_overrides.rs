@@ -124,12 +124,13 @@ fn undefined<'a>(root: &'a str, find: &dyn Fn(&str) -> &'a Interface) -> BTreeSe
 fn any_released_file_fits_between_the_current_ones() {
     let [released, current] = interfaces();
     let is_root = |path: &&String| !current.values().any(|file| file.includes.contains(*path));
-    let (mut missing, optional) = (Vec::new(), "passwd_will_change".to_owned());
+    let (mut missing, optional) =
+        (Vec::new(), ["passwd_will_change", "k3sup_keeps_release"].map(str::to_owned));
     for root in current.keys().filter(is_root) {
         // These come from the inventory, or are optional.
         let mut external = undefined(root, &|path| &current[path]);
         external.extend(undefined(root, &|path| released.get(path).unwrap_or(&current[path])));
-        external.insert(&optional);
+        external.extend(&optional);
         for (copy, file) in &released {
             assert!(current.contains_key(copy), "an override of {copy} would be ignored");
             let names = undefined(root, &|path| if path == copy { file } else { &current[path] });

@@ -122,7 +122,11 @@ impl Run<'_> {
         let Some(batch) = configured.and_then(|batch| batch.parse().ok()).or(default) else {
             return;
         };
-        let running = agents.iter().map(|host| self.cluster.is_ready(host.name()));
+        // A broken agent is repaired first, and runs by the time of its batch.
+        let running = agents.iter().map(|host| {
+            let is_installed = self.node_service(host).is_some_and(|service| service.exists);
+            self.cluster.is_ready(host.name()) || (is_installed && !self.context.options.past_fence)
+        });
         let rollout = json!({ "batch": batch, "batches_of_up": batches_of_up(running, batch) });
         Arc::make_mut(&mut self.special_vars)
             .insert("k3sup_rollout".to_owned(), Var::Plain(rollout));

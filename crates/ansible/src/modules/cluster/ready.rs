@@ -15,8 +15,13 @@ use crate::modules::types::{
 
 const TIMEOUT_SECONDS_DEFAULT: u64 = 300;
 
-pub(crate) static READY: ModuleSpec =
-    module_spec("ready", &["data_dir", "supervisor", "timeout"], &[], observe, plan);
+pub(crate) static READY: ModuleSpec = module_spec(
+    "ready",
+    &["data_dir", "supervisor", "timeout", "fail_on_crash"],
+    &[],
+    observe,
+    plan,
+);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -24,6 +29,7 @@ struct Args {
     data_dir: String,
     supervisor: String,
     timeout: Option<u64>,
+    fail_on_crash: Option<bool>,
     /// The K3s node, if the host runs K3s. The runner sets this field.
     k3s: Option<K3sNode>,
 }
@@ -37,8 +43,8 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     }
 }
 
-/// Returns the readiness read. With a non-zero `timeout_ms` the wait happens on the host, which
-/// takes a single round trip. With 0 the read returns the current state at once.
+/// Returns the readiness read. With a non-zero `timeout_ms` the wait happens on the host.
+/// With 0 the read returns the current state at once.
 fn ready_read(data_dir: &str, supervisor: &str, k3s: Option<&K3sNode>, timeout_ms: u64) -> Read {
     if let Some(node) = k3s {
         return Read::K3sReady { node: node.clone(), timeout_ms };
@@ -52,7 +58,11 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let readiness_read =
         |timeout_ms| ready_read(&args.data_dir, &args.supervisor, args.k3s.as_ref(), timeout_ms);
     let immediate_read = readiness_read(0);
-    if WaitCondition::Ready.check(host_state.get(&immediate_read)?).is_err() {
+    let is_ready = WaitCondition::Ready.check(host_state.get(&immediate_read)?).is_ok();
+    plan.set_result("ready", is_ready);
+    if !is_ready {
+        // The runner watches for crashes while it waits.
+        plan.set_result("fail_on_crash", args.fail_on_crash.unwrap_or(false));
         let timeout_ms = args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
         let description = format!("the node at {} to be ready", args.supervisor);
         plan.wait = Some(Wait::new(

@@ -17,9 +17,8 @@ use crate::event::{Event, Status};
 use crate::execution::job::{ItemOutcome, ItemStage, JobItem};
 use crate::execution::log_quote::service_log;
 use crate::execution::pause_result::pause_result;
-use crate::execution::pending;
 use crate::execution::result_conditions::{apply_result_conditions, vars_with_result};
-use crate::execution::wait::{node_service, pause, wait_for};
+use crate::execution::wait::{WaitLimits, node_service, pause, wait_for};
 use crate::files::fetch_file::fetch;
 use crate::hosts::reconnect::{ChangeOutcome, already_applied, refuse_retry, remaining_plan};
 
@@ -147,14 +146,9 @@ impl ItemRunner<'_, '_> {
         }
         self.host.end_sessions_of_users_in(&input.args, user).await;
         let notify = &item.task_keywords.notify;
-        let mut changes =
-            pending::mark_pending(context, self.host, user, notify, was_in_flight).await?;
-        let marker_count = changes.len();
-        changes.extend(planned.plan.changes.iter().cloned());
-        let ChangeOutcome::Results(responses) = self.host.change(context, user, changes).await?
-        else {
-            return Ok(None);
-        };
+        let changes = planned.plan.changes.clone();
+        let (marker_count, outcome) = self.send(changes, notify, was_in_flight).await?;
+        let ChangeOutcome::Results(responses) = outcome else { return Ok(None) };
         let first_error = responses.iter().find_map(|response| response.as_ref().err());
         let item_responses = responses.get(marker_count..).filter(|rest| !rest.is_empty());
         let item_responses = match (item_responses, first_error) {
@@ -177,7 +171,9 @@ impl ItemRunner<'_, '_> {
         outcome: &mut ItemOutcome,
     ) -> Result<(), RemoteError> {
         let start = chrono::Local::now();
-        let waited = wait_for(self.context, self.host, self.user, wait, deadline).await?;
+        let fails_on_crash = outcome.result.get("fail_on_crash") == Some(&Json::Bool(true));
+        let limits = WaitLimits { deadline, fails_on_crash };
+        let waited = wait_for(self.context, self.host, self.user, wait, limits).await?;
         outcome.result.extend(waited.result_fields);
         if self.step.task.module.name == "pause" {
             outcome.result.extend(pause_result(&self.step.task.args, start));

@@ -197,3 +197,22 @@ fn an_agent_never_gets_a_newer_minor_version_than_the_servers() {
     cluster.stage.fleet.hosts[0] = server;
     cluster.assert_refused("site.yml", "agent1");
 }
+
+#[test]
+fn a_broken_agent_is_repaired_with_its_release_and_upgraded_after_the_servers() {
+    let mut cluster = K3sCluster::running(1, 1);
+    cluster.stage.world.lock().host("agent1").running = false;
+    cluster.pin("v1.35.7+k3s1");
+    assert_eq!(cluster.play("site.yml"), ["agent1", "server1", "agent1"]);
+    assert_eq!(cluster.versions(), ["v1.35.7+k3s1"; 2]);
+}
+
+#[test]
+fn a_fatal_setting_is_rolled_back() {
+    let mut cluster = K3sCluster::running(3, 1);
+    let before = cluster.stage.world.lock().configured("server1");
+    cluster.set("config", &json!({ "kubelet-arg": ["fatal=true"] }));
+    assert_eq!(block_on(cluster.stage.up()).unwrap().failed, ["server1"]);
+    assert_up(&cluster.stage);
+    assert_eq!(cluster.stage.world.lock().configured("server1"), before);
+}

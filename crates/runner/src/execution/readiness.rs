@@ -1,0 +1,148 @@
+//! Waits for a node in short intervals, to report what it lacks and to notice that it crashes.
+
+use std::time::{Duration, Instant};
+
+use k3sup_rs_cluster::protocol::{Read, ReadResult, ServiceFacts};
+use k3sup_rs_cluster::view::KubernetesView;
+use k3sup_rs_ssh::RemoteError;
+
+use super::progress::WaitProgress;
+use super::wait::node_service;
+use crate::context::RunContext;
+use crate::hosts::host::HostRun;
+use crate::phases::repair::process::{restart_count, restart_count_read};
+
+/// The time for which the host waits before it responds.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// One crash may be an accident, such as a port that the previous process still holds.
+const CRASHES_MAX: u32 = 2;
+
+/// Counts the crashes of a service from samples of its state.
+#[derive(Default)]
+struct CrashCounter {
+    pid: Option<u32>,
+    /// The processes that were seen, and have ended.
+    exits: u32,
+    /// The service manager's first count of restarts, which includes processes too brief to be seen.
+    first_restarts: Option<u32>,
+    was_stopped: bool,
+}
+
+impl CrashCounter {
+    /// Adds a sample, and returns why the service will not become ready.
+    fn add(&mut self, service: &ServiceFacts, restarts: Option<u32>) -> Option<&'static str> {
+        self.exits += u32::from(self.pid.is_some() && self.pid != service.pid);
+        self.pid = service.pid;
+        let restarts =
+            restarts.map_or(0, |now| now.saturating_sub(*self.first_restarts.get_or_insert(now)));
+        // A service that is about to be restarted looks stopped for a moment.
+        let is_stopped = !service.active && !service.starting;
+        if std::mem::replace(&mut self.was_stopped, is_stopped) && is_stopped {
+            return Some("is not running");
+        }
+        (self.exits.max(restarts) >= CRASHES_MAX).then_some("keeps crashing")
+    }
+}
+
+/// A wait until the node of a host is ready.
+pub(super) struct NodeWait<'a, 'c> {
+    pub(super) context: &'a RunContext<'c>,
+    pub(super) host: &'a mut HostRun,
+    pub(super) user: Option<&'a str>,
+    /// The read of the node's readiness.
+    pub(super) read: Read,
+    pub(super) fails_on_crash: bool,
+}
+
+impl NodeWait<'_, '_> {
+    /// Returns `Ok`, or the reason that the node is not ready.
+    pub(super) async fn run(mut self, limit: Duration) -> Result<Result<(), String>, RemoteError> {
+        let (started_at, mut remaining) = (Instant::now(), limit);
+        let (mut progress, mut crashes) = (WaitProgress::start(), CrashCounter::default());
+        loop {
+            let asked_at = Instant::now();
+            if let Read::Ready { timeout_ms, .. } | Read::K3sReady { timeout_ms, .. } =
+                &mut self.read
+            {
+                *timeout_ms = u64::try_from(remaining.min(INTERVAL).as_millis()).unwrap_or(0);
+            }
+            let response = self.host.read_uncached(self.context, self.user, self.read.clone());
+            let reason = match response.await? {
+                Ok(ReadResult::Ready(Ok(()))) => return self.report_warnings().await.map(Ok),
+                Ok(ReadResult::Ready(Err(reason))) => reason,
+                Ok(_) => return Ok(Err("unexpected response from the host".to_owned())),
+                Err(error) => return Ok(Err(error.message)),
+            };
+            let crash =
+                if self.fails_on_crash { self.find_crash(&mut crashes).await? } else { None };
+            remaining = remaining.saturating_sub(asked_at.elapsed().max(INTERVAL / 2));
+            if crash.is_some() || remaining.is_zero() {
+                let seconds = started_at.elapsed().as_secs();
+                return Ok(Err(format!("{} (after {seconds} s)", crash.unwrap_or(reason))));
+            }
+            progress.report(self.context, self.host.name(), &reason);
+        }
+    }
+
+    /// Reads the state of the components. K3s has none: it ends if one of them does.
+    async fn components(&mut self) -> Result<Option<KubernetesView>, RemoteError> {
+        let Read::Ready { data_dir, supervisor, .. } = self.read.clone() else { return Ok(None) };
+        let read = Read::Cluster { data_dir, supervisor };
+        Ok(match self.host.read_uncached(self.context, self.user, read).await? {
+            Ok(ReadResult::Cluster(Some(view))) => view.kubernetes,
+            _ => None,
+        })
+    }
+
+    async fn report_warnings(&mut self) -> Result<(), RemoteError> {
+        for warning in self.components().await?.iter().flat_map(|view| &view.warnings) {
+            self.host.warn_once(self.context, warning);
+        }
+        Ok(())
+    }
+
+    async fn find_crash(
+        &mut self,
+        crashes: &mut CrashCounter,
+    ) -> Result<Option<String>, RemoteError> {
+        let components = self.components().await?;
+        if let Some(component) = components.as_ref().and_then(KubernetesView::crash_loop) {
+            let error = component.last_error.as_deref().unwrap_or("it gave no reason");
+            return Ok(Some(format!("{} keeps crashing: {error}", component.name)));
+        }
+        let name = node_service(self.host);
+        let mut reads = vec![Read::Service { name: name.clone() }];
+        reads.extend(restart_count_read(self.host, &name));
+        let results = self.host.read_all_uncached(self.context, self.user, reads).await?;
+        let Some(Ok(ReadResult::Service(service))) = results.first() else { return Ok(None) };
+        let restarts = results.iter().flatten().find_map(restart_count);
+        Ok(crashes.add(service, restarts).map(|state| format!("the service {name} {state}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the index of the sample of a PID and a restart count that ends the wait.
+    fn end_of(samples: &[(Option<u32>, Option<u32>)]) -> Option<usize> {
+        let mut crashes = CrashCounter::default();
+        samples.iter().position(|&(pid, restarts)| {
+            let service = ServiceFacts { starting: true, pid, ..ServiceFacts::default() };
+            crashes.add(&service, restarts).is_some()
+        })
+    }
+
+    #[test]
+    fn the_second_crash_ends_the_wait() {
+        let pids = [Some(1), None, None, Some(2), Some(2), None];
+        assert_eq!(end_of(&pids.map(|pid| (pid, None))), Some(5));
+        assert_eq!(end_of(&[7, 8, 8, 9].map(|restarts| (None, Some(restarts)))), Some(3));
+    }
+
+    #[test]
+    fn a_slow_start_and_earlier_crashes_do_not() {
+        assert_eq!(end_of(&[(Some(1), Some(9)); 100]), None);
+    }
+}

@@ -1,0 +1,289 @@
+//! Finds the broken nodes, and sets the variables with which `plays/repair.yml` repairs them.
+//!
+//! This happens when that play starts, because the plays before it may take long or stop nodes.
+
+mod decision;
+pub(crate) mod previous_files;
+pub(crate) mod process;
+
+use std::sync::Arc;
+
+use k3sup_rs_ansible::playbook::Play;
+use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::bootstrap::{Action, Step};
+use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_cluster::protocol::{Read, ReadResult, ServiceFacts};
+use k3sup_rs_cluster::rolling::skew::Version;
+use k3sup_rs_cluster::safety::node_of;
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::version::current_version;
+use serde_json::json;
+
+use self::decision::{NodeObservation, NodeRepair, Outage, ProcessState, StoreState};
+use self::previous_files::{PreviousFiles, RESTART_MARKER, directory_read, index_read};
+use crate::Run;
+use crate::address::NodeLocation;
+use crate::hosts::host::HostRun;
+
+const PLAN_VARIABLE: &str = "k3sup_repairs";
+
+/// Holds for an agent that connects in a way which the later plays of `up` may have to set up.
+const NEEDS_OTHER_HOSTS: &str = "agent_token is defined or api_endpoint is defined \
+    or join_through_loadbalancer | default(false) | bool";
+
+/// Returns whether `play` takes its hosts, and their order, from the plan of the repairs.
+pub(crate) fn follows_plan(play: &Play) -> bool {
+    play.hosts.text.contains(PLAN_VARIABLE)
+}
+
+fn service_read(layout: &Layout) -> Read {
+    Read::Service { name: layout.service.clone() }
+}
+
+fn binary_read(layout: &Layout) -> Read {
+    Read::Path { path: layout.binary.clone(), follow: false, hash: true }
+}
+
+/// Returns whether an earlier play has given the node a new address.
+fn has_moved(host: &HostRun) -> bool {
+    host.registered_vars.contains_key("k3sup_has_moved")
+}
+
+impl Run<'_> {
+    /// Provides the state of the nodes that `play` is about to use.
+    pub(crate) async fn prepare_play(&mut self, play: &Play) {
+        let is_planned = self.special_vars.contains_key(PLAN_VARIABLE);
+        for host in &mut self.hosts {
+            let Some(location) = self.cluster.locations.get(host.name()) else { continue };
+            host.ready_read = Some(location.ready_read(0));
+            // A change to one node may have broken another.
+            if is_planned && self.changed && !self.context.options.check {
+                host.invalidate_reads(&[location.ready_read(0)]);
+            }
+        }
+        if follows_plan(play) && !is_planned {
+            self.read_all(self.hosts.iter().map(|host| self.state_reads(host)).collect()).await;
+            self.read_all(self.hosts.iter().map(|host| self.detail_reads(host)).collect()).await;
+            self.track_previous_files();
+            self.plan_repairs();
+        }
+    }
+
+    /// Returns the layout of a node that this run may change.
+    fn node_layout(&self, host: &HostRun) -> Option<&Layout> {
+        let is_node = matches!(host.fleet.role, Some(Role::Server | Role::Agent));
+        let location = self.cluster.locations.get(host.name())?;
+        (is_node && !host.is_out && !host.observe_only).then_some(&location.layout)
+    }
+
+    /// Returns the reads that tell whether a node works. The initial observation includes them.
+    fn state_reads(&self, host: &HostRun) -> Vec<Read> {
+        let Some(layout) = self.node_layout(host) else { return Vec::new() };
+        let view = self.cluster.locations.get(host.name()).map(NodeLocation::cluster_read);
+        view.into_iter().chain([service_read(layout), directory_read(layout)]).collect()
+    }
+
+    /// Returns the further reads for a node that does not work, or that a killed run has changed.
+    fn detail_reads(&self, host: &HostRun) -> Vec<Read> {
+        let (Some(layout), Some(node)) = (self.node_layout(host), self.observe_node(host)) else {
+            return Vec::new();
+        };
+        let mut reads = Vec::new();
+        if node.problem().is_some() || node.outage().is_some() {
+            reads.extend(node.service.pid.map(process::process_read));
+            reads.extend(process::restart_count_read(host, &layout.service));
+            reads.extend([process::version_read(&layout.binary), binary_read(layout)]);
+        }
+        if let Some(ReadResult::Path(Some(_))) = host.host_state.peek(&directory_read(layout)) {
+            reads.push(index_read(layout));
+        }
+        reads
+    }
+
+    /// Returns the observed state of the node's service.
+    pub(crate) fn node_service<'h>(&self, host: &'h HostRun) -> Option<&'h ServiceFacts> {
+        match host.host_state.peek(&service_read(self.node_layout(host)?))? {
+            ReadResult::Service(service) => Some(service),
+            _ => None,
+        }
+    }
+
+    fn bootstrap_step(&self, host: &HostRun) -> Option<&Step> {
+        self.cluster.plan.as_ref()?.step(host.name())
+    }
+
+    /// Returns whether `host` is a server that has the cluster's data.
+    fn is_existing_server(&self, host: &HostRun) -> bool {
+        self.bootstrap_step(host)
+            .is_some_and(|it| matches!(it.action, Action::None | Action::Start))
+    }
+
+    /// Returns the view of a server that has a leader.
+    fn serving_view(&self) -> Option<&ClusterView> {
+        let servers = self.hosts.iter().filter(|host| host.is_server());
+        servers.filter_map(|host| self.cluster.view(host)).find(|view| view.leader_id.is_some())
+    }
+
+    fn has_vote(&self, host: &HostRun) -> bool {
+        let name = self.cluster.node_name(host.name());
+        let mut members = self.serving_view().into_iter().flat_map(|view| &view.members);
+        members.any(|member| member.healthy && node_of(&member.name) == name)
+    }
+
+    /// Describes the node of `host`, unless it has yet to be set up.
+    fn observe_node<'h>(&self, host: &'h HostRun) -> Option<NodeObservation<'h>> {
+        let (layout, service) = (self.node_layout(host)?, self.node_service(host)?);
+        let name = self.cluster.node_name(host.name());
+        let is_listed = |view: &ClusterView| view.nodes.iter().any(|node| node.name == name);
+        let exists = if host.is_server() {
+            self.is_existing_server(host)
+        } else {
+            let is_running = service.active || service.starting;
+            is_running || self.serving_view().map_or(service.exists, is_listed)
+        };
+        let result = |read: Option<Read>| host.host_state.peek(&read?);
+        let state = result(service.pid.map(process::process_read)).and_then(process::process_state);
+        let restarts = result(process::restart_count_read(host, &layout.service));
+        let restarts = restarts.and_then(process::restart_count).unwrap_or(0);
+        exists.then(|| NodeObservation {
+            is_server: host.is_server(),
+            service,
+            process: ProcessState { restarts, ..state.unwrap_or_default() },
+            view: self.cluster.view(host),
+        })
+    }
+
+    fn store_state(&self, host: &HostRun) -> StoreState {
+        let is_down = |server: &HostRun| {
+            server.is_out || self.observe_node(server).is_some_and(|node| node.outage().is_some())
+        };
+        if self.serving_view().is_some() {
+            StoreState::Serving { has_vote: self.has_vote(host) }
+        } else if self.hosts.iter().filter(|host| host.is_server()).any(is_down) {
+            StoreState::LacksServers
+        } else {
+            StoreState::Unknown
+        }
+    }
+
+    /// Returns the version that the node's binary has at the end of the run.
+    fn target_version(&self, host: &HostRun) -> Option<Version> {
+        let vars = self.cluster.extra_host_vars.get(host.name());
+        match vars.and_then(|vars| vars.get("k3s_source")) {
+            Some(Var::Plain(source)) => Version::parse(source.get("version")?.as_str()?),
+            _ => Version::parse(current_version()),
+        }
+    }
+
+    fn repair_of(&self, host: &HostRun) -> Option<NodeRepair> {
+        let mut repair = self.observe_node(host)?.repair(self.store_state(host))?;
+        // A restore has its own steps for everything but the start of its servers.
+        if self.context.options.past_fence {
+            return (host.is_server() && repair.outage.is_some()).then_some(repair);
+        }
+        let layout = self.node_layout(host)?;
+        let version = host.host_state.peek(&process::version_read(&layout.binary));
+        let installed = version.and_then(process::binary_version);
+        let is_built_in = self.cluster.locations.get(host.name())?.k3s.is_none();
+        let is_other_release = match host.host_state.peek(&binary_read(layout)) {
+            Some(ReadResult::Path(Some(binary))) if is_built_in => {
+                binary.sha256.as_ref() != Some(&host.facts()?.executor_sha256)
+            }
+            _ => installed != self.target_version(host),
+        };
+        // The release of a server may be what crashes, and without quorum nothing else replaces it.
+        let is_suspect = repair.outage == Some(Outage::Crashing) && self.serving_view().is_none();
+        // Earlier releases of the built-in node cannot find their peers at new addresses.
+        let needs_release = host.is_server() && (is_suspect || (is_built_in && has_moved(host)));
+        let changes_members = self.fleet.extra.contains_key("k3sup_joining_hosts");
+        repair.keeps_release =
+            installed.is_some() && (changes_members || (is_other_release && !needs_release));
+        Some(repair)
+    }
+
+    fn needs_other_hosts(&self, host: &HostRun) -> bool {
+        !host.is_server()
+            && self.context.engine.condition(NEEDS_OTHER_HOSTS, &host.fleet.vars) != Ok(false)
+    }
+
+    /// Returns whether an agent can only be repaired after the servers and the load balancers.
+    fn is_late(&self, agent: &HostRun, repair: &NodeRepair) -> bool {
+        let is_disconnected =
+            repair.outage.is_none() && self.cluster.view(agent).is_none_or(|view| !view.ready);
+        let target = self.target_version(agent);
+        let nodes = self.serving_view().into_iter().flat_map(|view| &view.nodes);
+        let servers = nodes.filter(|node| node.roles.iter().any(|role| role == "control-plane"));
+        let mut versions = servers.filter_map(|node| Version::parse(&node.version));
+        !self.hosts.iter().any(|host| self.is_existing_server(host))
+            || (!repair.keeps_release && versions.any(|version| Some(version) < target))
+            || ((is_disconnected || has_moved(agent)) && self.needs_other_hosts(agent))
+    }
+
+    /// Returns whether the cluster lacks the vote of a server that has to join again.
+    fn has_lost_member(&self, host: &HostRun) -> bool {
+        let rejoins = |step: &Step| step.action == Action::Rejoin || !step.remove.is_empty();
+        self.bootstrap_step(host).is_some_and(rejoins) && !self.has_vote(host)
+    }
+
+    fn plan_repairs(&mut self) {
+        let (mut stages, mut servers, mut variables) = (Vec::new(), Vec::new(), Vec::new());
+        let mut has_working_server = false;
+        for host in &self.hosts {
+            let repair = self.repair_of(host);
+            if host.is_server() {
+                has_working_server |= repair.is_none() && self.cluster.is_ready(host.name());
+                servers.push((repair.is_none(), !self.has_lost_member(host), host.name()));
+            }
+            let early = repair.as_ref().filter(|it| host.is_server() || !self.is_late(host, it));
+            stages.extend(early.map(|repair| (host.name(), repair.stage)));
+            variables.push(repair.map(|repair| {
+                let is_retried = repair.keeps_release || self.needs_other_hosts(host);
+                json!(NodeRepair { is_retried, ..repair })
+            }));
+        }
+        servers.sort_by_key(|(works, has_member, _)| (*has_member, *works));
+        let batches = decision::batches(&stages, has_working_server);
+        let plan = json!({
+            "hosts": batches.concat(),
+            "batches": batches.iter().map(Vec::len).collect::<Vec<_>>(),
+            "servers": servers.iter().map(|server| server.2).collect::<Vec<_>>(),
+        });
+        Arc::make_mut(&mut self.special_vars).insert(PLAN_VARIABLE.to_owned(), Var::Plain(plan));
+        for (host, variable) in self.hosts.iter_mut().zip(variables) {
+            if let Some(variable) = variable {
+                host.set_var("k3sup_repair", Var::Plain(variable));
+            }
+        }
+    }
+
+    fn track_previous_files(&mut self) {
+        let lists: Vec<_> = self.hosts.iter().map(|host| self.previous_files_of(host)).collect();
+        for (host, list) in self.hosts.iter_mut().zip(lists) {
+            if let Some(list) = list {
+                list.attach_to(host);
+            }
+        }
+    }
+
+    /// Returns the saved files of a node, or `None` if it has no files that are worth returning to.
+    fn previous_files_of(&self, host: &HostRun) -> Option<PreviousFiles> {
+        let (layout, node) = (self.node_layout(host)?, self.observe_node(host)?);
+        if self.context.options.past_fence || has_moved(host) {
+            return None;
+        }
+        let saved_unix_ms = match host.host_state.peek(&directory_read(layout)) {
+            Some(ReadResult::Path(Some(it))) => {
+                u64::try_from(it.inode.modified_ns / 1_000_000).ok()
+            }
+            _ => None,
+        };
+        let has_restarted = node.service.active_since_unix_ms > saved_unix_ms
+            || !host.run_files.markers.iter().any(|marker| marker == RESTART_MARKER);
+        // The files of a killed run have proved themselves, so the ones before them are obsolete.
+        let is_obsolete = has_restarted && node.problem().is_none();
+        let index = host.host_state.peek(&index_read(layout)).filter(|_| !is_obsolete);
+        let files = PreviousFiles::new(layout, index);
+        let may_work = node.service.exists && node.outage() != Some(Outage::Crashing);
+        (may_work || !files.is_empty()).then_some(files)
+    }
+}

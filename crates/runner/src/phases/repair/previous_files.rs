@@ -1,0 +1,197 @@
+//! Keeps the files with which a node last ran, until it is ready with new ones.
+//!
+//! A task that requests a restart saves each file in the request that changes it. The copies and
+//! their index are on the host, so the run after a killed one can still roll back.
+
+use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::layout::Layout;
+use k3sup_rs_cluster::protocol::{Change, FileContent, PathKind, Read, ReadResult};
+use k3sup_rs_ssh::RemoteError;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::context::RunContext;
+use crate::execution::pending;
+use crate::hosts::host::HostRun;
+
+/// The notification with which a task requests a restart.
+const RESTART: &str = "restart the node";
+
+/// The marker of that notification.
+pub(super) const RESTART_MARKER: &str = "restart_the_node";
+
+const INDEX_BYTES_MAX: u64 = 1 << 20;
+
+/// An entry of the index.
+#[derive(Debug, Serialize, Deserialize)]
+struct PreviousFile {
+    path: String,
+    /// `None` if the file did not exist.
+    saved: Option<SavedContent>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct SavedContent {
+    /// The hash of the content, which is also the name of the copy.
+    sha256: String,
+    /// The permissions, in octal.
+    mode: String,
+    owner: String,
+    group: String,
+}
+
+/// The files that a rollback of one node would restore.
+#[derive(Debug)]
+pub(crate) struct PreviousFiles {
+    layout: Layout,
+    files: Vec<PreviousFile>,
+}
+
+fn directory(layout: &Layout) -> String {
+    format!("{}/k3sup-previous", layout.data_dir)
+}
+
+fn index_path(layout: &Layout) -> String {
+    format!("{}/index.json", directory(layout))
+}
+
+pub(super) fn directory_read(layout: &Layout) -> Read {
+    Read::Path { path: directory(layout), follow: false, hash: false }
+}
+
+pub(super) fn index_read(layout: &Layout) -> Read {
+    Read::File { path: index_path(layout), bytes_max: INDEX_BYTES_MAX }
+}
+
+fn put_private(path: String, content: FileContent) -> Change {
+    let validate = Vec::new();
+    Change::PutFile {
+        path,
+        content,
+        mode: 0o600,
+        owner: None,
+        group: None,
+        backup: false,
+        validate,
+    }
+}
+
+impl PreviousFiles {
+    /// Continues the `index` of an earlier run, if there is one.
+    pub(super) fn new(layout: &Layout, index: Option<&ReadResult>) -> Self {
+        let files = match index {
+            Some(ReadResult::File(Some(text))) => serde_json::from_slice(text).unwrap_or_default(),
+            _ => Vec::new(),
+        };
+        Self { layout: layout.clone(), files }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
+    /// Stores the list in `host`, and in its variable `k3sup_previous_files`.
+    pub(super) fn attach_to(self, host: &mut HostRun) {
+        host.set_var("k3sup_previous_files", Var::Plain(json!(self.files)));
+        host.previous_files = Some(self);
+    }
+
+    /// Returns whether `path` holds settings and is not saved yet. An older binary may not read the
+    /// data of a newer one, and the token is the cluster's.
+    fn lacks(&self, path: &str) -> bool {
+        let Layout { binary, token_file, data_dir, .. } = &self.layout;
+        path != binary
+            && path != token_file
+            && !path.starts_with(&format!("{data_dir}/agent/images/"))
+            && self.files.iter().all(|file| file.path != path)
+    }
+
+    /// Adds `path` to the index, and returns the changes that save it.
+    fn save(&mut self, path: &str, observed: &ReadResult) -> Option<Vec<Change>> {
+        let saved = match observed {
+            ReadResult::Path(None) => None,
+            ReadResult::Path(Some(facts)) if facts.kind == PathKind::File => Some(SavedContent {
+                sha256: facts.sha256.clone()?,
+                mode: format!("0{:03o}", facts.mode),
+                owner: facts.owner.clone(),
+                group: facts.group.clone(),
+            }),
+            _ => return None,
+        };
+        let directory = directory(&self.layout);
+        let copy = saved.as_ref().map(|SavedContent { sha256, .. }| {
+            let content = FileContent::CopyOf { path: path.to_owned(), sha256: sha256.clone() };
+            put_private(format!("{directory}/{sha256}"), content)
+        });
+        self.files.push(PreviousFile { path: path.to_owned(), saved });
+        let index = FileContent::Bytes(json!(self.files).to_string().into());
+        let mut changes =
+            vec![Change::MakeDirectory { path: directory, mode: 0o700, owner: None, group: None }];
+        changes.extend(copy);
+        changes.push(put_private(index_path(&self.layout), index));
+        Some(changes)
+    }
+}
+
+/// Saves the files that `changes` replace or remove, if their task notifies a restart. Returns the
+/// changes that must precede them.
+pub(crate) async fn save_before(
+    context: &RunContext<'_>,
+    host: &mut HostRun,
+    user: Option<&str>,
+    notify: &[String],
+    changes: &[Change],
+) -> Result<Vec<Change>, RemoteError> {
+    let Some(mut previous) = host.previous_files.take() else { return Ok(Vec::new()) };
+    let mut saving = Vec::new();
+    for change in changes {
+        let (Change::PutFile { path, .. } | Change::Remove { path }) = change else { continue };
+        if *path == directory(&previous.layout) {
+            // The playbook discards the copies once the node runs with the files on its disk.
+            previous.files.clear();
+            host.pending_handlers.insert(RESTART.to_owned());
+            pending::clear_markers(context, host).await?;
+        } else if notify.iter().any(|name| name == RESTART) && previous.lacks(path) {
+            let read = Read::Path { path: path.clone(), follow: false, hash: true };
+            if !host.host_state.has(&read) {
+                host.read(context, user, vec![read.clone()]).await?;
+            }
+            let observed = host.host_state.peek(&read);
+            saving.extend(observed.and_then(|it| previous.save(path, it)).unwrap_or_default());
+        }
+    }
+    previous.attach_to(host);
+    Ok(saving)
+}
+
+/// Replaces the list with the host's index, after a request of which only a part may be applied.
+pub(crate) async fn reload(
+    context: &RunContext<'_>,
+    host: &mut HostRun,
+    user: Option<&str>,
+) -> Result<(), RemoteError> {
+    if let Some(PreviousFiles { layout, .. }) = host.previous_files.take_if(|it| !it.is_empty()) {
+        let index = host.read_uncached(context, user, index_read(&layout)).await?;
+        PreviousFiles::new(&layout, index.as_ref().ok()).attach_to(host);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use k3sup_rs_cluster::layout::{Distribution, Role};
+
+    use super::*;
+
+    #[test]
+    fn a_stored_index_is_continued_with_further_settings() {
+        let text = include_str!("fixtures/index.json");
+        let layout = Layout::new(Distribution::K3s, Role::Server, None);
+        let previous = PreviousFiles::new(&layout, Some(&ReadResult::File(Some(text.into()))));
+        assert_eq!(json!(previous.files).to_string(), text.trim());
+        assert!(previous.lacks(&layout.env_file));
+        for path in [&layout.config_file, &layout.binary, &layout.token_file] {
+            assert!(!previous.lacks(path), "{path}");
+        }
+    }
+}

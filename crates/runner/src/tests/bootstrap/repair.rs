@@ -1,0 +1,106 @@
+//! Tests that `up` repairs broken nodes first, and rolls back settings that stop a node.
+
+use super::*;
+
+fn running(servers: usize, agents: usize) -> TestCluster {
+    let mut stage = TestCluster::new(servers, agents);
+    assert_succeeded(&block_on(stage.up()).unwrap());
+    stage.world.lock().started.clear();
+    stage
+}
+
+/// Sets a label on the hosts whose names start with `prefix`. No node starts with the value `fatal`.
+fn label(stage: &mut TestCluster, prefix: &str, value: &str) {
+    for host in stage.fleet.hosts.iter_mut().filter(|host| host.name.starts_with(prefix)) {
+        host.vars.set("config", Var::Plain(json!({ "node-label": [format!("a={value}")] })));
+    }
+}
+
+/// Returns the hosts' state without the list of addresses, which every stopped server gets.
+fn state(stage: &TestCluster) -> String {
+    let all = stage.world.lock().end_state();
+    all.split_inclusive('\n').filter(|line| !line.contains("/server-addresses ")).collect()
+}
+
+#[track_caller]
+fn assert_rolled_back(stage: &mut TestCluster, failed: &[&str], before: &str) {
+    let summary = block_on(stage.up()).unwrap();
+    let failures: Vec<_> = stage.results().filter(|it| it.status == Status::Failed).collect();
+    assert_eq!(summary.failed, failed, "{failures:#?}");
+    let message = failures.last().unwrap().message.as_deref().unwrap();
+    assert!(message.contains("a setting is fatal. It was rolled back"), "{failures:#?}");
+    assert_up(stage);
+    assert_eq!(state(stage), before);
+}
+
+#[test]
+fn broken_nodes_get_their_files_before_a_working_one_restarts() {
+    let mut stage = running(3, 2);
+    for name in ["server3", "agent2"] {
+        stage.world.lock().host(name).running = false;
+        stage.world.lock().host(name).files.clear();
+    }
+    label(&mut stage, "", "new");
+    let summary = block_on(stage.up()).unwrap();
+    assert!(summary.failed.is_empty(), "{:#?}", stage.result_lines(&[Status::Failed]));
+    assert_up(&stage);
+    assert_eq!(stage.world.lock().started, ["server3", "agent2", "server1", "server2", "agent1"]);
+}
+
+#[test]
+fn a_server_that_lost_its_disk_joins_before_another_restarts() {
+    let mut stage = running(3, 0);
+    stage.world.lock().host("server3").running = false;
+    stage.world.lock().host("server3").disk = None;
+    label(&mut stage, "", "new");
+    assert_succeeded(&block_on(stage.up()).unwrap());
+    assert_eq!(stage.world.lock().started, ["server3", "server1", "server2"]);
+}
+
+#[test]
+fn nodes_that_wait_for_quorum_are_not_restarted() {
+    let mut stage = running(3, 1);
+    for name in ["server1", "server3"] {
+        stage.world.lock().host(name).running = false;
+    }
+    assert_succeeded(&block_on(stage.up()).unwrap());
+    assert_eq!(stage.world.lock().started, ["server1", "server3"]);
+}
+
+#[test]
+fn a_fatal_setting_is_rolled_back_and_reaches_no_further_node() {
+    for (prefix, failed) in [("", "server1"), ("agent", "agent1")] {
+        let mut stage = running(3, 2);
+        let before = state(&stage);
+        for host in &mut stage.fleet.hosts {
+            host.vars.set("agent_batch", Var::Plain(1.into()));
+        }
+        label(&mut stage, prefix, "fatal");
+        assert_rolled_back(&mut stage, &[failed], &before);
+        assert_eq!(stage.world.lock().started, [failed]);
+    }
+}
+
+#[test]
+fn stopped_servers_return_despite_a_fatal_setting() {
+    let mut stage = running(3, 0);
+    let before = state(&stage);
+    stage.world.lock().hosts.values_mut().for_each(|host| host.running = false);
+    label(&mut stage, "", "fatal");
+    assert_rolled_back(&mut stage, &["server1", "server2", "server3"], &before);
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn the_run_after_a_killed_one_still_rolls_back() {
+    let mut stage = running(3, 0);
+    let before = state(&stage);
+    label(&mut stage, "", "fatal");
+    stage.options.break_lock = true;
+    for after in 1..12 {
+        stage.world.lock().changes_left = Some(after);
+        drop(block_on(stage.up()));
+        stage.world.lock().changes_left = None;
+        assert_rolled_back(&mut stage, &["server1"], &before);
+    }
+}

@@ -1,0 +1,67 @@
+# Writes all of an agent's files.
+
+- name: Create the directories
+  file:
+    path: "{{ item }}"
+    state: directory
+    mode: "0700"
+  loop:
+    - "{{ layout.config_dir }}"
+    - "{{ layout.config_dir }}/config.yaml.d"
+    - "{{ layout.data_dir }}"
+- name: Install the binary
+  binary:
+    path: "{{ layout.binary }}"
+  notify: restart the node
+  when:
+    - not k3sup_keeps_release | default(false)
+    # `replace` and `remove` change the version of no node that stays.
+    - >-
+      inventory_hostname in k3sup_joining_hosts | default([inventory_hostname])
+      or not (k3sup_node.ready or k3sup_repair.keeps_release | default(false))
+- name: Write the inventory's files
+  import_tasks: host-files.yml
+- name: Configure Kubernetes
+  import_tasks: kubernetes-configure.yml
+  when: kubernetes_source is defined
+- name: Request a pod check
+  import_tasks: pod-check-request.yml
+  when: k3sup_node.has_kubelet
+- name: Provide the agent token
+  import_tasks: agent-token.yml
+- name: Write the configuration
+  template:
+    src: agent.yaml.j2
+    dest: "{{ layout.config_file }}"
+    mode: "0600"
+  notify: restart the node
+- name: Read the server URL
+  slurp:
+    src: "{{ layout.config_file }}.d/bootstrap.yaml"
+  failed_when: false
+  register: k3sup_join_file
+# A registered agent knows all servers, so the URL that it first registered with no longer matters.
+- name: Write the server URL
+  template:
+    src: bootstrap.yaml.j2
+    dest: "{{ layout.config_dir }}/config.yaml.d/bootstrap.yaml"
+    mode: "0600"
+  vars:
+    enter: true
+  when: >-
+    not (k3sup_node.ready or k3sup_repaired is defined)
+    or k3sup_join_file.content | default('') | b64decode | regex_replace('(?m)^#.*', '') | trim is not match('server: [^ ]+$')
+  notify: restart the node
+- name: Write the service unit
+  template:
+    src: "agent.{{ 'openrc' if ansible_facts.service_mgr == 'openrc' else 'service' }}.j2"
+    dest: "{{ layout.unit_file }}"
+    mode: "{{ '0755' if ansible_facts.service_mgr == 'openrc' else '0644' }}"
+  notify: restart the node
+- name: Write the service environment
+  template:
+    src: env.j2
+    dest: "{{ layout.env_file }}"
+    mode: "0600"
+  no_log: true
+  notify: restart the node
