@@ -157,10 +157,23 @@ impl Fleet {
         let mut command = self.command(args);
         let run = std::thread::spawn(move || command.output().expect("the binary runs"));
         while !run.is_finished() {
-            self.machines.values_mut().for_each(|machine| self.network.finish_reboot(machine));
+            self.finish_reboots(|_| true);
             std::thread::sleep(std::time::Duration::from_millis(100));
         }
         run.join().expect("no panic")
+    }
+
+    /// Starts the machines again that have shut down although they should be on.
+    pub fn finish_reboots(&mut self, should_be_on: impl Fn(&str) -> bool) {
+        for machine in self.machines.values_mut().filter(|machine| should_be_on(&machine.name)) {
+            self.network.finish_reboot(machine);
+        }
+    }
+
+    /// Changes the address of a machine that is off.
+    #[track_caller]
+    pub fn set_address(&mut self, name: &str, address: &str) {
+        self.machines.get_mut(name).expect("a machine").set_address(address);
     }
 
     /// Reboots a machine, either cleanly or by cutting its power.

@@ -166,8 +166,12 @@ impl Network {
 
     /// Starts a machine; does not wait for it. `last` is the last octet of its address.
     pub fn boot(&self, name: &str, last: u8, login: Login) -> Machine {
+        // A file system for each machine lets a test fill one disk.
+        let disk = self.layers().join(name);
+        fs::create_dir_all(&disk).expect("directory");
+        run_checked("mount", &["-t", "tmpfs", "-o", "mode=0755", "tmpfs", text(&disk)]);
         let layer = |kind: &str| {
-            let path = self.layers().join(name).join(kind);
+            let path = disk.join(kind);
             fs::create_dir_all(&path).expect("directory");
             path
         };
@@ -364,6 +368,33 @@ fn cut_power(process: &Child) {
 }
 
 impl Machine {
+    /// Sets the address that the machine has from its next boot on.
+    pub fn set_address(&mut self, address: &str) {
+        let path = self.root.join("etc/systemd/system/address.service");
+        let unit = fs::read_to_string(&path).expect("a unit");
+        write(&path, &unit.replace(&format!("{}/", self.address), &format!("{address}/")), 0o644);
+        address.clone_into(&mut self.address);
+    }
+
+    fn disk(&self) -> &Path {
+        self.written.parent().expect("a directory")
+    }
+
+    /// Shrinks the machine's disk, and fills what is left of it.
+    pub fn fill_disk(&self) {
+        let usage = rustix::fs::statvfs(self.disk()).expect("a file system");
+        let size = (usage.f_blocks - usage.f_bfree) * usage.f_frsize + (64 << 20);
+        run_checked("mount", &["-o", &format!("remount,size={size}"), text(self.disk())]);
+        let mut filler = fs::File::create(self.disk().join("filler")).expect("a file");
+        std::io::copy(&mut std::io::repeat(0), &mut filler).expect_err("a full disk");
+    }
+
+    /// Undoes [`Self::fill_disk`].
+    pub fn free_disk(&self) {
+        fs::remove_file(self.disk().join("filler")).expect("a full disk");
+        run_checked("mount", &["-o", "remount,size=50%", text(self.disk())]);
+    }
+
     /// Cuts the power and leaves the machine off. Written data survives, even if it was not synced.
     pub fn switch_off(&mut self) {
         cut_power(&self.process);

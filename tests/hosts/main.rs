@@ -14,6 +14,7 @@
 
 mod built_in_kubernetes;
 mod cgroups;
+mod chaos;
 mod faults;
 mod fleet;
 mod interrupted;

@@ -152,6 +152,14 @@ impl Store {
         Ok(self.call(async move { maintenance.hash_kv(request).await })?.into_inner().hash)
     }
 
+    /// Raises the NOSPACE alarm of a member.
+    pub fn raise_nospace(&self, member_id: u64) -> Result<(), Status> {
+        let mut maintenance = self.client.maintenance.clone();
+        let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
+        let request = AlarmRequest { action, member_id, alarm };
+        self.call(async move { maintenance.alarm(request).await }).map(drop)
+    }
+
     /// Clears all NOSPACE alarms.
     pub fn disarm(&self) -> Result<(), Status> {
         let mut maintenance = self.client.maintenance.clone();

@@ -11,6 +11,7 @@ mod unattended;
 use serde_json::{Value as Json, json};
 
 use self::cluster::{Cluster, HOSTS, SINGLE, WEB, application};
+use crate::chaos;
 use crate::pods::{IMAGE, network_plugin};
 use crate::support::kubernetes::{self, OLDER_VERSION, VERSION};
 use crate::support::wait_for;
@@ -60,6 +61,13 @@ fn a_manifest_provides_the_network_with_cni_none() {
     health::doctor_finds_stale_dns_and_dead_extensions(&cluster);
     assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
     rotation::pods_and_dns_outlive_a_ca_rotation(&mut cluster);
+    chaos::doctor_names_the_quick_faults_of_kubernetes(cluster.fleet);
+}
+
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test --soak`"]
+fn soak_faults_of_kubernetes_are_named_and_repaired() {
+    chaos::doctor_names_all_faults_of_kubernetes();
 }
 
 fn comes_up(cluster: &mut Cluster) {
