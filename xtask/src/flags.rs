@@ -17,6 +17,34 @@ xflags::xflags! {
             optional --soak
         }
 
+        /// Run random sequences of faults and operations on a cluster, and check it after each step.
+        cmd chaos {
+            /// One of lab (the default), hosts and pods. The last two need root.
+            optional --on kind: String
+            /// 3 (the default) or 1. There is always one agent.
+            optional --servers count: String
+            /// The steps of each job. Default: 100, or no limit with --hours.
+            optional --steps count: String
+            /// Start no further step after this time, such as 0.5.
+            optional --hours hours: String
+            /// The seed of the first job. Default: a random one.
+            optional --seed number: String
+            /// The number of clusters to run in parallel, with consecutive seeds.
+            optional --jobs count: String
+            /// Use only these faults and operations, separated by commas.
+            optional --only kinds: String
+            /// Leave these out.
+            optional --skip kinds: String
+            /// Run these steps, as a failure prints them.
+            optional --replay steps: String
+            /// Inject each kind of fault once instead.
+            optional --table
+            /// The program to test. Default: the debug build.
+            optional --program path: PathBuf
+            /// How long to wait for an expected state. Default: 300.
+            optional --timeout seconds: String
+        }
+
         /// Run everything that CI runs. Needs root.
         cmd ci {}
 

@@ -4,6 +4,7 @@
 #![expect(clippy::indexing_slicing, reason = "indexing a JSON value yields null for a missing key")]
 
 mod api;
+mod chaos;
 mod check;
 mod ci;
 mod compile;
@@ -44,6 +45,7 @@ fn run(flags: Xtask) -> Result<()> {
     match flags.subcommand {
         XtaskCmd::Check(_) => check::run(sh),
         XtaskCmd::Test(args) => test::install_tools_and_run(sh, args.soak),
+        XtaskCmd::Chaos(options) => chaos::run(sh, options),
         XtaskCmd::Ci(_) => ci::run(sh),
         XtaskCmd::Api(args) if args.list => api::list(sh, &Compilation::check_libraries(sh)?),
         XtaskCmd::Api(_) => api::check(sh, &Compilation::check_libraries(sh)?),
