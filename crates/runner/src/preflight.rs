@@ -69,7 +69,9 @@ pub async fn examine(
         }
         SurveyPurpose::Doctor => {
             let symptoms = run.health_findings(&cluster_facts).await;
-            checks::diagnose(&cluster_facts, &inspections, token_findings, symptoms)
+            let causes =
+                [checks::address_findings(&run.cluster.addresses), token_findings].concat();
+            checks::diagnose(&cluster_facts, &inspections, causes, symptoms)
         }
     };
     // Messages quote logs and configuration files.

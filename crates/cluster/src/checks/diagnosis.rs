@@ -19,7 +19,11 @@ pub fn diagnose(
     mut causes: Vec<Finding>,
     symptoms: Vec<Finding>,
 ) -> Vec<Finding> {
+    // Probes of a wrong address say nothing about firewalls.
+    let misaddressed = causes.iter().filter(|cause| cause.check == Check::Identity);
+    let misaddressed: Vec<_> = misaddressed.map(|cause| cause.host.clone()).collect();
     causes.extend(find_causes(cluster, inspections));
+    causes.retain(|cause| cause.check != Check::Network || !misaddressed.contains(&cause.host));
     let known = Symptoms(&causes);
     let mut effects = nodes::check(cluster, inspections, &known);
     effects.extend(store::check(cluster, &known));

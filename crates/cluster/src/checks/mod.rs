@@ -3,6 +3,7 @@
 //!
 //! This module performs no I/O and does not know how the measurements were taken.
 
+mod addresses;
 mod advice;
 mod balancers;
 pub mod boot;
@@ -30,6 +31,7 @@ mod symptoms;
 mod text;
 pub mod workloads;
 
+pub use addresses::address_findings;
 pub use cluster_facts::{
     ClockOffset, ClusterFacts, HostObservation, PortObservation, ProbeObservation, SpaceObservation,
 };

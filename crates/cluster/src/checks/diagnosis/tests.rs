@@ -258,3 +258,19 @@ fn eviction_and_foreign_routes_are_warned_of() {
     assert!(disk.message.contains("7% of its space free, and the kubelet evicts"), "{disk:?}");
     assert!(route.message.starts_with("its route to 10.42.7.0/24 on wg0 overlaps"), "{route:?}");
 }
+
+#[test]
+fn a_lost_address_is_not_blamed_on_a_firewall() {
+    use crate::addresses::{AddressChange, AddressPlan};
+    let mut cluster = Cluster::new();
+    cluster.crash(2, "error: cannot listen");
+    cluster.block(|_, to| to == "s3");
+    let (from, to) = ([10, 0, 0, 3].into(), [10, 0, 0, 4].into());
+    let change =
+        AddressChange { host: "s3".to_owned(), from, to, is_lost: true, replaced_member: None };
+    let plan = AddressPlan { changes: vec![change], ..AddressPlan::default() };
+    let causes = crate::checks::address_findings(&plan);
+    let findings = diagnose(&cluster.facts, &cluster.inspections, causes, Vec::new());
+    assert!(findings[0].line().starts_with("s3: its node still has the address 10.0.0.3"));
+    assert!(findings.iter().all(|finding| !finding.message.contains("blocked")), "{findings:#?}");
+}
