@@ -208,6 +208,11 @@ fn ports(
     };
     let is_node_process = |port_listener: &PortListener| match (port_listener.pid, service.pid) {
         (Some(pid), Some(node_pid)) => pid == node_pid || is_component(port_listener),
+        // A service that crashes has no process between its starts.
+        (Some(_), None) if !service.active => {
+            let is_node = port_listener.process.as_ref().is_none_or(|it| it.starts_with("k3s"));
+            service.starting && (is_node || is_component(port_listener))
+        }
         // If the listener cannot be identified, assume that it is the node, provided that it is
         // running.
         _ => service.active || service.starting,
@@ -263,10 +268,10 @@ mod tests {
 
     #[test]
     fn a_port_is_taken_by_another_but_not_by_the_node_itself() {
-        let taken = |by: u32| {
+        let taken = |by: u32, pid: Option<u32>| {
             let port_listener = PortListener { pid: Some(by), process: Some("nginx".to_owned()) };
             let read = listener(&("10.0.0.1".to_owned(), 2380));
-            let service = ServiceFacts { active: true, pid: Some(7), ..ServiceFacts::default() };
+            let service = ServiceFacts { starting: true, pid, ..ServiceFacts::default() };
             ports(
                 &location(),
                 &service,
@@ -277,8 +282,9 @@ mod tests {
             port: 2380,
             taken_by: taken_by.map(Into::into),
         };
-        assert_eq!(taken(8), [observation(Some("nginx (pid 8)"))]);
-        assert_eq!(taken(7), [observation(None)]);
+        assert_eq!(taken(8, Some(7)), [observation(Some("nginx (pid 8)"))]);
+        assert_eq!(taken(8, None), taken(8, Some(7)));
+        assert_eq!(taken(7, Some(7)), [observation(None)]);
     }
 
     #[test]
