@@ -5,6 +5,7 @@
 
 use super::cluster_facts::ClusterFacts;
 use super::finding::{Check, Finding, Severity};
+use crate::health::Aspect;
 
 /// The advice for everything that `up` repairs.
 pub(super) const RUN_UP: &str = "run `k3sup-rs up`";
@@ -98,7 +99,15 @@ fn cause_of<'a>(
     if symptom.severity < Severity::Bad && !lacks_voters {
         return None;
     }
-    let bad = || causes.iter().filter(|cause| cause.severity == Severity::Bad);
+    // These do not use the nodes' ports, so opening one does not repair them.
+    let needs_ports = !matches!(
+        symptom.check,
+        Check::PodNetwork | Check::Dns | Check::Workloads | Check::Snapshots
+    ) && symptom.value != Aspect::Extensions.name();
+    let bad = || {
+        let bad = causes.iter().filter(|cause| cause.severity == Severity::Bad);
+        bad.filter(move |cause| needs_ports || cause.check != Check::Network)
+    };
     let has_ready_server = cluster.has_ready_server();
     let is_shared = |cause: &&Finding| {
         let is_on_server = cluster.servers().any(|host| cause.host.as_ref() == Some(&host.name));

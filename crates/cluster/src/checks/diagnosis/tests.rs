@@ -274,3 +274,13 @@ fn a_lost_address_is_not_blamed_on_a_firewall() {
     assert!(findings[0].line().starts_with("s3: its node still has the address 10.0.0.3"));
     assert!(findings.iter().all(|finding| !finding.message.contains("blocked")), "{findings:#?}");
 }
+
+#[test]
+fn a_blocked_port_does_not_explain_the_pod_network() {
+    let mut cluster = Cluster::new();
+    cluster.block(|_, to| to == "s3");
+    let symptom = Finding::failure(Check::PodNetwork, "", "").with_action("forward").for_host("s3");
+    let findings =
+        diagnose(&cluster.facts, &cluster.inspections, Vec::new(), vec![symptom.clone()]);
+    assert_eq!(findings[1], symptom);
+}
