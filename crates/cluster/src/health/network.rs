@@ -18,7 +18,7 @@ struct PodPath<'a> {
 pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Assessment> {
     let hosts: Vec<&HostHealthFacts> = facts.working_hosts().collect();
     let pairs = hosts.iter().flat_map(|from| hosts.iter().map(move |to| (*from, *to)));
-    let paths: Vec<PodPath<'_>> = pairs.filter_map(|(from, to)| path(objects, from, to)).collect();
+    let paths: Vec<PodPath<'_>> = pairs.filter_map(|(from, to)| path(facts, from, to)).collect();
     let mut all = Vec::new();
     for host in hosts {
         let network = kernel_settings(host).or_else(|| pod_network(facts, objects, host, &paths));
@@ -79,16 +79,25 @@ fn kernel_settings(host: &HostHealthFacts) -> Option<Assessment> {
 
 /// A path works if any pod responds, because a single pod may filter its own traffic.
 fn path<'a>(
-    objects: &ClusterObjects,
+    facts: &HealthFacts,
     from: &'a HostHealthFacts,
     to: &'a HostHealthFacts,
 ) -> Option<PodPath<'a>> {
-    let addresses = objects.pod_addresses.get(&to.node_name)?.iter();
+    let addresses = facts.objects.as_ref()?.pod_addresses.get(&to.node_name)?;
     let results: Vec<&HealthProbeResult> = addresses
+        .iter()
         .filter_map(|address| from.probes.get(&HealthProbe::Pod(*address)))
         .filter(|result| !matches!(result, HealthProbeResult::Inconclusive(_)))
         .collect();
-    let works = results.contains(&&HealthProbeResult::Passed);
+    // A firewall's rejection looks like a pod's own refusal, but it cannot pass for a DNS answer.
+    let blocks_dns = || {
+        let servers = facts.dns_pods().filter_map(|(pod, _)| pod.address);
+        servers
+            .filter(|server| addresses.contains(&server.ip()))
+            .filter_map(|server| facts.api_name_probe(server))
+            .any(|probe| to.has_passed(&probe) && from.failure(&probe).is_some())
+    };
+    let works = results.contains(&&HealthProbeResult::Passed) && !blocks_dns();
     let has_route = !results.contains(&&HealthProbeResult::NoRoute);
     (!results.is_empty()).then_some(PodPath { from, to, works, has_route })
 }

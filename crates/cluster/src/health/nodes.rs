@@ -123,9 +123,8 @@ fn kubelet(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment> {
     let message = format!(
         "the API server on {servers} cannot reach its kubelet on port {KUBELET_PORT}{tunnel}: {reason}"
     );
-    let step = format!(
-        "in any firewall, open TCP port {KUBELET_PORT} from {servers} to {name}{tunnel_port}"
-    );
+    let route = if servers == *name { "on".to_owned() } else { format!("from {servers} to") };
+    let step = format!("in any firewall, open TCP port {KUBELET_PORT} {route} {name}{tunnel_port}");
     Some(Assessment::bad(Aspect::Kubelet, message).advise(step).then_restart(name))
 }
 

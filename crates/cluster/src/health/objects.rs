@@ -51,7 +51,7 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
             Distribution::K3s => "remove `disable-network-policy` from the servers' settings",
             Distribution::Embedded => "install a policy controller, such as kube-network-policies",
         };
-        let problem = "nothing enforces a NetworkPolicy, so all traffic passes despite";
+        let problem = "all traffic passes, because nothing enforces these NetworkPolicy objects";
         warn(Aspect::NetworkPolicies, problem, &objects.network_policies, step);
     }
     all.extend(objects.unread.iter().map(|(aspect, reason)| {

@@ -228,3 +228,10 @@ fn scaling_is_advised_only_for_a_single_replica() {
     dns(&mut facts).replicas = Some(1);
     assert_one_problem(&facts, "warning CoreDNS runs only on s1", "--replicas=2");
 }
+
+#[test]
+fn a_rejecting_firewall_shows_in_the_queries_to_a_dns_pod() {
+    let facts =
+        timing_out(cluster(), |host, probe| host != "s2" && asks(probe, (pod_on(1), 53).into()));
+    assert_one_problem(&facts, "bad s2: its pods cannot be reached from s1, a1", "FORWARD");
+}

@@ -11,7 +11,7 @@ use k3sup_rs_cluster::health::HealthProbeResult::{
 };
 use k3sup_rs_cluster::health::{HealthProbe, HealthProbeResult};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::{Client, escape};
 
@@ -20,6 +20,9 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The time over which a probe's attempts are spread.
 const ATTEMPT_WINDOW: Duration = Duration::from_secs(6);
+
+/// The load average above which a host counts as overloaded.
+const LOAD_PER_PROCESSOR_MAX: usize = 4;
 
 const PROBES_AT_ONCE: usize = 128;
 
@@ -38,16 +41,39 @@ pub(crate) async fn run_probes(
     futures::stream::iter(probes).map(|it| run(client, it)).buffered(PROBES_AT_ONCE).collect().await
 }
 
+/// Gives a failed probe more time on an overloaded host, and does not blame a kubelet for an API
+/// server that is itself too slow.
+async fn run(client: &Client, probe: HealthProbe) -> HealthProbeResult {
+    let mut result = run_attempts(client, &probe).await;
+    if matches!(result, Failed(_)) && is_overloaded() {
+        result = run_attempts(client, &probe).await;
+    }
+    if let (HealthProbe::Kubelet(node), Failed(_)) = (&probe, &result) {
+        let path = format!("/api/v1/nodes/{}", escape(node));
+        if !matches!(timeout(TIMEOUT / 2, client.text(&path)).await, Ok(Ok(_))) {
+            return Inconclusive("the API server itself does not respond in time".to_owned());
+        }
+    }
+    result
+}
+
+fn is_overloaded() -> bool {
+    let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let load = text.split('.').next().and_then(|whole| whole.parse::<usize>().ok());
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    load.is_some_and(|load| load > LOAD_PER_PROCESSOR_MAX * processors)
+}
+
 /// Starts further attempts while earlier ones still wait, so that neither a slow host nor a lost
 /// packet counts as a fault.
-async fn run(client: &Client, probe: HealthProbe) -> HealthProbeResult {
+async fn run_attempts(client: &Client, probe: &HealthProbe) -> HealthProbeResult {
     let count: u32 = match probe {
         HealthProbe::Sysctl(_) => 1,
         HealthProbe::Kubelet(_) | HealthProbe::Pod(_) => 3,
         // A Service picks an endpoint at random, which may be on a node that has just died.
         _ => 12,
     };
-    let (probe, deadline) = (&probe, Instant::now() + TIMEOUT);
+    let deadline = Instant::now() + TIMEOUT;
     let delayed = |index: u32| async move {
         sleep(ATTEMPT_WINDOW / count * index).await;
         attempt(client, probe).await.unwrap_or_else(|error| Failed(error.kind().to_string()))
