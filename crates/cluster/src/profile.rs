@@ -82,10 +82,9 @@ static K3S: Profile = Profile {
     server_credentials: &[],
     agent_credentials: &[],
     replaces_damaged_credentials: false,
+    // etcd also logs "failed to read WAL" when the disk is only full.
     damaged_store_messages: &[
         "crc mismatch",
-        "failed to read WAL",
-        "failed to open WAL",
         "wal: max entry size limit exceeded",
         "invalid database",
         "failed to recover v3 backend from snapshot",
