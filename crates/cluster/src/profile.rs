@@ -63,7 +63,7 @@ static BUILT_IN: Profile = Profile {
     ],
     agent_credentials: &["agent/client"],
     replaces_damaged_credentials: true,
-    damaged_store_messages: &[" is damaged at byte "],
+    damaged_store_messages: &[" is damaged at byte ", "the write-ahead log is missing"],
     diagnose: |_| None,
 };
 

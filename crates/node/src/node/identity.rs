@@ -132,6 +132,26 @@ impl DataDir {
         self.store().join("tombstone")
     }
 
+    /// Fails if a member that has been ready has no log. With a new one, it could vote twice in a
+    /// term, or for a candidate that lacks acknowledged writes.
+    pub(crate) fn require_log(&self, identity: &NodeMemberIdentity) -> io::Result<()> {
+        let path = self.store().join("wal");
+        let has_segment = match std::fs::read_dir(&path) {
+            Ok(entries) => {
+                entries.flatten().any(|entry| entry.path().extension() == Some("wal".as_ref()))
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+            Err(error) => return Err(with_path(&path, &error)),
+        };
+        if has_segment || identity.phase != MemberPhase::Member {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "the write-ahead log is missing from {}: put it back, or replace this server",
+            path.display()
+        )))
+    }
+
     /// Reads the identity, if there is one.
     pub fn read_identity(&self) -> io::Result<Option<NodeMemberIdentity>> {
         let path = self.identity_path();

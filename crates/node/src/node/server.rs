@@ -346,6 +346,7 @@ async fn resolve_identity(
         .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
     match start {
         ServerStartMode::Resume(identity) => {
+            data.require_log(&identity).map_err(|error| startup_failure(&error))?;
             tracing::info!("Managed etcd cluster bootstrap already complete and initialized");
             let authorities = data.tree().authorities().map_err(|error| startup_failure(&error))?;
             let authorities = authorities.ok_or_else(|| {

@@ -146,6 +146,11 @@ async fn a_server_is_the_same_member_after_a_restart_whatever_its_flags() {
     assert_eq!(cluster.view(1, SUPERVISOR_PORT).await.member_id, before.member_id);
     server.stop().await;
     no_secret_in(&cluster.data(1).store(), b"s3cret-of-the-cluster");
+
+    // Without its log, it has forgotten its vote.
+    std::fs::remove_dir_all(cluster.data(1).store().join("wal")).unwrap();
+    let refused = cluster.start(1, &[]).await.map(drop).unwrap_err();
+    assert!(refused.message.contains("the write-ahead log is missing"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
