@@ -132,6 +132,14 @@ pub(super) fn last_failure(host: &HostObservation) -> Option<&str> {
 /// Returns the advice for a node whose fault no other check explains.
 fn repair(cluster: &ClusterFacts, host: &HostObservation, foreign_drop_ins: &[String]) -> String {
     let (name, failure) = (&host.name, last_failure(host));
+    // K3s logs the same message, and retries instead of exiting.
+    let last_line = host.last_words.as_deref().and_then(|log| log.lines().last());
+    if failure.into_iter().chain(last_line).any(|line| line.contains("Node password rejected")) {
+        return format!(
+            "run `k3sup-rs replace {name}`, because it has lost the password that proves its \
+             name. If another host has the same name, correct the inventory instead"
+        );
+    }
     let diagnose = cluster.distribution.profile().diagnose;
     if let Some(diagnosis) = failure.filter(|_| !host.logs_full_store()).and_then(diagnose) {
         return format!("{}: {}", diagnosis.cause, diagnosis.remedy);

@@ -174,6 +174,9 @@ fn the_repair_of_lost_data_depends_on_what_is_left() {
         let own = it.views().last().unwrap();
         (own.ready, own.member_id) = (false, "s3".to_owned());
     });
+    assert_diagnosis("s3: its service crashes", "replace s3", |it| {
+        it.crash(2, "error: Node password rejected, duplicate hostname");
+    });
     assert_diagnosis("s3: it is fenced", "restore --resume", |it| {
         it.crash(1, "");
         it.s3().fence = Some(Fence::default());
