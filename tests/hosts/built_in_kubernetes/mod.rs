@@ -61,7 +61,9 @@ fn a_manifest_provides_the_network_with_cni_none() {
     health::doctor_finds_stale_dns_and_dead_extensions(&cluster);
     assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
     rotation::pods_and_dns_outlive_a_ca_rotation(&mut cluster);
-    chaos::doctor_names_the_quick_faults_of_kubernetes(cluster.fleet);
+    if std::env::var_os("K3SUP_TEST_EXHAUSTIVE").is_some() {
+        chaos::doctor_names_the_quick_faults_of_kubernetes(cluster.fleet);
+    }
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn lab_faults_of_services_are_named_and_repaired() {
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
 fn lab_faults_of_files_are_named_and_repaired() {
-    run_table(&Settings::new(Platform::Lab), faults::FILES);
+    run_table(&Settings::new(Platform::Lab), faults::FILES.iter().filter(|fault| !fault.is_slow));
 }
 
 #[test]

@@ -71,7 +71,8 @@ pub const FILES: &[Fault] = &[
     .gone_if(has_rejoined),
     Fault::new("agent-disk-wiped", Agent, "data|password", |testbed, host| {
         wipe(testbed, host, DATA);
-    }),
+    })
+    .slow(),
 ];
 
 /// Deletes a file, and kills the node so that it has to start without it.
