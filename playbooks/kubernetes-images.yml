@@ -19,12 +19,13 @@
   loop: >-
     {{ (copied_images.content | default('') | b64decode).splitlines() | select('match', '[^./][^/]*$')
     | difference(kubernetes_source.images | map('basename') | list) }}
+  when: kubernetes_images is defined
 - name: Write the list of copied image archives
   copy:
     content: "{{ kubernetes_source.images | map('basename') | join('\n') }}\n"
     dest: "{{ layout.data_dir }}/agent/copied-images"
     mode: "0600"
-  when: kubernetes_source.images | length > 0 or copied_images.content is defined
+  when: kubernetes_source.images | length > 0 or (kubernetes_images is defined and copied_images.content is defined)
 - name: Copy the image archives
   copy:
     src: "{{ item }}"

@@ -58,7 +58,9 @@
     k3sup_unlisted_images: >-
       {{ (k3sup_copied_images.content | default('') | b64decode).splitlines() | select('match', '[^/]+[.][a-z0-9]+$')
       | difference(k3s_source.images | map('basename') | list) }}
-  when: not k3sup_keeps_release | default(false) and k3sup_joining_hosts is not defined and not run.past_fence
+  when:
+    - k3s_airgap_images is defined
+    - not k3sup_keeps_release | default(false) and k3sup_joining_hosts is not defined and not run.past_fence
   block:
     - name: Remove the unlisted image archives
       file:

@@ -311,6 +311,10 @@ fn the_kubeconfig_is_fetched_and_merged() {
     assert!(!pushed.with_file_name("images.tar.k3sup-part").exists());
     let foreign = pushed.with_file_name("foreign.tar");
     std::fs::write(&foreign, "").unwrap();
+    let inventory = std::fs::read_to_string(lab.inventory_path()).unwrap();
+    std::fs::write(lab.inventory_path(), inventory.replace("k3s_airgap_images", "# ")).unwrap();
+    lab.up(&[]);
+    assert!(pushed.exists(), "a missing variable removes nothing");
     lab.up(&["-e", r#"{"k3s_airgap_images": []}"#]);
     assert!(foreign.exists() && !pushed.exists(), "only the archive that `up` copied is removed");
     let kept = lab.bundle().join("kubeconfig");
