@@ -54,7 +54,7 @@ impl Assessment {
             check,
             host: self.host.clone(),
             severity: self.severity,
-            value: self.aspect.name().to_owned(),
+            value: self.value.clone(),
             message: self.message.clone(),
             why: impact(self.aspect).unwrap_or(check.why()),
             action: self.remedy.describe(cluster),

@@ -22,7 +22,7 @@ pub(super) fn assess(
         return Vec::new();
     };
     if let Some(fault) = missing_objects(facts, dns).or_else(|| no_ready_pod(facts, dns, lower)) {
-        return vec![fault];
+        return vec![fault.with_value("down")];
     }
     let mut all: Vec<Assessment> = facts
         .dns_pods()
@@ -164,7 +164,7 @@ fn redundancy(dns: &DnsState, node_count: usize) -> Assessment {
     let ready = || dns.pods.iter().filter(|pod| pod.problem.is_none());
     let nodes: BTreeSet<&str> = ready().map(|pod| pod.node.as_str()).collect();
     let Some(only) = ready().next().filter(|_| nodes.len() == 1 && node_count > 1) else {
-        return Assessment::good(Aspect::Dns);
+        return Assessment::good(Aspect::Dns).with_value(&format!("{} nodes", nodes.len()));
     };
     let step = if let Some(problem) = dns.pods.iter().find_map(describe) {
         format!("get its other replica running: {problem}")
@@ -179,5 +179,5 @@ fn redundancy(dns: &DnsState, node_count: usize) -> Assessment {
         "CoreDNS runs only on {}; if that node dies, no pod resolves names until it is rescheduled",
         only.node
     );
-    Assessment::warning(Aspect::Dns, message).advise(step)
+    Assessment::warning(Aspect::Dns, message).with_value("1 node").advise(step)
 }

@@ -115,12 +115,20 @@ pub struct Assessment {
     pub message: String,
     #[serde(skip)]
     remedy: Remedy,
+    /// The `value` of its finding, which scripts may compare.
+    #[serde(skip)]
+    value: String,
 }
 
 impl Assessment {
     /// Creates an assessment of the whole cluster.
     pub fn new(aspect: Aspect, severity: Severity, message: impl Into<String>) -> Self {
-        Self { host: None, aspect, severity, message: message.into(), remedy: Remedy::default() }
+        let (message, value) = (message.into(), aspect.name().to_owned());
+        Self { host: None, aspect, severity, message, remedy: Remedy::default(), value }
+    }
+
+    fn with_value(self, value: &str) -> Self {
+        Self { value: value.to_owned(), ..self }
     }
 
     fn good(aspect: Aspect) -> Self {

@@ -44,9 +44,9 @@ fn unlisted_node(facts: &HealthFacts, node: &NodeState) -> Option<Assessment> {
     let message = format!("Kubernetes reports the node {name} as not Ready: {problem}");
     // An adopted Node may have another name than its host, which only the host can tell.
     if facts.hosts.iter().any(|host| host.contact != Some(Ok(()))) {
-        return Some(Assessment::warning(Aspect::Node, message));
+        return Some(Assessment::warning(Aspect::Node, message).with_value("not ready"));
     }
-    Some(Assessment::bad(Aspect::Node, message).advise(format!(
+    Some(Assessment::bad(Aspect::Node, message).with_value("not ready").advise(format!(
         "start that machine, which is not in the inventory, or run `kubectl delete node {name}`"
     )))
 }
@@ -57,7 +57,7 @@ fn conditions(facts: &HealthFacts, host: &HostHealthFacts, node: &NodeState) -> 
         _ if host.is_down() => {}
         Some(problem) => {
             let message = format!("Kubernetes reports the node as not Ready: {problem}");
-            let fault = Assessment::bad(Aspect::Node, message);
+            let fault = Assessment::bad(Aspect::Node, message).with_value("not ready");
             let lacks_plugin = problem.contains("NetworkPluginNotReady");
             all.push(if lacks_plugin && facts.settings.has_custom_network {
                 fault.advise("add a CNI plugin to `manifests`, or repair its pod").then_run("up")
@@ -71,7 +71,7 @@ fn conditions(facts: &HealthFacts, host: &HostHealthFacts, node: &NodeState) -> 
     if node.is_cordoned {
         let message = "the node is cordoned, so it cannot take over the pods of another";
         let step = format!("once its maintenance is over, run `kubectl uncordon {}`", node.name);
-        all.push(Assessment::warning(Aspect::Node, message).advise(step));
+        all.push(Assessment::warning(Aspect::Node, message).with_value("cordoned").advise(step));
     }
     all
 }

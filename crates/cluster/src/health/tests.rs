@@ -219,6 +219,21 @@ fn deleted_dns_is_restored_by_whatever_deployed_it() {
 }
 
 #[test]
+fn findings_keep_their_released_values() {
+    let has = |facts: &HealthFacts, value: &str| {
+        assess(facts).findings(&ClusterFacts::default()).iter().any(|it| it.value == value)
+    };
+    let mut facts = cluster();
+    for value in ["2 nodes", "1 node", "down"] {
+        assert!(has(&facts, value), "{value}");
+        dns(&mut facts).pods.pop();
+    }
+    let node = &mut objects(&mut facts).nodes[2];
+    (node.is_cordoned, node.problem) = (true, Some("no heartbeat".to_owned()));
+    assert!(has(&facts, "cordoned") && has(&facts, "not ready"));
+}
+
+#[test]
 fn scaling_is_advised_only_for_a_single_replica() {
     let mut facts = cluster();
     dns(&mut facts).pods[1].problem = Some("CrashLoopBackOff".to_owned());
