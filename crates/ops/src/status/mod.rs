@@ -39,7 +39,7 @@ pub async fn overview(context: &Context) -> Result<Overview, Failure> {
     Ok(overview)
 }
 
-/// Like [`overview`], but does not wait for servers to list their snapshots.
+/// Like [`overview()`], but does not wait for servers to list their snapshots.
 pub async fn node_overview(context: &Context, inventory: &Inventory) -> Result<Overview, Failure> {
     let connector = context.connector(inventory)?;
     let (view, unreachable) = read_view(context, inventory, &connector).await?;
