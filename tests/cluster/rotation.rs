@@ -270,6 +270,21 @@ fn a_new_agent_token_invalidates_the_old_one() {
     assert_eq!(again.matches("changed=0").count(), 3, "{again}");
 }
 
+/// Runs a CA rotation whose last stage fails on `host`. A kill could come too late.
+fn stop_last_stage_at(lab: &Lab, host: &str) {
+    let wait = "    - name: Wait until the node is ready\n";
+    let stop =
+        format!("    - fail: {{msg: stopped}}\n      when: inventory_hostname == '{host}'\n");
+    let playbook = include_str!("../../playbooks/certificate-rotate-ca-drop.yml");
+    let overrides = Path::new(lab.inventory_path()).with_file_name("playbooks");
+    std::fs::create_dir(&overrides).unwrap();
+    let path = overrides.join("certificate-rotate-ca-drop.yml");
+    std::fs::write(path, playbook.replace(wait, &(stop + wait))).unwrap();
+    let output = lab.operate(&["certificate", "rotate-ca"]);
+    assert!(!output.status.success(), "{}", shown(&output));
+    std::fs::remove_dir_all(overrides).unwrap();
+}
+
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
 fn ca_rotation_keeps_clients_working_and_retires_the_old_cas() {
@@ -294,15 +309,17 @@ fn ca_rotation_keeps_clients_working_and_retires_the_old_cas() {
     assert_ne!(new.ca_hash, old.ca_hash);
     assert_eq!(new.password.expose(), old.password.expose());
 
-    // Kill the last stage, then run it again.
-    let args = ["certificate", "rotate-ca", "-i", inventory, "--yes"];
-    let mut child = lab.command(args).stdout(std::process::Stdio::null()).spawn().unwrap();
     let previous =
         |n: usize| lab.host_dir(&format!("server{n}")).join("var/lib/k3sup/server/tls/previous");
-    wait_for("one server to remove the old CAs", || (!previous(1).exists()).then_some(()));
-    child.kill().unwrap();
-    child.wait().unwrap();
-    lab.ok(args);
+    stop_last_stage_at(&lab, "server2");
+    assert!(!previous(1).exists() && previous(3).exists());
+    stop_last_stage_at(&lab, "agent1");
+    assert!(!previous(3).exists());
+    let refused = shown(&lab.operate(&["certificate", "rotate-ca", "--until", "trust"]));
+    assert!(refused.contains("without --until"), "{refused}");
+    lab.operate_ok(&["certificate", "rotate-ca"]);
+    assert_eq!(token(&lab), new, "the CAs were replaced only once");
+    assert!(!previous(1).with_file_name("last-stage").exists());
     clients.take_bundle(&lab, "dropped");
     clients.finish();
 

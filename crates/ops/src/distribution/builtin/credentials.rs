@@ -9,7 +9,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 
-use super::{Builtin, key_rotation};
+use super::{Builtin, key_rotation, rotation_marker};
 use crate::certificate::{CaRotation, RotateCaRequest, RotationScope};
 use crate::distribution::credentials::Credentials;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun};
@@ -63,11 +63,19 @@ impl Credentials for Builtin {
             return Ok(CaRotation::Checked);
         }
         let check = PlaybookRun::maintenance(CHECK).validation_only();
-        check.run_to_success(context).await.map_err(|failure| {
+        let checked = check.run_to_success(context).await.map_err(|failure| {
             failure
                 .hint("no key was changed; all nodes must take part, so remove those that are gone")
         })?;
         let cluster = &inventory.cluster_name;
+        if let Some(interrupted) = rotation_marker::read(&checked).await? {
+            require_same_rotation(request, scope, interrupted)?;
+            context.observer().notice(
+                "\nAn earlier rotation stopped in its last stage. This run completes it, and generates no new keys.",
+            )?;
+            context.confirm(&format!("Stop trusting the old CAs of cluster {cluster}?"))?;
+            return drop_old_cas(context, &checked).await;
+        }
         if scope == RotationScope::CasAndServiceAccountKey {
             context.confirm(&format!(
                 "Replace the CAs and the service account key of cluster {cluster}? Tokens that were \
@@ -102,9 +110,8 @@ impl Credentials for Builtin {
             "Do all clients of {cluster} have certificates signed by the new CA? The next \
                  stage stops trusting the old ones"
         ))?;
-        run_stage(context, DROP).await?;
-        key_rotation::finish(context).await?;
-        Ok(CaRotation::OldCasDropped)
+        rotation_marker::write(&checked, scope).await?;
+        drop_old_cas(context, &checked).await
     }
 
     async fn check_token_rotation(
@@ -115,6 +122,31 @@ impl Credentials for Builtin {
     ) -> Result<(), Failure> {
         Ok(())
     }
+}
+
+/// Refuses options that the last stage of an `interrupted` rotation would not honour.
+fn require_same_rotation(
+    request: &RotateCaRequest,
+    scope: RotationScope,
+    interrupted: RotationScope,
+) -> Result<(), Failure> {
+    let option = if request.until.is_some_and(|stage| stage != CaRolloverStage::Drop) {
+        "--until"
+    } else if scope != interrupted && scope == RotationScope::CasAndServiceAccountKey {
+        "--service-account-key"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(ExitCode::Refused, "an earlier CA rotation stopped in its last stage")
+        .hint(format!("complete it first: run this command without {option}")))
+}
+
+/// Runs the last stage.
+async fn drop_old_cas(context: &Context, cluster: &PlaybookOutcome) -> Result<CaRotation, Failure> {
+    run_stage(context, DROP).await?;
+    key_rotation::finish(context).await?;
+    rotation_marker::remove(cluster).await?;
+    Ok(CaRotation::OldCasDropped)
 }
 
 /// Runs one stage on all nodes, and fetches the resulting client bundle.

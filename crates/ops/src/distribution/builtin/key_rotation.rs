@@ -118,7 +118,7 @@ pub(super) async fn finish(context: &Context) -> Result<(), Failure> {
             let message =
                 "the CAs were replaced, but the cluster's DNS does not resolve a new Service";
             Err(Failure::new(ExitCode::HostFailed, message)
-                .hint("restart it: kubectl -n kube-system rollout restart deployment coredns"))
+                .hint("run `kubectl -n kube-system rollout restart deployment coredns`, then this command again"))
         }
         Err(error) => {
             context.warning(&format!("warning: cannot test the cluster's DNS: {error}"));

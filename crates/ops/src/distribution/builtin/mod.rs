@@ -6,6 +6,7 @@ mod inspect;
 mod key_rotation;
 mod new_ca;
 mod restore;
+mod rotation_marker;
 mod snapshots;
 mod templates;
 mod upgrade;
