@@ -1,8 +1,8 @@
 //! Network inspection on the host: whether an address accepts connections, and which process
 //! listens on a port.
 
-use std::collections::HashSet;
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,10 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The interval at which its exit is polled.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The size of a read from a table of sockets: about one line. Listeners come first, and to fill a
+/// larger buffer the kernel would search its whole hash table of connections.
+const TABLE_READ_BYTES: usize = 150;
 
 /// Returns whether `host`:`port` accepts a connection within the timeout.
 pub async fn is_reachable(host: &str, port: u16, timeout_ms: u64) -> bool {
@@ -33,13 +37,12 @@ pub fn listener(address: &str, port: u16) -> HostResult<Option<PortListener>> {
     if can_bind(SocketAddr::new(address, port)) {
         return Ok(None);
     }
-    let mut inodes = HashSet::new();
-    for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
-        // Without IPv6 there is no second table.
-        let text = fs::read_to_string(table).unwrap_or_default();
-        inodes.extend(listening_inodes(&text, address, port));
-    }
-    Ok(if inodes.is_empty() { None } else { Some(owner_of(&inodes)) })
+    // Without IPv6 there is no second table.
+    let inode = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().find_map(|path| {
+        let table = BufReader::with_capacity(TABLE_READ_BYTES, fs::File::open(path).ok()?);
+        listening_inode(table, address, port)
+    });
+    Ok(inode.map(owner_of))
 }
 
 /// Returns whether a socket can bind `address`, which Linux refuses if another socket listens
@@ -88,9 +91,9 @@ pub fn describe_port_owner(address: SocketAddr) -> String {
     }
 }
 
-/// Returns the inodes of the sockets in state LISTEN (0A) on `port` whose address overlaps
+/// Returns the inode of the first socket in state LISTEN (0A) on `port` whose address overlaps
 /// `address`.
-fn listening_inodes(table: &str, address: IpAddr, port: u16) -> Vec<u64> {
+fn listening_inode(table: impl BufRead, address: IpAddr, port: u16) -> Option<u64> {
     let parse = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
@@ -100,7 +103,7 @@ fn listening_inodes(table: &str, address: IpAddr, port: u16) -> Vec<u64> {
             && overlap(parse_ip(ip)?, address);
         is_conflicting.then_some(inode.parse().ok()?)
     };
-    table.lines().filter_map(parse).collect()
+    table.lines().map_while(Result::ok).find_map(|line| parse(&line))
 }
 
 /// Parses an address as the kernel prints it: 32-bit words in native byte order.
@@ -127,16 +130,13 @@ fn overlap(a: IpAddr, b: IpAddr) -> bool {
     }
 }
 
-/// Returns the process that has one of these sockets open, if it is visible.
-fn owner_of(inodes: &HashSet<u64>) -> PortListener {
-    let socket_links: HashSet<String> =
-        inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
+/// Returns the process that has this socket open, if it is visible.
+fn owner_of(inode: u64) -> PortListener {
+    let link = format!("socket:[{inode}]");
     let holds_socket = |pid: &u32| {
         fs::read_dir(format!("/proc/{pid}/fd")).is_ok_and(|files| {
             files.flatten().any(|file| {
-                fs::read_link(file.path()).is_ok_and(|target| {
-                    target.to_str().is_some_and(|text| socket_links.contains(text))
-                })
+                fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == link.as_str())
             })
         })
     };
