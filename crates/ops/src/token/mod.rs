@@ -78,10 +78,10 @@ pub async fn rotate(
     local.store.set_pending(&next)?;
     let summary = playbook(next.text()).run(context).await?.summary;
     if let Err(failure) = ensure_success(&summary, false) {
-        if restarts || !summary.failed.is_empty() {
+        if restarts {
             return Err(failure);
         }
-        return Err(end_without_unreachable_hosts(context, &inventory, &next, failure).await?);
+        return Err(end_without_failed_hosts(context, &inventory, &next, failure).await?);
     }
     let old_token_file = local.store.set_current(&next)?;
     local.store.clear_pending()?;
@@ -89,8 +89,8 @@ pub async fn rotate(
 }
 
 /// Ends a rotation that hosts have missed, and adds its outcome to `failure`. An unfinished one
-/// would block the `remove` or `replace` of those very hosts.
-async fn end_without_unreachable_hosts(
+/// would block the `up`, `remove` or `replace` that those very hosts need.
+async fn end_without_failed_hosts(
     context: &Context,
     inventory: &Inventory,
     next: &Token,
@@ -105,7 +105,8 @@ async fn end_without_unreachable_hosts(
         "the cluster has the new token: run `k3sup-rs snapshot save`, and then `k3sup-rs up` to \
          update the hosts that missed it, or `k3sup-rs remove` for one that is gone"
     } else {
-        "the token is unchanged: start these hosts or `k3sup-rs remove` them, and rotate again"
+        "the token is unchanged: repair these hosts as `k3sup-rs doctor` advises, or remove them, \
+         and rotate again"
     }))
 }
 
