@@ -12,10 +12,10 @@ use k3sup_rs::node::snapshots::inspect::{inspect, read_metadata};
 use k3sup_rs::pki::{Token, tls};
 use k3sup_rs::raft::snapfile;
 use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
-use k3sup_rs::run::reach::{InventoryConnector, LoginOptions};
 use k3sup_rs::store::state::State;
 use k3sup_rs::store::types::{Command as Write, Put};
 use k3sup_rs::store::wal::{Wal, WalOptions};
+use k3sup_rs_ssh::config::{LocalUser, Settings, SshConfig};
 use russh::keys::{Algorithm, PrivateKey};
 use sha2::{Digest as _, Sha256};
 
@@ -132,16 +132,9 @@ fn read(name: &str, path: &Path) {
         "inventory.yaml" | "inventory.ini" => drop(Inventory::load(path, ExtraVars::default())),
         "ssh_config" => {
             // This resolves the connection settings without connecting.
-            let hosts = path.with_extension("ini");
-            std::fs::write(&hosts, format!("web1 ansible_ssh_args='-F {}'", path.display()))
-                .unwrap();
-            let inventory = Inventory::load(&hosts, ExtraVars::default()).unwrap();
-            InventoryConnector::new(
-                &inventory,
-                &LoginOptions::default(),
-                false,
-                std::sync::Arc::new(|_, _| {}),
-            );
+            if let Ok(config) = SshConfig::read(LocalUser::current(), path.to_str()) {
+                drop(config.untrusted().route("web1", Settings::default()));
+            }
         }
         SEGMENT => {
             let log = tempfile::tempdir().unwrap();

@@ -3,7 +3,7 @@
 //! `Said`, `SaidBecome` and `SaidKeys` are aliases for the inventory's connection, `become` and
 //! host key settings, whose own names clash with the SSH client's types.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,16 +16,17 @@ use k3sup_rs_ansible::plan::become_words;
 use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_lab::LabHost;
-use k3sup_rs_ssh::config::{LocalUser, Options, SshConfig};
+use k3sup_rs_ssh::config::{LocalUser, Options, Settings, SshConfig};
 use k3sup_rs_ssh::hostkey::HostKeyMode;
 use k3sup_rs_ssh::ssh::keys::AskPassphrase;
 use k3sup_rs_ssh::{
     Become, BecomeCommand, Binaries, ConnectOptions, Connection, Executor, Method, Progress,
-    RemoteError, Session, SshTarget, Target,
+    RemoteError, Route, Session, Target, Tunnel,
 };
 
 use super::context::Connector;
 use crate::hosts::fleet::{Fleet, FleetHost};
+use crate::hosts::ssh_arguments;
 
 /// A callback that receives a host's name and its connection progress.
 pub type ProgressCallback = Arc<dyn Fn(&str, Progress) + Send + Sync>;
@@ -95,7 +96,9 @@ impl LoginOptions {
 
 /// Opens sessions on the hosts of an inventory.
 pub struct InventoryConnector {
-    hosts: BTreeMap<String, Result<Target, RemoteError>>,
+    hosts: BTreeMap<String, Result<Access, RemoteError>>,
+    /// The arguments that the inventory had before any host was contacted.
+    trusted: TrustedArguments,
     /// The variables of the hosts, which configure privilege escalation.
     vars: BTreeMap<String, Vars>,
     lab: String,
@@ -115,8 +118,7 @@ impl InventoryConnector {
         on_progress: ProgressCallback,
     ) -> Self {
         let options = ConnectOptions::new().with_passphrases(login_options.passphrases.clone());
-        let mut configs =
-            SshConfigCache { local_user: LocalUser::current(), configs: BTreeMap::new() };
+        let mut configs = SshConfigCache::new(TrustedArguments::default());
         let lab = inventory.cluster_name.clone();
         let mut host_target = |host: &Host| {
             let connection = match host.connection() {
@@ -125,12 +127,14 @@ impl InventoryConnector {
                 }
                 connection => connection,
             };
-            target(&lab, &host.name, (connection, &host.r#become), login_options, &mut configs)
+            configs.trusted.add(connection);
+            access(&lab, &host.name, (connection, &host.r#become), login_options, &mut configs)
         };
         let hosts = inventory.hosts.iter().map(|it| (it.name.clone(), host_target(it))).collect();
         let vars = inventory.hosts.iter().map(|it| (it.name.clone(), it.vars.clone())).collect();
         Self {
             hosts,
+            trusted: configs.trusted,
             vars,
             lab,
             login_options: login_options.clone(),
@@ -158,28 +162,42 @@ impl InventoryConnector {
         become_user: Option<&str>,
     ) -> Result<Box<dyn Session>, RemoteError> {
         match self.hosts.get(name).zip(self.vars.get(name)) {
-            Some((target, vars)) => {
-                self.session_at(name, target.clone()?, vars, become_user, &self.options).await
+            Some((access, vars)) => {
+                self.session_at(name, access.clone()?, vars, become_user, &self.options).await
             }
             None => Err(unreachable(format!("{name} is not in the inventory"), None)),
         }
     }
 
+    /// Forwards a local port to `address` through the host `name`. Returns `None` unless that host
+    /// is behind a proxy command or a jump host.
+    ///
+    /// # Errors
+    /// Returns an error if the host cannot be reached, or forbids forwarding.
+    pub async fn tunnel(
+        &self,
+        name: &str,
+        address: (&str, u16),
+    ) -> Result<Option<Tunnel>, RemoteError> {
+        let Some(access) = self.hosts.get(name) else { return Ok(None) };
+        let (Connection::Ssh(target), route) = access.clone()?.transport.resolve().await? else {
+            return Ok(None);
+        };
+        Tunnel::open(target, route, self.options.clone(), address).await
+    }
+
     async fn session_at(
         &self,
         name: &str,
-        mut target: Target,
+        access: Access,
         vars: &Vars,
         become_user: Option<&str>,
         options: &ConnectOptions,
     ) -> Result<Box<dyn Session>, RemoteError> {
-        match (&mut target.escalation, become_user) {
-            (_, None) => target.escalation = None,
-            (Some(escalation), Some(user)) => user.clone_into(&mut escalation.user),
-            (None, Some(user)) => {
-                target.escalation = Some(Become::new(user));
-            }
-        }
+        let (connection, route) = access.transport.resolve().await?;
+        let escalation =
+            become_user.map(|user| Become { user: user.to_owned(), ..access.escalation });
+        let target = Target { name: name.to_owned(), connection, escalation };
         if let Connection::Lab(host) = &target.connection
             && !self.start_labs
             && !k3sup_rs_lab::hosts::is_up(host)
@@ -189,18 +207,19 @@ impl InventoryConnector {
         }
         let on_progress = |progress| (self.on_progress)(name, progress);
         let command = become_command(&target, vars)?;
-        k3sup_rs_ssh::connect_with(&target, &command, options, &on_progress).await
+        k3sup_rs_ssh::connect_by(&target, &route, &command, options, &on_progress).await
     }
 }
 
 impl InventoryConnector {
-    /// Builds the target for a host that is not in the inventory, or whose login a play overrides.
-    fn resolve_target(&self, host: &FleetHost) -> Result<Target, RemoteError> {
-        let (connection, escalation) =
-            self.login_options.resolve(&host.name, host.connection_vars())?;
-        let mut configs =
-            SshConfigCache { local_user: LocalUser::current(), configs: BTreeMap::new() };
-        target(&self.lab, &host.name, (&connection, &escalation), &self.login_options, &mut configs)
+    /// Builds the access to a host that is not in the inventory, or whose login a play overrides.
+    fn resolve_access(&self, host: &FleetHost) -> Result<Access, RemoteError> {
+        let (name, vars) = (&host.name, host.connection_vars());
+        let mut trusted = self.trusted.clone();
+        trusted.add(&self.login_options.resolve(name, ssh_arguments::only_trusted(&vars))?.0);
+        let (connection, escalation) = self.login_options.resolve(name, vars)?;
+        let mut configs = SshConfigCache::new(trusted);
+        access(&self.lab, name, (&connection, &escalation), &self.login_options, &mut configs)
     }
 }
 
@@ -211,15 +230,16 @@ impl Connector for InventoryConnector {
         become_user: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Box<dyn Session>, RemoteError>> {
         Box::pin(async move {
-            let target = match self.hosts.get(&host.name) {
-                Some(target) if host.login.is_empty() => target.clone()?,
-                _ => self.resolve_target(host)?,
+            let access = match self.hosts.get(&host.name) {
+                Some(access) if host.login.is_empty() => access.clone()?,
+                _ => self.resolve_access(host)?,
             };
             let mut options = self.options.clone();
-            if !host.needs_program && !matches!(target.connection, Connection::Local) {
+            let is_local = matches!(&access.transport, Transport::Other(it) if matches!(**it, Connection::Local));
+            if !host.needs_program && !is_local {
                 options.executor = Executor::small().await;
             }
-            self.session_at(&host.name, target, &host.connection_vars(), become_user, &options)
+            self.session_at(&host.name, access, &host.connection_vars(), become_user, &options)
                 .await
         })
     }
@@ -239,36 +259,99 @@ fn unreachable(message: String, hint: Option<String>) -> RemoteError {
     RemoteError::Unreachable { message, hint }
 }
 
+fn config_error(reason: String) -> RemoteError {
+    unreachable(reason, Some("see docs/guide/ssh.md".to_owned()))
+}
+
+/// How to reach a host and to become another user there.
+#[derive(Clone)]
+struct Access {
+    transport: Transport,
+    escalation: Become,
+}
+
+#[derive(Clone)]
+enum Transport {
+    /// Like `ssh`, each connection evaluates the configuration, because `Match exec` may prepare
+    /// the login.
+    Ssh {
+        config: Arc<SshConfig>,
+        address: String,
+        overrides: Box<Settings>,
+        password: Option<Secret>,
+    },
+    Other(Box<Connection>),
+}
+
+impl Transport {
+    async fn resolve(self) -> Result<(Connection, Route), RemoteError> {
+        match self {
+            Self::Other(connection) => Ok((*connection, Route::default())),
+            Self::Ssh { config, address, overrides, password } => {
+                let task = tokio::task::spawn_blocking(move || config.route(&address, *overrides));
+                let resolved = task.await.map_err(|error| unreachable(error.to_string(), None))?;
+                let (mut target, route) = resolved.map_err(config_error)?;
+                target.password = password;
+                Ok((Connection::Ssh(target), route))
+            }
+        }
+    }
+}
+
+/// The `ssh` arguments that no host has influenced. Only these may supply a command.
+#[derive(Clone, Default)]
+struct TrustedArguments {
+    options: BTreeSet<(String, String)>,
+    config_files: BTreeSet<String>,
+}
+
+impl TrustedArguments {
+    fn add(&mut self, connection: &Said) {
+        if let Said::Ssh(ssh) = connection {
+            self.options.extend(ssh.options.iter().cloned());
+            self.config_files.extend(ssh.config_file.clone());
+        }
+    }
+}
+
 /// A cache of SSH configuration files, so that each is read once.
 struct SshConfigCache {
     local_user: LocalUser,
-    configs: BTreeMap<Option<String>, Result<SshConfig, String>>,
+    trusted: TrustedArguments,
+    configs: BTreeMap<Option<String>, Result<Arc<SshConfig>, String>>,
 }
 
 impl SshConfigCache {
-    fn destination(
-        &mut self,
-        ssh: &Ssh,
-        login_options: &LoginOptions,
-    ) -> Result<SshTarget, String> {
-        let local_user = &self.local_user;
-        let file = ssh.config_file.clone();
-        let config = self
-            .configs
-            .entry(file)
-            .or_insert_with_key(|file| SshConfig::read(local_user.clone(), file.as_deref()));
-        config
-            .as_ref()
-            .map_err(Clone::clone)?
-            .destination(&ssh.address, ssh_options(ssh, login_options)?)
+    fn new(trusted: TrustedArguments) -> Self {
+        Self { local_user: LocalUser::current(), trusted, configs: BTreeMap::new() }
+    }
+
+    fn transport(&mut self, ssh: &Ssh, login_options: &LoginOptions) -> Result<Transport, String> {
+        let Self { local_user, trusted, configs } = self;
+        let config = configs.entry(ssh.config_file.clone()).or_insert_with_key(|file| {
+            let config = SshConfig::read(local_user.clone(), file.as_deref())?;
+            let is_trusted = file.as_ref().is_none_or(|file| trusted.config_files.contains(file));
+            Ok(Arc::new(if is_trusted { config } else { config.untrusted() }))
+        });
+        let mut overrides = Settings::from(ssh_options(ssh, login_options));
+        for option @ (keyword, value) in &ssh.options {
+            let is_trusted = trusted.options.contains(option);
+            overrides.set("ansible_ssh_*args", keyword, value, is_trusted)?;
+        }
+        Ok(Transport::Ssh {
+            config: config.clone()?,
+            address: ssh.address.clone(),
+            overrides: Box::new(overrides),
+            password: ssh.password.as_ref().or(login_options.password.as_ref()).cloned(),
+        })
     }
 }
 
 /// Converts the inventory's settings to SSH options, which take precedence over the configuration
 /// files.
-fn ssh_options(ssh: &Ssh, login_options: &LoginOptions) -> Result<Options, String> {
+fn ssh_options(ssh: &Ssh, login_options: &LoginOptions) -> Options {
     let key = ssh.private_key_file.as_ref().or(login_options.private_key_file.as_ref());
-    let mut options = Options {
+    Options {
         user: ssh.user.as_ref().or(login_options.user.as_ref()).cloned(),
         port: ssh.port,
         identity_files: key.into_iter().cloned().collect(),
@@ -279,53 +362,32 @@ fn ssh_options(ssh: &Ssh, login_options: &LoginOptions) -> Result<Options, Strin
             SaidKeys::Off => HostKeyMode::Off,
         }),
         ..Options::default()
-    };
-    for (keyword, value) in &ssh.options {
-        let source = "ansible_ssh_common_args";
-        let values = split_option_values(keyword, value);
-        options.set(source, keyword, &values).map_err(|reason| format!("{source}: {reason}"))?;
-    }
-    Ok(options)
-}
-
-/// Splits `value` into words for options that take several values.
-fn split_option_values(keyword: &str, value: &str) -> Vec<String> {
-    match keyword {
-        "userknownhostsfile" | "globalknownhostsfile" => {
-            value.split_whitespace().map(str::to_owned).collect()
-        }
-        _ => vec![value.to_owned()],
     }
 }
 
-fn target(
+fn access(
     lab: &str,
     name: &str,
     (connection, become_settings): (&Said, &SaidBecome),
     login_options: &LoginOptions,
     configs: &mut SshConfigCache,
-) -> Result<Target, RemoteError> {
-    let connection = match connection {
+) -> Result<Access, RemoteError> {
+    let other = |connection| Transport::Other(Box::new(connection));
+    let transport = match connection {
         Said::Container(container) => {
             let user = container.user.as_ref().or(login_options.user.as_ref());
             let user = user.map(|user| format!("--user={user}"));
             let exec_command = [container.program, "exec", "--interactive"].map(str::to_owned);
             let argv = exec_command.into_iter().chain(user).chain([container.name.clone()]);
-            Connection::Program(argv.collect())
+            other(Connection::Program(argv.collect()))
         }
-        Said::Local => Connection::Local,
-        Said::Lab { address } => Connection::Lab(LabHost {
+        Said::Local => other(Connection::Local),
+        Said::Lab { address } => other(Connection::Lab(LabHost {
             lab: lab.to_owned(),
             name: name.to_owned(),
             address: *address,
-        }),
-        Said::Ssh(ssh) => {
-            let mut target = configs
-                .destination(ssh, login_options)
-                .map_err(|reason| unreachable(reason, Some("see docs/guide/ssh.md".to_owned())))?;
-            target.password = ssh.password.as_ref().or(login_options.password.as_ref()).cloned();
-            Connection::Ssh(target)
-        }
+        })),
+        Said::Ssh(ssh) => configs.transport(ssh, login_options).map_err(config_error)?,
     };
     let escalation = Become {
         user: become_settings.user.clone(),
@@ -340,5 +402,5 @@ fn target(
             BecomeMethod::Su => Method::Su,
         },
     };
-    Ok(Target { name: name.to_owned(), connection, escalation: Some(escalation) })
+    Ok(Access { transport, escalation })
 }

@@ -20,6 +20,7 @@ mod pipe;
 mod prompt;
 mod push;
 mod replies;
+mod route;
 mod session;
 mod shell;
 pub mod ssh;
@@ -38,6 +39,8 @@ use k3sup_rs_cluster::protocol::{Change, ChangeResult, HostError, Read, ReadResu
 use k3sup_rs_lab::LabHost;
 #[cfg(test)]
 use pipe::Pipe;
+pub use route::Route;
+pub use ssh::tunnel::Tunnel;
 pub use target::{
     Agent, Become, BecomeCommand, ConnectOptions, Connection, Family, Method, Progress, ProgressFn,
     SSH_PORT, SshTarget, Target,
@@ -151,17 +154,32 @@ pub async fn connect_with(
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Box<dyn Session>, RemoteError> {
+    connect_by(target, &Route::default(), command, options, progress).await
+}
+
+/// Like [`connect_with`], with the `route` to an SSH target.
+///
+/// # Errors
+/// Can return any kind of [`RemoteError`]. Nothing is retried.
+pub async fn connect_by(
+    target: &Target,
+    route: &Route,
+    command: &BecomeCommand,
+    options: &ConnectOptions,
+    progress: ProgressFn<'_>,
+) -> Result<Box<dyn Session>, RemoteError> {
     let mode = || LaunchMode::from_become(target.escalation.as_ref()).map(|it| it.using(command));
     progress(Progress::Connecting);
     let session = match &target.connection {
         Connection::Ssh(ssh) => {
             let mode = mode()?;
-            ssh::connect(&target.name, ssh, mode, options, progress).await?
+            ssh::connect(&target.name, ssh, route, mode, options, progress).await?
         }
         Connection::Lab(host) => {
             let access = lab_access(host.clone()).await?;
             push::copy_to_local_cache(&options.executor, &host.home()).await?;
-            ssh::connect(&target.name, &access, LaunchMode::Direct, options, progress).await?
+            ssh::connect(&target.name, &access, route, LaunchMode::Direct, options, progress)
+                .await?
         }
         Connection::Program(command_prefix) => {
             let mode = mode()?;

@@ -1,5 +1,6 @@
 //! The SSH transport, tested against lab hosts and against OpenSSH.
 
+mod commands;
 mod connections;
 mod logins;
 mod openssh;

@@ -45,6 +45,9 @@ pub(super) fn read(text: &str, args: &mut SshArgs) -> Result<(), String> {
             "-p" => ("port".to_owned(), value()?),
             "-l" => ("user".to_owned(), value()?),
             "-i" => ("identityfile".to_owned(), value()?),
+            "-b" => ("bindaddress".to_owned(), value()?),
+            "-B" => ("bindinterface".to_owned(), value()?),
+            "-P" => ("tag".to_owned(), value()?),
             "-F" => {
                 args.config_file = Some(value()?);
                 continue;
@@ -58,7 +61,7 @@ pub(super) fn read(text: &str, args: &mut SshArgs) -> Result<(), String> {
                 let truncated_flag: String = other.chars().take(20).collect();
                 return Err(format!(
                     "`{truncated_flag}` is not supported; the supported flags are -o, -J, -p, -l, \
-                         -i, -F, -4 and -6"
+                         -i, -b, -B, -P, -F, -4 and -6"
                 ));
             }
         };
@@ -86,9 +89,10 @@ mod tests {
             ("port", "22"),
             ("proxycommand", "ssh -W %h:%p -q bastion"),
             ("addressfamily", "inet6"),
+            ("bindaddress", "::1"),
         ];
         let text = "-J ops@bastion:2222 -oStrictHostKeyChecking=no -C -o 'UserKnownHostsFile \
-                    /dev/null' -p22 -vvv -o ProxyCommand=\"ssh -W %h:%p -q bastion\" -6";
+                    /dev/null' -p22 -vvv -o ProxyCommand=\"ssh -W %h:%p -q bastion\" -6 -b ::1";
         let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
         assert_eq!(options(text), expected);
         let mut args = SshArgs::default();

@@ -52,7 +52,7 @@ impl Run<'_> {
         let changed = match step.task.module.name {
             _ if outcome.status != Status::Ok => return,
             "add_host" => match outcome.result.get("add_host") {
-                Some(Json::Object(host)) => self.add_host(host),
+                Some(Json::Object(host)) => self.add_host(host, &outcome.ssh_arguments),
                 _ => return,
             },
             "group_by" => self.group_by(owner, &outcome.result),
@@ -66,7 +66,7 @@ impl Run<'_> {
     }
 
     /// Returns whether the inventory changed.
-    fn add_host(&mut self, result: &Map<String, Json>) -> bool {
+    fn add_host(&mut self, result: &Map<String, Json>, ssh_arguments: &VarLayer) -> bool {
         let Some(name) = result.get("host_name").and_then(Json::as_str) else { return false };
         let mut changed = !self.fleet.hosts.iter().any(|host| host.name == name);
         if changed {
@@ -79,9 +79,11 @@ impl Run<'_> {
         for (key, value) in result.get("host_vars").and_then(Json::as_object).into_iter().flatten()
         {
             let old = added.get(key).or_else(|| known?.get(key));
-            changed |= !matches!(old, Some(Var::Plain(old) | Var::Template(old)) if old == value);
             // The task has already evaluated the value, and it may contain data from a host.
-            added.insert(key.clone(), Var::Plain(value.clone()));
+            let var = ssh_arguments.get(key).cloned().unwrap_or_else(|| Var::Plain(value.clone()));
+            changed |= old != Some(&var)
+                && !matches!(old, Some(Var::Plain(old) | Var::Template(old)) if old == value);
+            added.insert(key.clone(), var);
         }
         for group in string_list(result.get("groups")) {
             changed |= self.add_to_group(name, &group);

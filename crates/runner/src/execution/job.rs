@@ -144,6 +144,8 @@ pub(crate) struct ItemOutcome {
     pub(crate) facts: BTreeMap<String, Var>,
     /// Whether these variables also become facts (`cacheable`).
     pub(crate) is_cacheable: bool,
+    /// The `ssh` arguments that `add_host` sets, with their trust.
+    pub(crate) ssh_arguments: BTreeMap<String, Var>,
     /// Whether, in check mode, the result would be known only after applying the change.
     pub(crate) unknown: bool,
     /// Whether the task was aborted, for example by a template error or its `timeout`. As in

@@ -12,6 +12,7 @@ use super::include_vars::include_vars;
 use super::job::{ItemOutcome, ItemStage};
 use super::result_conditions::apply_result_conditions;
 use crate::context::RunContext;
+use crate::hosts::ssh_arguments;
 
 /// Returns the next stage of `step` with `input`. A task that only affects the run is finished
 /// immediately.
@@ -27,7 +28,7 @@ pub(crate) fn run_if_local(
         "include_vars" => include_vars(&context.library, &step.task.place, vars, &input.args),
         // The conditions on these results apply once it is known whether the inventory changed.
         "add_host" => {
-            return Ok(ItemStage::Ended(Box::new(add_host(&input.args).map_err(to_outcome)?)));
+            return Ok(ItemStage::Ended(Box::new(add_host(&input).map_err(to_outcome)?)));
         }
         "group_by" => {
             return Ok(ItemStage::Ended(Box::new(group_by(&input.args).map_err(to_outcome)?)));
@@ -79,8 +80,8 @@ fn groups(value: Option<&Json>) -> Vec<Json> {
     }
 }
 
-fn add_host(args: &Map<String, Json>) -> Result<ItemOutcome, String> {
-    let mut vars = args.clone();
+fn add_host(input: &ModuleInput) -> Result<ItemOutcome, String> {
+    let mut vars = input.args.clone();
     let mut remove_first = |keys: &[&str]| {
         let values: Vec<Json> = keys.iter().filter_map(|key| vars.remove(*key)).collect();
         values.into_iter().next()
@@ -102,7 +103,12 @@ fn add_host(args: &Map<String, Json>) -> Result<ItemOutcome, String> {
     let name = with_port.map_or(name.as_str(), |(name, _)| name);
     let host = json!({ "host_name": name, "groups": groups, "host_vars": vars });
     let result = Map::from_iter([("add_host".to_owned(), host)]);
-    Ok(ItemOutcome { result, ..ItemOutcome::default() })
+    let argument = |name: &str| {
+        let (value, is_secret) = (input.args.get(name)?.clone(), input.secrets.contains(name));
+        Some((name.to_owned(), ssh_arguments::derived(value, is_secret, input.trust(name))))
+    };
+    let ssh_arguments = ssh_arguments::VARIABLES.into_iter().filter_map(argument).collect();
+    Ok(ItemOutcome { result, ssh_arguments, ..ItemOutcome::default() })
 }
 
 fn group_by(args: &Map<String, Json>) -> Result<ItemOutcome, String> {

@@ -9,6 +9,7 @@ use k3sup_rs_ansible::template::{Engine, ErrorKind, TemplateError, Var, Vars};
 use serde_json::Value as Json;
 
 use super::host::HostRun;
+use super::ssh_arguments;
 use crate::Run;
 use crate::context::RunContext;
 use crate::variables::vars::PlayVars;
@@ -150,10 +151,14 @@ impl<'a> LoginScope<'a> {
                 (_, inventory_var) => inventory_var == Some(var),
             };
             if !is_unchanged {
-                let value = self.engine.evaluate(&reference(name), self.host_vars);
+                let evaluated = if ssh_arguments::VARIABLES.contains(&name) {
+                    ssh_arguments::evaluate(self, name)
+                } else {
+                    let value = self.engine.evaluate(&reference(name), self.host_vars);
+                    value.ok().map(|it| Var::data(it.value, it.secret))
+                };
                 // A value that cannot be rendered is reported when it is used to connect.
-                let var = value.map_or_else(|_| var.clone(), |it| Var::data(it.value, it.secret));
-                login.insert(name.to_owned(), var);
+                login.insert(name.to_owned(), evaluated.unwrap_or_else(|| var.clone()));
             }
         }
         Ok(login)
@@ -209,7 +214,7 @@ impl<'a> LoginScope<'a> {
 }
 
 /// Returns the template that evaluates to the variable `name`.
-fn reference(name: &str) -> Json {
+pub(super) fn reference(name: &str) -> Json {
     format!("{{{{ {name} }}}}").into()
 }
 

@@ -8,3 +8,4 @@ pub(crate) mod lock;
 pub(crate) mod login;
 pub(crate) mod reconnect;
 pub(crate) mod run_files;
+pub(crate) mod ssh_arguments;

@@ -3,11 +3,16 @@
 
 use std::path::PathBuf;
 
-use super::option::{Options, Proxy};
-use super::tokens::TokenValues;
-use super::{SshConfig, resolve};
+use super::command::CommandTemplate;
+use super::option::{Options, Proxy, is_enabled};
+use super::tokens::{TokenValues, expand_variables};
+use super::{Settings, SshConfig, resolve, tokenizer};
+use crate::Route;
+use crate::hostkey::sources::{KeySources, KnownHostsCommand};
 use crate::hostkey::{HostKeyMode, HostKeys};
-use crate::target::{Agent, SSH_PORT, SshTarget};
+use crate::ssh::proxy::ProxyCommand;
+use crate::ssh::source::Source;
+use crate::target::{Agent, SshTarget};
 
 /// The maximum length of a chain of jump hosts.
 const HOPS_MAX: usize = 8;
@@ -26,41 +31,45 @@ pub(super) struct Hop {
 
 impl SshConfig {
     /// Resolves the host `name` to its address and jump hosts. The options in `overrides` take
-    /// precedence over the files.
+    /// precedence over the files. Blocks while `Match exec` runs or a name is canonicalised.
     ///
     /// # Errors
     /// Returns an error if the configuration is invalid or unsupported, or if the jump hosts form a
     /// cycle.
-    pub fn destination(&self, name: &str, overrides: Options) -> Result<SshTarget, String> {
+    pub fn route(&self, name: &str, overrides: Settings) -> Result<(SshTarget, Route), String> {
         self.resolve_hop(name, overrides, &mut Vec::new())
+    }
+
+    /// Like [`SshConfig::route`], for a host that needs no [`Route`].
+    ///
+    /// # Errors
+    /// Also returns an error if the host needs one.
+    pub fn destination(&self, name: &str, overrides: Options) -> Result<SshTarget, String> {
+        let (target, route) = self.route(name, overrides.into())?;
+        (route == Route::default())
+            .then_some(target)
+            .ok_or_else(|| format!("the options of {name} need `SshConfig::route`"))
     }
 
     fn resolve_hop(
         &self,
         name: &str,
-        overrides: Options,
+        overrides: Settings,
         visited: &mut Vec<(String, u16, String)>,
-    ) -> Result<SshTarget, String> {
-        let (host, options) = resolve::resolve(&self.files, &self.local_user, name, overrides)?;
-        if let Some(unsupported) = options.refused {
-            return Err(unsupported);
+    ) -> Result<(SshTarget, Route), String> {
+        let (host, settings) = resolve::resolve(self, name, overrides)?;
+        let options = &settings.options;
+        if let Some(unsupported) = &options.refused {
+            return Err(unsupported.clone());
         }
-        let port = options.port.unwrap_or(SSH_PORT);
-        let user = options.user.clone().unwrap_or_else(|| self.local_user.user.clone());
+        let tokens = TokenValues::new(&self.local_user, name, &host, options);
+        let (port, user) = (tokens.port, tokens.user.to_owned());
         let endpoint = (host.clone(), port, user.clone());
         if visited.contains(&endpoint) || visited.len() > HOPS_MAX {
             return Err(format!("the ProxyJump hosts form a circle at {user}@{host}:{port}"));
         }
         visited.push(endpoint);
-        let key_name = options.host_key_alias.clone().unwrap_or_else(|| host.clone());
-        let tokens = TokenValues {
-            local_user: &self.local_user,
-            host: &host,
-            original_host: name,
-            port,
-            user: &user,
-            key_name: &key_name,
-        };
+        let mut route = route(&settings, &tokens)?;
         let path = |text: &String| tokens.path(text).map_err(|reason| format!("{name}: {reason}"));
         let keys = options.identity_files.iter().map(path).collect::<Result<Vec<_>, _>>()?;
         let certificates =
@@ -74,15 +83,17 @@ impl SshConfig {
                 None => Agent::At(path(&text.to_owned())?),
             },
         };
-        let host_keys = host_keys(&options, &path)?;
+        let host_keys = host_keys(options, &path)?;
         let via = match &options.proxy {
             Some(Proxy::Jump(spec)) => {
                 let spec = tokens.expand(spec).map_err(|reason| format!("{name}: {reason}"))?;
-                Some(Box::new(self.resolve_jump(&spec, visited)?))
+                let (hop, hop_route) = self.resolve_jump(&spec, visited)?;
+                route.via = (hop_route != Route::default()).then(|| Box::new(hop_route));
+                Some(Box::new(hop))
             }
             _ => None,
         };
-        Ok(SshTarget {
+        let target = SshTarget {
             address: host,
             port,
             user,
@@ -91,12 +102,13 @@ impl SshConfig {
             identities_only: options.identities_only.unwrap_or(false),
             agent,
             host_keys: Some(host_keys),
-            host_key_alias: options.host_key_alias,
+            host_key_alias: options.host_key_alias.clone(),
             connect_timeout: options.connect_timeout,
             family: options.family.unwrap_or_default(),
             via,
             password: None,
-        })
+        };
+        Ok((target, route))
     }
 
     /// Resolves the last host in `spec`, to be reached through the hosts before it.
@@ -104,7 +116,7 @@ impl SshConfig {
         &self,
         spec: &str,
         visited: &mut Vec<(String, u16, String)>,
-    ) -> Result<SshTarget, String> {
+    ) -> Result<(SshTarget, Route), String> {
         let (before, last) = match spec.rsplit_once(',') {
             Some((before, last)) => (Some(before), last),
             None => (None, spec),
@@ -117,8 +129,49 @@ impl SshConfig {
             proxy: before.map(|before| Proxy::Jump(before.to_owned())),
             ..Options::default()
         };
-        self.resolve_hop(&hop.host, overrides, visited)
+        self.resolve_hop(&hop.host, overrides.into(), visited)
     }
+}
+
+/// Returns the route of one host, without that of its jump host.
+fn route(settings: &Settings, tokens: &TokenValues<'_>) -> Result<Route, String> {
+    let proxy = match &settings.proxy_command {
+        Some(command) => Some(ProxyCommand {
+            label: command.label.clone(),
+            line: command.shell_line(tokens)?,
+            passes_socket: settings.proxy_use_fdpass.unwrap_or(false),
+        }),
+        None => None,
+    };
+    let address = settings.bind_address.clone().filter(|name| is_enabled(name));
+    let interface = settings.bind_interface.clone().filter(|name| is_enabled(name));
+    let source = address.map(Source::Address).or(interface.map(Source::Interface));
+    let files = settings.revoked_host_keys.iter().flatten().filter(|file| is_enabled(file));
+    let key_sources = KeySources {
+        command: known_hosts_command(settings, tokens)?,
+        revocation_files: files.map(|file| tokens.path(file)).collect::<Result<_, _>>()?,
+    };
+    Ok(Route { proxy, source, key_sources, via: None })
+}
+
+fn known_hosts_command(
+    settings: &Settings,
+    tokens: &TokenValues<'_>,
+) -> Result<Option<KnownHostsCommand>, String> {
+    let option = settings.known_hosts_command.as_ref().filter(|(_, text)| is_enabled(text));
+    let Some((origin, text)) = option else { return Ok(None) };
+    let command = CommandTemplate::new("KnownHostsCommand", origin, text);
+    let invalid = |reason: &str| format!("{}: {reason}", command.label);
+    let words = tokenizer::arguments(command.checked_text(tokens)?).map_err(invalid)?;
+    let (program, arguments) = words.split_first().ok_or_else(|| invalid("it is empty"))?;
+    let variable = |name: &str| Some(std::env::var(name).ok()?.replace('%', "%%"));
+    let arguments = arguments.iter().map(|argument| expand_variables(argument, variable));
+    Ok(Some(KnownHostsCommand {
+        label: command.label.clone(),
+        program: program.clone(),
+        arguments: arguments.collect::<Result<_, _>>().map_err(|reason| invalid(&reason))?,
+        tokens: tokens.all(),
+    }))
 }
 
 fn host_keys(
@@ -128,7 +181,7 @@ fn host_keys(
     let files = |options: &Option<Vec<String>>, defaults: [&str; 2]| {
         let defaults = || defaults.map(str::to_owned).to_vec();
         let names = options.clone().unwrap_or_else(defaults);
-        let enabled = names.iter().filter(|name| !name.eq_ignore_ascii_case("none"));
+        let enabled = names.iter().filter(|name| is_enabled(name));
         enabled.map(path).collect::<Result<Vec<PathBuf>, String>>()
     };
     let mut all = files(&options.user_known_hosts, USER_KNOWN_HOSTS)?;

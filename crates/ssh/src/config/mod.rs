@@ -6,21 +6,25 @@
 //! what they do not understand: treating a `Match` block as part of the preceding `Host`, or
 //! `accept-new` as `yes`, misdirects connections.
 //!
-//! This module does not open connections.
+//! This module does not open connections, but it may run commands and resolve names.
 
+mod canonical;
+pub(crate) mod command;
 mod destination;
 mod option;
 mod read;
 mod resolve;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod tokenizer;
-mod tokens;
+pub(crate) mod tokens;
 
 use std::path::Path;
 
 pub use option::{Options, Proxy};
 use read::{ConfigLine, ReadContext};
+pub use settings::Settings;
 pub use tokens::{LocalUser, expand_home};
 
 /// The system-wide configuration file.
@@ -32,6 +36,8 @@ pub struct SshConfig {
     local_user: LocalUser,
     /// The files in order of precedence: the first value obtained wins.
     files: Vec<Vec<ConfigLine>>,
+    /// Whether the commands in the files may be run.
+    is_trusted: bool,
 }
 
 impl SshConfig {
@@ -63,6 +69,11 @@ impl SshConfig {
                 ]
             }
         };
-        Ok(Self { local_user, files })
+        Ok(Self { local_user, files, is_trusted: true })
+    }
+
+    /// Refuses the commands in the files, for a file that untrusted data has named.
+    pub fn untrusted(self) -> Self {
+        Self { is_trusted: false, ..self }
     }
 }

@@ -1,11 +1,12 @@
 //! Typed values for the relevant options of `ssh_config(5)`. Performs no I/O.
 //!
 //! Options that affect neither the destination nor trust (forwarding, multiplexing, terminals,
-//! custom algorithm lists) are ignored in favor of our own settings. An unsupported option that
-//! does affect them is recorded as an error.
+//! custom algorithm lists) are ignored in favor of our own settings. An option that needs
+//! [`Settings`](super::Settings) is recorded as an error if it is set here.
 
 use std::time::Duration;
 
+use super::command::is_plain_text;
 use crate::hostkey::HostKeyMode;
 use crate::target::Family;
 
@@ -56,7 +57,7 @@ pub enum Proxy {
     Direct,
     /// `ProxyJump`, tokens not expanded.
     Jump(String),
-    /// `ProxyCommand`, which is rejected.
+    /// `ProxyCommand`, whose text is in [`Settings`](super::Settings).
     Command,
 }
 
@@ -69,11 +70,7 @@ impl Options {
         keyword: &str,
         arguments: &[String],
     ) -> Result<(), String> {
-        let single_value = || match arguments {
-            [only] if !only.is_empty() => Ok(only.as_str()),
-            [] => Err(format!("{keyword} has no value")),
-            _ => Err(format!("{keyword} takes one value")),
-        };
+        let single_value = || single_value(keyword, arguments);
         match keyword {
             "hostname" => set_if_unset(&mut self.host_name, single_value()?.to_owned()),
             "user" => set_if_unset(&mut self.user, single_value()?.to_owned()),
@@ -111,10 +108,10 @@ impl Options {
             "addressfamily" => set_if_unset(&mut self.family, family(single_value()?)?),
             "revokedhostkeys" | "knownhostscommand" | "bindaddress" | "bindinterface" if !matches!(arguments, [only] if only.eq_ignore_ascii_case("none")) =>
             {
-                self.record_unsupported(location, &format!("{keyword} is not supported"));
+                self.record_unsupported(location, keyword);
             }
             "canonicalizehostname" if !single_value()?.eq_ignore_ascii_case("no") => {
-                self.record_unsupported(location, "CanonicalizeHostname is not supported");
+                self.record_unsupported(location, keyword);
             }
             _ => {}
         }
@@ -125,26 +122,41 @@ impl Options {
         if self.proxy.is_some() {
             return;
         }
-        let proxy = match arguments {
-            [only] if only.eq_ignore_ascii_case("none") => Proxy::Direct,
-            words => jump(&words.join(" ")).map_or(Proxy::Command, Proxy::Jump),
-        };
+        let proxy = parse_proxy_command(&arguments.join(" "));
         if proxy == Proxy::Command {
-            self.record_unsupported(
-                location,
-                "ProxyCommand is not supported, except for `ssh -W %h:%p HOST`; use ProxyJump",
-            );
+            self.record_unsupported(location, "proxycommand");
         }
         self.proxy = Some(proxy);
     }
 
-    fn record_unsupported(&mut self, location: &str, reason: &str) {
-        self.refused.get_or_insert_with(|| format!("{location}: {reason}"));
+    fn record_unsupported(&mut self, location: &str, keyword: &str) {
+        self.refused.get_or_insert_with(|| format!("{location}: {keyword} needs `Settings::set`"));
+    }
+}
+
+pub(super) fn single_value<'a>(keyword: &str, arguments: &'a [String]) -> Result<&'a str, String> {
+    match arguments {
+        [only] if !only.is_empty() => Ok(only),
+        [] | [_] => Err(format!("{keyword} has no value")),
+        _ => Err(format!("{keyword} takes one value")),
+    }
+}
+
+/// Returns whether `value` is anything but `none`, which turns an option off.
+pub(super) fn is_enabled(value: &str) -> bool {
+    !value.eq_ignore_ascii_case("none")
+}
+
+pub(super) fn parse_proxy_command(command: &str) -> Proxy {
+    if is_enabled(command) {
+        jump(command).map_or(Proxy::Command, Proxy::Jump)
+    } else {
+        Proxy::Direct
     }
 }
 
 /// Returns the jump host of a command that is equivalent to `ProxyJump`:
-/// `ssh -W %h:%p [user@]host`.
+/// `ssh -W %h:%p [user@]host`. Hosts then share one login to it.
 fn jump(command: &str) -> Option<String> {
     let words = shell_words::split(command).ok()?;
     let mut words = words.iter().map(String::as_str);
@@ -164,6 +176,10 @@ fn jump(command: &str) -> Option<String> {
         }
     }
     let host = host.filter(|_| forwards)?;
+    let needs_shell = ![user, port, Some(host)].into_iter().flatten().all(is_plain_text);
+    if needs_shell || (user.is_some() && host.contains('@')) {
+        return None;
+    }
     let user = user.map(|user| format!("{user}@")).unwrap_or_default();
     let port = port.map(|port| format!(":{port}")).unwrap_or_default();
     Some(format!("{user}{host}{port}"))
@@ -176,7 +192,7 @@ fn add_unique(files: &mut Vec<String>, file: &str) {
     }
 }
 
-fn set_if_unset<T>(slot: &mut Option<T>, value: T) {
+pub(super) fn set_if_unset<T>(slot: &mut Option<T>, value: T) {
     slot.get_or_insert(value);
 }
 
@@ -185,7 +201,7 @@ fn port(text: &str) -> Result<u16, String> {
     port.ok_or_else(|| format!("`{text}` is not a valid port"))
 }
 
-fn parse_flag(keyword: &str, text: &str) -> Result<bool, String> {
+pub(super) fn parse_flag(keyword: &str, text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "yes" | "true" => Ok(true),
         "no" | "false" => Ok(false),

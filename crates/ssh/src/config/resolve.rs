@@ -1,43 +1,53 @@
 //! Evaluates the configuration for one host, applying `Host` and `Match` blocks. The first value
-//! wins. Performs no I/O.
+//! wins.
 
-use super::option::Options;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use super::command::{CommandTemplate, Origin, openssh_release};
 use super::read::{ConfigDirective, ConfigLine};
-use super::tokens::{LocalUser, expand};
+use super::tokens::{TokenValues, expand};
+use super::{Proxy, Settings, SshConfig};
 use crate::wildcard;
 
 /// Returns the host name and options for `original_host`, starting from the options in `overrides`.
 pub(super) fn resolve(
-    files: &[Vec<ConfigLine>],
-    local_user: &LocalUser,
+    config: &SshConfig,
     original_host: &str,
-    overrides: Options,
-) -> Result<(String, Options), String> {
+    overrides: Settings,
+) -> Result<(String, Settings), String> {
     let mut resolver = ConfigResolver {
-        local_user,
+        config,
         original_host,
         host: original_host.to_owned(),
-        options: overrides,
+        settings: overrides,
         is_final_pass: false,
         final_pass_requested: false,
     };
-    resolver.apply_files(files)?;
-    resolver.host = resolver.host_name()?;
-    if resolver.final_pass_requested {
-        // `Match final` triggers a second pass, with the resolved host name, for options that are
-        // still unset.
-        resolver.is_final_pass = true;
-        resolver.options.host_name = Some(resolver.host.replace('%', "%%"));
-        resolver.apply_files(files)?;
+    resolver.apply_files(&config.files)?;
+    let mut host = resolver.host_name()?;
+    // The zone of an IPv6 address is case-sensitive.
+    if !host.contains(':') {
+        host.make_ascii_lowercase();
     }
-    Ok((resolver.host, resolver.options))
+    let Settings { options, canonicalization, .. } = &resolver.settings;
+    let has_proxy = !matches!(options.proxy, None | Some(Proxy::Direct));
+    resolver.host = canonicalization.name(&host, has_proxy, |it| canonicalization.look_up(it))?;
+    if resolver.final_pass_requested || canonicalization.is_on() {
+        // The second pass uses the resolved host name, for options that are still unset.
+        resolver.is_final_pass = true;
+        resolver.settings.options.host_name = Some(resolver.host.replace('%', "%%"));
+        resolver.apply_files(&config.files)?;
+    }
+    Ok((resolver.host, resolver.settings))
 }
 
 struct ConfigResolver<'a> {
-    local_user: &'a LocalUser,
+    config: &'a SshConfig,
     original_host: &'a str,
     host: String,
-    options: Options,
+    settings: Settings,
     is_final_pass: bool,
     final_pass_requested: bool,
 }
@@ -63,7 +73,7 @@ impl ConfigResolver<'_> {
                     // other hosts.
                     self.final_pass_requested |=
                         words.first().is_some_and(|word| word.eq_ignore_ascii_case("final"));
-                    applies = active && self.matches_all(words).map_err(with_location)?;
+                    applies = active && self.matches_all(line, words)?;
                 }
                 ConfigDirective::Include(files) => {
                     for file in files {
@@ -71,7 +81,8 @@ impl ConfigResolver<'_> {
                     }
                 }
                 ConfigDirective::Option(keyword, arguments) if applies => {
-                    self.options.set(&line.location, keyword, arguments).map_err(with_location)?;
+                    let origin = self.origin(line);
+                    self.settings.apply(&origin, keyword, arguments).map_err(with_location)?;
                 }
                 ConfigDirective::Option(..) => {}
             }
@@ -79,17 +90,24 @@ impl ConfigResolver<'_> {
         Ok(())
     }
 
+    fn origin(&self, line: &ConfigLine) -> Origin {
+        Origin { location: line.location.clone(), is_trusted: self.config.is_trusted }
+    }
+
     /// Returns the host name according to the options so far.
     fn host_name(&self) -> Result<String, String> {
-        let Some(name) = &self.options.host_name else { return Ok(self.host.clone()) };
+        let Some(name) = &self.settings.options.host_name else { return Ok(self.host.clone()) };
         let expanded = expand(name, |token| (token == 'h').then(|| self.host.clone()));
         expanded.map_err(|reason| format!("HostName {name}: {reason}"))
     }
 
-    fn matches_all(&mut self, words: &[String]) -> Result<bool, String> {
+    fn matches_all(&mut self, line: &ConfigLine, words: &[String]) -> Result<bool, String> {
+        let with_location = |reason: String| format!("{}: {reason}", line.location);
         let mut holds = true;
         let mut words = words.iter().map(String::as_str);
-        let Some(mut word) = words.next() else { return Err("Match has no condition".to_owned()) };
+        let Some(mut word) = words.next() else {
+            return Err(with_location("Match has no condition".to_owned()));
+        };
         loop {
             let (condition, value) = match word.split_once('=') {
                 Some((condition, value)) => (condition, Some(value)),
@@ -110,10 +128,16 @@ impl ConfigResolver<'_> {
                 }
                 _ => {
                     let value = value.or_else(|| words.next());
-                    let value = value.ok_or_else(|| format!("Match {condition} has no value"))?;
+                    let value = value
+                        .ok_or_else(|| with_location(format!("Match {condition} has no value")))?;
                     // Once an earlier condition has failed, later ones are not evaluated and need
                     // not be supported.
-                    holds && self.matches_condition(&condition, value)?
+                    holds
+                        && if condition == "exec" {
+                            self.command_succeeds(line, value)?
+                        } else {
+                            self.matches_condition(&condition, value).map_err(with_location)?
+                        }
                 }
             };
             holds &= matched == expected;
@@ -122,6 +146,16 @@ impl ConfigResolver<'_> {
                 None => return Ok(holds),
             }
         }
+    }
+
+    fn command_succeeds(&self, line: &ConfigLine, command: &str) -> Result<bool, String> {
+        let (host, options) = (self.host_name()?, &self.settings.options);
+        let tokens = TokenValues {
+            // Only here does OpenSSH fall back to the resolved name.
+            key_name: options.host_key_alias.as_ref().unwrap_or(&host),
+            ..TokenValues::new(&self.config.local_user, self.original_host, &host, options)
+        };
+        CommandTemplate::new("Match exec", &self.origin(line), command).succeeds(&tokens)
     }
 
     fn matches_condition(&self, condition: &str, value: &str) -> Result<bool, String> {
@@ -135,15 +169,30 @@ impl ConfigResolver<'_> {
             }
             "user" => Ok(matches_patterns(
                 value,
-                self.options.user.as_ref().unwrap_or(&self.local_user.user),
+                self.settings.options.user.as_ref().unwrap_or(&self.config.local_user.user),
             )),
-            "localuser" => Ok(matches_patterns(value, &self.local_user.user)),
-            "tagged" => {
-                Ok(matches_patterns(value, self.options.tag.as_deref().unwrap_or_default()))
-            }
+            "localuser" => Ok(matches_patterns(value, &self.config.local_user.user)),
+            "tagged" => Ok(matches_patterns(
+                value,
+                self.settings.options.tag.as_deref().unwrap_or_default(),
+            )),
             // We always run a command, never an interactive shell.
             "sessiontype" => Ok(matches_patterns(&lower, "exec")),
+            "command" => Ok(matches_patterns(value, "k3sup-rs")),
+            "version" => Ok(openssh_release().is_some_and(|it| matches_patterns(value, &it))),
+            "localnetwork" => has_address_in(value),
             _ => Err(format!("Match {condition} is not supported")),
         }
     }
+}
+
+/// Returns whether the control node has an address in one of the comma-separated `networks`.
+fn has_address_in(networks: &str) -> Result<bool, String> {
+    let interfaces = if_addrs::get_if_addrs()
+        .map_err(|error| format!("cannot list the network interfaces: {error}"))?;
+    networks.split(',').try_fold(false, |found, text| {
+        let network = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+        let network = network.map_err(|_| format!("`{text}` is not a valid network"))?;
+        Ok(found || interfaces.iter().any(|interface| network.contains(&interface.ip())))
+    })
 }

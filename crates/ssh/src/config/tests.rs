@@ -33,11 +33,15 @@ fn write(path: &Path, text: &str) {
 }
 
 /// Resolves `host` against `text`, without the system-wide file.
-fn resolve_host(text: &str, host: &str) -> Result<SshTarget, String> {
+fn resolve_route(text: &str, host: &str) -> Result<(SshTarget, crate::Route), String> {
     let home = home(text);
     let file = home.path().join(".ssh/config");
     let config = SshConfig::read(me(home.path()), file.to_str()).unwrap();
-    config.destination(host, Options::default())
+    config.route(host, Settings::default())
+}
+
+fn resolve_host(text: &str, host: &str) -> Result<SshTarget, String> {
+    resolve_route(text, host).map(|(target, _)| target)
 }
 
 fn ok(text: &str, host: &str) -> SshTarget {
@@ -157,17 +161,58 @@ fn ssh_proxy_command_is_treated_as_a_jump() {
         let via = ok(&format!("Host x\nProxyCommand {command}\n"), "x").via.unwrap();
         assert_eq!((via.address.as_str(), via.user.as_str()), ("gate", "ops"));
     }
-    for command in ["nc %h %p", "ssh -W %h:%p -o X=y gate", "ssh -W other:22 gate", "ssh gate"] {
-        let refused =
-            resolve_host(&format!("Host x\n  ProxyCommand {command}\n"), "x").unwrap_err();
-        assert!(refused.contains("config:2: ProxyCommand"), "{command}: {refused}");
-    }
-    // The unsupported option applies to a different host.
-    assert!(resolve_host("Host x\nProxyCommand nc %h %p\n", "y").is_ok());
 }
 
 #[test]
-fn matches_are_understood_or_refused_where_they_matter() {
+fn any_other_proxy_command_reaches_the_shell_as_written() {
+    for command in [
+        "sh -c \"nc '%h'  %p\" # a\\ b",
+        "ssh -W %h:%p -o X=y gate",
+        "ssh -W %h:%p $GATE",
+        "ssh -W other:22 gate",
+    ] {
+        let (target, route) = resolve_route(&format!("ProxyCommand = {command}\n"), "x").unwrap();
+        assert!(target.via.is_none());
+        assert_eq!(route.proxy.unwrap().line, command.replace("%h", "x").replace("%p", "22"));
+    }
+}
+
+#[test]
+fn names_are_never_syntax_in_a_command() {
+    for text in
+        ["ProxyCommand true %h", "Match exec \"true '%n'\"", "KnownHostsCommand /bin/true %H"]
+    {
+        for name in ["a;b", "$(true)", "`true`", "a b", "a\nb", "a'b", "-v", "*", "{a,b}", "~"] {
+            let error = resolve_host(text, name).unwrap_err();
+            assert!(error.contains("config:1) was not run: the name"), "{error}");
+        }
+        for name in ["i-0a_b.example", "fe80::1%eth0"] {
+            assert_eq!(ok(text, name).address, name);
+        }
+    }
+    assert!(resolve_host("User a*\nProxyCommand true %r", "x").is_err());
+    assert!(resolve_host("User a*\nProxyCommand true %h", "x").is_ok());
+}
+
+#[test]
+fn an_untrusted_file_supplies_no_command() {
+    for text in ["ProxyCommand true", "Match exec true", "KnownHostsCommand /bin/true"] {
+        let home = home(text);
+        let config = SshConfig::read(me(home.path()), Some("~/.ssh/config")).unwrap();
+        let error = config.untrusted().route("x", Settings::default()).unwrap_err();
+        assert!(error.contains("untrusted data"), "{error}");
+    }
+}
+
+#[test]
+fn a_destination_does_not_drop_the_proxy_of_its_jump_host() {
+    let home = home("Host x\nProxyJump gate\nHost gate\nProxyCommand true\n");
+    let config = SshConfig::read(me(home.path()), Some("~/.ssh/config")).unwrap();
+    assert!(config.destination("x", Options::default()).unwrap_err().contains("route"));
+}
+
+#[test]
+fn match_conditions_select_blocks() {
     let text = "\
 Match originalhost a,b user root
   Port 1
@@ -180,14 +225,16 @@ Match all
 ";
     assert_eq!(ok(text, "x.lan").port, 2);
     assert_eq!(ok(text, "x").port, 3);
-    let exec = "Match host a exec true\n  Port 1\nHost b\n  Port 2\n";
-    assert!(
-        resolve_host(exec, "a").unwrap_err().ends_with("config:1: Match exec is not supported")
-    );
-    assert_eq!(ok(exec, "b").port, 2);
-    for condition in ["command", "version", "localnetwork"] {
-        let refused = resolve_host(&format!("Match {condition} x\n  Port 1\n"), "a").unwrap_err();
-        assert!(refused.ends_with(&format!("Match {condition} is not supported")), "{refused}");
+    for (condition, port) in [
+        ("exec true", 1),
+        ("exec false", 22),
+        ("localnetwork 127.0.0.0/8,::2", 1),
+        ("localnetwork ::2", 22),
+        ("command k3sup*", 1),
+        ("command \"\"", 22),
+        ("version OpenSSH_1.*", 22),
+    ] {
+        assert_eq!(ok(&format!("Match {condition}\n  Port 1\n"), "a").port, port, "{condition}");
     }
     let tagged = "Host a\n  Tag lab\nMatch tagged lab sessiontype exec\n  Port 4\n";
     assert_eq!((ok(tagged, "a").port, ok(tagged, "b").port), (4, 22));
@@ -229,7 +276,10 @@ fn mistakes_are_named_with_their_line() {
         ("User a b\n", "config:1: user takes one value"),
         ("IdentitiesOnly maybe\n", "`yes` or `no`"),
         ("StrictHostKeyChecking perhaps\n", "cannot be `perhaps`"),
-        ("KnownHostsCommand /bin/x\n", "config:1: knownhostscommand is not supported"),
+        ("ProxyCommand\n", "config:1: proxycommand has no value"),
+        ("ProxyCommand nc %q\n", "config:1): unsupported token %q"),
+        ("Match localnetwork lan\n", "config:1: `lan` is not a valid network"),
+        ("Match weather fine\n", "config:1: Match weather is not supported"),
         ("ConnectTimeout soon\n", "not a valid duration"),
         ("IdentityFile ~/%q\n", "unsupported token %q"),
         ("ProxyJump a;b\n", "`a;b` is not a valid host"),
@@ -277,6 +327,10 @@ const FILES: &[&str] = &[
     "UserKnownHostsFile /a /b\nUserKnownHostsFile /c\nStrictHostKeyChecking accept-new\n",
     "StrictHostKeyChecking off\nHostKeyAlias k\nHashKnownHosts yes\n",
     "AddressFamily inet\nConnectTimeout 90\nHost b\nConnectTimeout 5\n",
+    "Match exec \"test %h = a\"\n Port 1\nMatch !exec \"test %n = b\" exec true\n User e\n",
+    "HostName %h.x\nPort 5\nUser u\nMatch exec \"test %k,%p,%r = a.x,5,u\"\n HashKnownHosts yes\n",
+    "Match host none exec \"kill $$\"\n Port 1\nMatch final exec \"test %h = a\"\n Port 2\n",
+    "CanonicalizeHostname yes\nHostName %h.x\nHost a.x\n Port 3\nMatch canonical\n User c\n",
 ];
 
 #[test]
@@ -309,7 +363,7 @@ fn compare(ssh_output: &str, ours: &SshTarget, about: &str) {
     };
     let one = |keyword: &str| all(keyword).first().copied().unwrap_or_default();
     let keys = ours.host_keys.as_ref().unwrap();
-    assert_eq!(ours.address.to_ascii_lowercase(), one("hostname"), "{about}");
+    assert_eq!(ours.address, one("hostname"), "{about}");
     assert_eq!(ours.port.to_string(), one("port"), "{about}");
     assert_eq!(ours.user, one("user"), "{about}");
     assert_eq!(ours.identities_only, one("identitiesonly") == "yes", "{about}");

@@ -16,11 +16,15 @@ pub(super) fn split(line: &str) -> Result<Option<(String, Vec<String>)>, &'stati
     // `Port 22`, `Port=22` and `Port = 22` are the same.
     let rest = rest.trim_start_matches(BLANKS);
     let rest = rest.strip_prefix('=').unwrap_or(rest);
+    if matches!(keyword.as_str(), "proxycommand" | "knownhostscommand") {
+        // Quotes and comments belong to the command.
+        return Ok(Some((keyword, vec![rest.trim_start_matches(BLANKS).to_owned()])));
+    }
     Ok(Some((keyword, arguments(rest)?)))
 }
 
 /// Splits `text` into words, stopping at a comment.
-fn arguments(text: &str) -> Result<Vec<String>, &'static str> {
+pub(super) fn arguments(text: &str) -> Result<Vec<String>, &'static str> {
     let mut words = Vec::new();
     let mut rest = text.chars().peekable();
     loop {

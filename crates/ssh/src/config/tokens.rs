@@ -1,7 +1,14 @@
 //! Expands the tokens of `ssh_config(5)`, such as `%h`, as well as `${NAME}` and `~`. Performs no
 //! I/O.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+
+use sha1::{Digest as _, Sha1};
+
+use super::destination::Hop;
+use super::option::{Options, Proxy};
+use crate::target::SSH_PORT;
 
 /// The local user and machine.
 #[derive(Clone, Debug)]
@@ -38,14 +45,48 @@ pub(super) struct TokenValues<'a> {
     pub(super) port: u16,
     /// `%r`.
     pub(super) user: &'a str,
-    /// `%k`: the name under which the host key is recorded.
+    /// `%k`: `HostKeyAlias`, or else the name as originally given.
     pub(super) key_name: &'a str,
+    /// The proxy, whose last jump host is `%j`.
+    pub(super) proxy: Option<&'a Proxy>,
 }
 
-impl TokenValues<'_> {
+impl<'a> TokenValues<'a> {
+    pub(super) fn new(
+        local_user: &'a LocalUser,
+        original_host: &'a str,
+        host: &'a str,
+        options: &'a Options,
+    ) -> Self {
+        Self {
+            local_user,
+            host,
+            original_host,
+            port: options.port.unwrap_or(SSH_PORT),
+            user: options.user.as_ref().unwrap_or(&local_user.user),
+            key_name: options.host_key_alias.as_deref().unwrap_or(original_host),
+            proxy: options.proxy.as_ref(),
+        }
+    }
+
     /// Returns `text` with its tokens expanded.
     pub(super) fn expand(&self, text: &str) -> Result<String, String> {
-        expand(text, |token| match token {
+        expand(text, |token| self.value(token))
+    }
+
+    /// Returns every token with its value.
+    pub(super) fn all(&self) -> BTreeMap<char, String> {
+        let letters = ('A'..='Z').chain('a'..='z');
+        letters.filter_map(|token| Some((token, self.value(token)?))).collect()
+    }
+
+    pub(super) fn value(&self, token: char) -> Option<String> {
+        match token {
+            'C' => Some(hex::encode(Sha1::digest(self.expand("%l%h%p%r%j").ok()?))),
+            'j' => match self.proxy {
+                Some(Proxy::Jump(hops)) => Some(Hop::parse(hops.rsplit(',').next()?)?.host),
+                _ => Some(String::new()),
+            },
             'd' => Some(self.local_user.home.display().to_string()),
             'h' => Some(self.host.to_owned()),
             'i' => Some(self.local_user.uid.to_string()),
@@ -57,7 +98,7 @@ impl TokenValues<'_> {
             'r' => Some(self.user.to_owned()),
             'u' => Some(self.local_user.user.clone()),
             _ => None,
-        })
+        }
     }
 
     /// Expands `~`, tokens and environment variables in a file name.
@@ -68,7 +109,7 @@ impl TokenValues<'_> {
 }
 
 /// Replaces each `%x` with the result of `value`, and `%%` with `%`.
-pub(super) fn expand(text: &str, value: impl Fn(char) -> Option<String>) -> Result<String, String> {
+pub(crate) fn expand(text: &str, value: impl Fn(char) -> Option<String>) -> Result<String, String> {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text.chars();
     while let Some(c) = rest.next() {
@@ -79,7 +120,7 @@ pub(super) fn expand(text: &str, value: impl Fn(char) -> Option<String>) -> Resu
                 let replaced = replaced.ok_or_else(|| format!("unsupported token %{token}"))?;
                 expanded.push_str(&replaced);
             }
-            ('%', None) => return Err(format!("`{text}` ends with a `%`")),
+            ('%', None) => return Err("the value ends with a `%`".to_owned()),
             (c, _) => expanded.push(c),
         }
     }
@@ -87,7 +128,10 @@ pub(super) fn expand(text: &str, value: impl Fn(char) -> Option<String>) -> Resu
 }
 
 /// Replaces `${NAME}`.
-fn expand_variables(text: &str, value: impl Fn(&str) -> Option<String>) -> Result<String, String> {
+pub(super) fn expand_variables(
+    text: &str,
+    value: impl Fn(&str) -> Option<String>,
+) -> Result<String, String> {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("${") {

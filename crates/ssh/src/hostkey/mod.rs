@@ -12,6 +12,7 @@ mod certificate;
 mod decide;
 mod learn;
 mod records;
+pub(crate) mod sources;
 #[cfg(test)]
 mod tests;
 
@@ -23,6 +24,9 @@ pub use records::{KnownHostsRecord, parse};
 use russh::keys::{Algorithm, Certificate, HashAlg, PublicKey};
 
 use super::RemoteError;
+
+/// The file name of the records that a `KnownHostsCommand` printed.
+const COMMAND_SOURCE: &str = "KnownHostsCommand";
 
 /// The host key policy, set by `ansible_host_key_checking` and `--host-key-checking`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -60,6 +64,15 @@ pub struct KeyPreferences {
     pub certificate: bool,
 }
 
+impl KeyPreferences {
+    pub(crate) fn of(records: &[KnownHostsRecord], host: &str, port: u16) -> Self {
+        Self {
+            algorithms: decide::algorithms(records, host, port),
+            certificate: decide::has_authority(records, host, port),
+        }
+    }
+}
+
 /// The reason that a key was accepted, with the details to show the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyAcceptance {
@@ -89,8 +102,17 @@ impl HostKeys {
         port: u16,
         key: &PublicKey,
     ) -> Result<KeyAcceptance, RemoteError> {
-        let records = self.read(host)?;
-        let verdict = decide(&records, host, port, key);
+        self.check_against(&self.read(host)?, host, port, key)
+    }
+
+    pub(crate) fn check_against(
+        &self,
+        records: &[KnownHostsRecord],
+        host: &str,
+        port: u16,
+        key: &PublicKey,
+    ) -> Result<KeyAcceptance, RemoteError> {
+        let verdict = decide(records, host, port, key);
         let name = records::lookup_name(host, port);
         let fingerprint = key.fingerprint(HashAlg::Sha256).to_string();
         match (verdict, self.mode) {
@@ -126,17 +148,7 @@ impl HostKeys {
                     "the key of {name} has CHANGED: the known key is {known} ({place}), \
                          but the host offers {fingerprint}"
                 ),
-                format!(
-                    "{}: ssh-keygen -R '{name}' -f '{}'",
-                    match decide::location_of(&records, key) {
-                        Some(other) => format!(
-                            "this key is known for another address ({other}); correct the \
-                             inventory or, if that machine has moved here"
-                        ),
-                        None => "if the host was rebuilt".to_owned(),
-                    },
-                    place.file.display()
-                ),
+                changed_key_hint(&name, &place, decide::location_of(records, key)),
             )),
             (HostKeyVerdict::Authority(place), _) => Err(host_key_error(
                 format!(
@@ -161,10 +173,20 @@ impl HostKeys {
         certificate: &Certificate,
         now: u64,
     ) -> Result<KeyAcceptance, RemoteError> {
-        let records = self.read(host)?;
+        self.check_certificate_against(&self.read(host)?, host, port, certificate, now)
+    }
+
+    pub(crate) fn check_certificate_against(
+        &self,
+        records: &[KnownHostsRecord],
+        host: &str,
+        port: u16,
+        certificate: &Certificate,
+        now: u64,
+    ) -> Result<KeyAcceptance, RemoteError> {
         let key = PublicKey::new(certificate.public_key().clone(), "");
         let authority = certificate.signature_key();
-        if let Some(location) = decide::revoked(&records, host, port, authority) {
+        if let Some(location) = decide::revoked(records, host, port, authority) {
             let fingerprint = authority.fingerprint(HashAlg::Sha256);
             return Err(host_key_error(
                 format!(
@@ -173,11 +195,11 @@ impl HostKeys {
                 "do not connect; ask the host's administrator for its new key".to_owned(),
             ));
         }
-        let plain_key_verdict = decide(&records, host, port, &key);
+        let plain_key_verdict = decide(records, host, port, &key);
         if matches!(plain_key_verdict, HostKeyVerdict::Known | HostKeyVerdict::Revoked(_))
-            || !decide::trusts_authority(&records, host, port, authority)
+            || !decide::trusts_authority(records, host, port, authority)
         {
-            return self.check(host, port, &key);
+            return self.check_against(records, host, port, &key);
         }
         match (certificate::rejection_reason(certificate, host, now), self.mode) {
             (None, _) => Ok(KeyAcceptance::Known),
@@ -200,11 +222,7 @@ impl HostKeys {
     /// # Errors
     /// Returns an error if a file cannot be read.
     pub fn key_preferences(&self, host: &str, port: u16) -> Result<KeyPreferences, RemoteError> {
-        let records = self.read(host)?;
-        Ok(KeyPreferences {
-            algorithms: decide::algorithms(&records, host, port),
-            certificate: decide::has_authority(&records, host, port),
-        })
+        Ok(KeyPreferences::of(&self.read(host)?, host, port))
     }
 
     /// Returns the file in which the user should record a key.
@@ -213,7 +231,7 @@ impl HostKeys {
         file.map_or_else(|| "~/.ssh/known_hosts".to_owned(), |file| file.display().to_string())
     }
 
-    fn read(&self, host: &str) -> Result<Vec<KnownHostsRecord>, RemoteError> {
+    pub(crate) fn read(&self, host: &str) -> Result<Vec<KnownHostsRecord>, RemoteError> {
         let mut records = Vec::new();
         for file in &self.files {
             match std::fs::read_to_string(file) {
@@ -229,6 +247,25 @@ impl HostKeys {
         }
         Ok(records)
     }
+}
+
+/// Says how to drop the key at `place`. `other` records the offered key for another address.
+fn changed_key_hint(
+    name: &str,
+    place: &KnownHostsLocation,
+    other: Option<KnownHostsLocation>,
+) -> String {
+    let condition = match other {
+        Some(other) => format!(
+            "this key is known for another address ({other}); correct the inventory or, if that \
+             machine has moved here"
+        ),
+        None => "if the host was rebuilt".to_owned(),
+    };
+    if place.file.as_os_str() == COMMAND_SOURCE {
+        return format!("{condition}: update the key that {COMMAND_SOURCE} prints");
+    }
+    format!("{condition}: ssh-keygen -R '{name}' -f '{}'", place.file.display())
 }
 
 fn host_key_error(message: String, hint: String) -> RemoteError {

@@ -11,6 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
 
 use super::client::Client;
+use super::proxy::{ProxyProcess, ProxyStderr};
 use crate::RemoteError;
 use crate::pipe::{CapturedStderr, Pipe};
 use crate::shell::Distance;
@@ -49,6 +50,8 @@ pub(crate) struct Connection {
     pub(crate) distance: Distance,
     /// The connection to the jump host, if any, which must stay open.
     pub(super) _via: Option<Box<Connection>>,
+    /// The proxy that carries this connection, or that to its jump host.
+    pub(super) proxy: Option<Arc<ProxyProcess>>,
 }
 
 impl Connection {
@@ -71,7 +74,8 @@ impl Connection {
         to_host.exec(true, command).await.map_err(channel_error)?;
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let (stderr, stderr_receiver) = watch::channel(CapturedStderr::default());
-        tokio::spawn(dispatch_messages(from_host, sender, stderr));
+        let proxy = self.proxy.as_ref().map(|proxy| proxy.stderr.clone());
+        tokio::spawn(dispatch_messages(from_host, sender, stderr, proxy));
         Ok(Pipe {
             input: Box::new(Box::pin(to_host.make_writer())),
             output: Box::new(StreamReader::new(ReceiverStream::new(receiver))),
@@ -88,6 +92,7 @@ async fn dispatch_messages(
     mut from_host: ChannelReadHalf,
     output: mpsc::Sender<io::Result<Bytes>>,
     stderr: watch::Sender<CapturedStderr>,
+    proxy: Option<ProxyStderr>,
 ) {
     let mut output = Some(output);
     while let Some(message) = from_host.wait().await {
@@ -119,5 +124,10 @@ async fn dispatch_messages(
             }
             _ => {}
         }
+    }
+    let is_lost = stderr.borrow().status.is_none();
+    if let Some(proxy) = proxy.filter(|_| is_lost) {
+        let text = format!("\n{}", proxy.last_output().await);
+        stderr.send_modify(|stderr| stderr.add(text.as_bytes()));
     }
 }

@@ -13,11 +13,12 @@ use tokio::time::timeout;
 use super::algorithms::{CIPHERS, HOST_KEYS, KEY_EXCHANGES, order_host_key_algorithms};
 use super::auth;
 use super::channel::Connection;
-use super::dial::{self, SshTransport, unreachable_error};
+use super::dial::{self, SshTransport, Stream, unreachable_error};
 use super::greeting::{RecordingStream, ServerBanner};
-use crate::RemoteError;
-use crate::hostkey::{HostKeys, KeyAcceptance};
+use crate::hostkey::sources::{KeySources, OfferedKey};
+use crate::hostkey::{HostKeys, KeyAcceptance, KeyPreferences, KnownHostsRecord};
 use crate::target::{ConnectOptions, Progress, ProgressFn, SSH_PORT, SshTarget};
+use crate::{RemoteError, Route};
 
 /// The idle time after which a keep-alive is sent to the server.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
@@ -52,6 +53,7 @@ pub(super) struct Client {
 #[derive(Clone)]
 struct HostKeyIdentity {
     host_keys: HostKeys,
+    sources: KeySources,
     /// The name under which the key is recorded.
     name: String,
     /// The port under which the key is recorded.
@@ -59,12 +61,30 @@ struct HostKeyIdentity {
 }
 
 impl HostKeyIdentity {
-    fn new(target: &SshTarget, options: &ConnectOptions) -> Self {
+    fn new(target: &SshTarget, route: &Route, options: &ConnectOptions) -> Self {
         let host_keys = target.host_keys.as_ref().unwrap_or(&options.host_keys).clone();
+        let sources = route.key_sources.clone();
         match &target.host_key_alias {
             // An alias replaces the port too.
-            Some(alias) => Self { host_keys, name: alias.clone(), port: SSH_PORT },
-            None => Self { host_keys, name: target.address.clone(), port: target.port },
+            Some(alias) => Self { host_keys, sources, name: alias.clone(), port: SSH_PORT },
+            None => Self { host_keys, sources, name: target.address.clone(), port: target.port },
+        }
+    }
+
+    fn records(&self, offered: Option<&OfferedKey>) -> Result<Vec<KnownHostsRecord>, RemoteError> {
+        let mut records = self.host_keys.read(&self.name)?;
+        records.extend(self.sources.records(&self.name, self.port, offered)?);
+        Ok(records)
+    }
+
+    fn check(&self, offered: &OfferedKey) -> Result<KeyAcceptance, RemoteError> {
+        let Self { host_keys, sources, name, port } = self;
+        sources.check_revocation(name, offered)?;
+        let records = self.records(Some(offered))?;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        match &offered.certificate {
+            Some(shown) => host_keys.check_certificate_against(&records, name, *port, shown, now),
+            None => host_keys.check_against(&records, name, *port, &offered.key),
         }
     }
 
@@ -88,15 +108,9 @@ impl Handler for Client {
         &mut self,
         offered: &PublicKeyOrCertificate,
     ) -> Result<bool, Self::Error> {
-        let key = offered.public_key();
-        let certificate = offered.certificate().cloned();
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let check = move |identity: &HostKeyIdentity| match &certificate {
-            Some(shown) => {
-                identity.host_keys.check_certificate(&identity.name, identity.port, shown, now)
-            }
-            None => identity.host_keys.check(&identity.name, identity.port, &key),
-        };
+        let offered =
+            OfferedKey { key: offered.public_key(), certificate: offered.certificate().cloned() };
+        let check = move |identity: &HostKeyIdentity| identity.check(&offered);
         let accepted = self.key.run_blocking(check).await.map_err(ClientError::Remote)?;
         if let Some(sender) = self.accepted.take() {
             // A dropped receiver means that the caller has given up.
@@ -130,14 +144,38 @@ impl Handler for Client {
 /// Connects and logs in.
 pub(super) async fn login(
     target: &SshTarget,
+    route: &Route,
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Connection, RemoteError> {
-    let limit = dial::limit(target, options);
-    let SshTransport { stream, peer, distance, via } =
-        dial::dial(target, options, progress).await?;
+    let SshTransport { stream, peer, distance, via, proxy } =
+        dial::dial(target, route, options, progress).await?;
+    let login = Box::pin(login_over(stream, target, route, options, progress));
+    let (handle, proxy) = if let Some(proxy) = proxy {
+        let result = tokio::select! {
+            result = login => result,
+            never = proxy.stderr.relay(progress) => match never {},
+        };
+        match result {
+            Ok(handle) => (handle, Some(Arc::new(proxy))),
+            Err(error) => return Err(proxy.explain(error).await),
+        }
+    } else {
+        (login.await?, via.as_ref().and_then(|via| via.proxy.clone()))
+    };
+    Ok(Connection { handle: Arc::new(handle), peer, distance, _via: via.map(Box::new), proxy })
+}
+
+async fn login_over(
+    stream: Box<dyn Stream>,
+    target: &SshTarget,
+    route: &Route,
+    options: &ConnectOptions,
+    progress: ProgressFn<'_>,
+) -> Result<Handle<Client>, RemoteError> {
+    let limit = dial::limit(target, route, options);
     let (accepted, mut acceptance) = tokio::sync::oneshot::channel();
-    let key = HostKeyIdentity::new(target, options);
+    let key = HostKeyIdentity::new(target, route, options);
     let config = config(&key).await?;
     let client = Client { key, accepted: Some(accepted) };
     let greeting = ServerBanner::default();
@@ -172,13 +210,12 @@ pub(super) async fn login(
         ),
         hint: None,
     })??;
-    Ok(Connection { handle: Arc::new(handle), peer, distance, _via: via.map(Box::new) })
+    Ok(handle)
 }
 
 async fn config(key: &HostKeyIdentity) -> Result<Config, RemoteError> {
-    let preferences = key
-        .run_blocking(|identity| identity.host_keys.key_preferences(&identity.name, identity.port))
-        .await?;
+    let records = key.run_blocking(|identity| identity.records(None)).await?;
+    let preferences = KeyPreferences::of(&records, &key.name, key.port);
     let preferred = Preferred {
         key: Cow::Owned(order_host_key_algorithms(&preferences.algorithms)),
         host_key_certificates: Cow::Borrowed(if preferences.certificate {

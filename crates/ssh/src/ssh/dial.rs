@@ -1,4 +1,5 @@
-//! Opens the transport to a host's SSH server: a TCP connection, or a channel through a jump host.
+//! Opens the transport to a host's SSH server: a TCP connection, a proxy command, or a channel
+//! through a jump host.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,10 +10,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::channel::Connection;
+use super::proxy::ProxyProcess;
 use super::quick_ack::with_quick_acks;
-use crate::RemoteError;
+use super::source;
 use crate::shell::Distance;
 use crate::target::{ConnectOptions, Family, ProgressFn, SshTarget};
+use crate::{RemoteError, Route};
 
 /// A bidirectional byte stream.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -21,6 +24,9 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// A host that accepts a connection within this time is assumed to be on the same LAN.
 const LAN_TIME: Duration = Duration::from_millis(3);
+
+/// The default timeout with a proxy command, which may first have to log in to a service.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An open transport to an SSH server.
 pub(super) struct SshTransport {
@@ -31,23 +37,39 @@ pub(super) struct SshTransport {
     pub(super) distance: Distance,
     /// The connection to the jump host, if any.
     pub(super) via: Option<Connection>,
+    /// The process that carries the stream, if any.
+    pub(super) proxy: Option<ProxyProcess>,
 }
 
 /// Returns the connection timeout for `target`.
-pub(super) fn limit(target: &SshTarget, options: &ConnectOptions) -> Duration {
-    target.connect_timeout.unwrap_or(options.connect_timeout)
+pub(super) fn limit(target: &SshTarget, route: &Route, options: &ConnectOptions) -> Duration {
+    let least = if route.proxy.is_some() { PROXY_TIMEOUT } else { Duration::ZERO };
+    target.connect_timeout.unwrap_or(options.connect_timeout.max(least))
 }
 
 /// Opens a transport to `target`.
 pub(super) async fn dial(
     target: &SshTarget,
+    route: &Route,
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
 ) -> Result<SshTransport, RemoteError> {
-    let limit = limit(target, options);
+    let limit = limit(target, route, options);
+    if let Some(command) = &route.proxy {
+        let (stream, process) = command.open(limit).await.map_err(|error| {
+            unreachable_error(target, &format!("{} failed: {error}", command.label), None)
+        })?;
+        return Ok(SshTransport {
+            stream,
+            peer: authority(&target.address, target.port),
+            distance: Distance::Far,
+            via: None,
+            proxy: Some(process),
+        });
+    }
     let Some(hop) = &target.via else {
         let started_at = std::time::Instant::now();
-        let (stream, peer) = connect_tcp(target, limit).await?;
+        let (stream, peer) = connect_tcp(target, route, limit).await?;
         let distance = match started_at.elapsed() {
             _ if peer.ip().is_loopback() => Distance::Local,
             elapsed if elapsed < LAN_TIME => Distance::Lan,
@@ -58,9 +80,11 @@ pub(super) async fn dial(
             peer: peer.to_string(),
             distance,
             via: None,
+            proxy: None,
         });
     };
-    let via = options.hops.connection(hop, options, progress).await?;
+    let hop_route = route.via.clone().unwrap_or_default();
+    let via = options.hops.connection(hop, &hop_route, options, progress).await?;
     let jump_host_error = |reason: &str| {
         let hop = format!("through jump host {}: {reason}", hop.address);
         unreachable_error(
@@ -84,12 +108,14 @@ pub(super) async fn dial(
         peer: format!("{}:{}", target.address, target.port),
         distance: Distance::Far,
         via: Some(via),
+        proxy: None,
     })
 }
 
 /// Connects to the first of the host's addresses that accepts the connection.
 async fn connect_tcp(
     target: &SshTarget,
+    route: &Route,
     limit: Duration,
 ) -> Result<(TcpStream, SocketAddr), RemoteError> {
     let lookup = tokio::net::lookup_host((target.address.as_str(), target.port));
@@ -105,7 +131,7 @@ async fn connect_tcp(
     };
     let mut reason = "the host name resolves to no address".to_owned();
     for address in addresses {
-        match timeout(limit, TcpStream::connect(address)).await {
+        match timeout(limit, source::connect(route.source.as_ref(), address)).await {
             Ok(Ok(stream)) => {
                 // Disabling Nagle's algorithm only lowers the latency of the frame protocol, so a
                 // failure is harmless.

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use super::channel::Connection;
 use super::client;
-use crate::RemoteError;
 use crate::target::{ConnectOptions, Progress, ProgressFn, SshTarget};
+use crate::{RemoteError, Route};
 
 /// The jump hosts of a run.
 #[derive(Default)]
@@ -40,11 +40,12 @@ impl Hops {
     pub(super) async fn connection(
         &self,
         hop: &SshTarget,
+        route: &Route,
         options: &ConnectOptions,
         progress: ProgressFn<'_>,
     ) -> Result<Connection, RemoteError> {
         let requested_at = Instant::now();
-        let slot = Arc::clone(self.open.lock().entry(format!("{hop:?}")).or_default());
+        let slot = Arc::clone(self.open.lock().entry(format!("{hop:?} {route:?}")).or_default());
         let mut slot = slot.lock().await;
         match &*slot {
             JumpHostState::Open(connection) if !connection.handle.is_closed() => {
@@ -65,7 +66,7 @@ impl Hops {
             Progress::Warning(event) => progress(Progress::Warning(format!("{name}: {event}"))),
             _ => {}
         };
-        match Box::pin(client::login(hop, options, &forward_progress)).await {
+        match Box::pin(client::login(hop, route, options, &forward_progress)).await {
             Ok(connection) => {
                 *slot = JumpHostState::Open(connection.clone());
                 Ok(connection)
