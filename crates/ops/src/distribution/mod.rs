@@ -13,6 +13,7 @@ mod k3s;
 mod restore;
 pub(crate) mod snapshots;
 pub(crate) mod templates;
+mod tunnels;
 pub(crate) mod upgrade;
 pub(crate) mod verify;
 

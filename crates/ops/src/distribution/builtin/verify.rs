@@ -21,6 +21,7 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 use tokio::time::timeout;
 
 use super::Builtin;
+use crate::distribution::tunnels::Tunnels;
 use crate::distribution::verify::{Comparison, StoreClient, StoreError, Verify, Workload};
 use crate::verify::{DrillState, Endpoints, MemberHashes};
 use crate::{bundle, cluster_state};
@@ -68,16 +69,23 @@ impl Verify for Builtin {
         };
         bundle::refresh(inventory, connector).await?;
         let tls = TlsFiles::in_bundle(&cluster_state::directory(&inventory.cluster_name)?);
-        Ok(Box::new(EtcdWorkload {
-            tls,
-            endpoints: Endpoints::new(inventory, CLIENT_PORT, member_urls),
-        }))
+        let endpoints = Endpoints::new(inventory, CLIENT_PORT, member_urls);
+        let tunnels = Tunnels::open(connector, &endpoints).await?;
+        Ok(Box::new(EtcdWorkload { tls, endpoints, tunnels }))
     }
 }
 
 struct EtcdWorkload {
     tls: TlsFiles,
     endpoints: Endpoints,
+    tunnels: Tunnels,
+}
+
+impl EtcdWorkload {
+    fn client(&self, urls: &[String]) -> Result<EtcdClient, Failure> {
+        let urls: Vec<String> = urls.iter().map(|url| self.tunnels.local_url(url)).collect();
+        EtcdClient::new(&urls, &self.tls)
+    }
 }
 
 #[async_trait(?Send)]
@@ -87,7 +95,7 @@ impl Workload for EtcdWorkload {
     }
 
     fn connect(&self, urls: &[String]) -> Result<Box<dyn StoreClient>, Failure> {
-        Ok(Box::new(EtcdClient::new(urls, &self.tls)?))
+        Ok(Box::new(self.client(urls)?))
     }
 
     fn replicas(&self, view: &ClusterView) -> Vec<(String, Vec<String>)> {
@@ -108,7 +116,7 @@ impl Workload for EtcdWorkload {
         state: DrillState,
     ) -> Result<BoxFuture<'static, ()>, Failure> {
         let servers = self.endpoints.servers.iter();
-        let members = servers.map(|(_, urls)| EtcdClient::new(urls, &self.tls));
+        let members = servers.map(|(_, urls)| self.client(urls));
         Ok(Box::pin(watch_leader(members.collect::<Result<_, _>>()?, state)))
     }
 
@@ -120,7 +128,7 @@ impl Workload for EtcdWorkload {
     ) -> Result<Comparison, Failure> {
         let mut members = MemberHashes::default();
         for (name, urls) in self.replicas(view) {
-            let client = EtcdClient::new(&urls, &self.tls)?;
+            let client = self.client(&urls)?;
             let (revision, hash) = match client.0.hash_at(members.revision).await {
                 Some(Ok(revision_and_hash)) => revision_and_hash,
                 Some(Err(status)) => return Err(StoreError::Etcd(status).on(&name)),

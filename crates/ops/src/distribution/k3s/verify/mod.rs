@@ -17,6 +17,7 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
 use super::K3s;
+use crate::distribution::tunnels::Tunnels;
 use crate::distribution::verify::{Comparison, StoreClient, Verify, Workload};
 use crate::kube_api::{self, Api};
 use crate::kubeconfig;
@@ -37,7 +38,8 @@ impl Verify for K3s {
                 .hint("the drill tests K3s's embedded etcd; nothing was stopped"));
         }
         let config = kubeconfig::fetch(inventory, connector, &inventory.cluster_name, None).await?;
-        let workload = ApiWorkload::new(inventory, view, &config)?;
+        let mut workload = ApiWorkload::new(inventory, view, &config)?;
+        workload.tunnels = Tunnels::open(connector, &workload.endpoints).await?;
         workload.create_namespace().await?;
         Ok(Box::new(workload))
     }
@@ -46,6 +48,7 @@ impl Verify for K3s {
 struct ApiWorkload {
     http: reqwest::Client,
     endpoints: Endpoints,
+    tunnels: Tunnels,
 }
 
 impl ApiWorkload {
@@ -64,12 +67,20 @@ impl ApiWorkload {
                 server_port(&engine, &host.vars),
             )]
         };
-        Ok(Self { http, endpoints: Endpoints::new(inventory, SUPERVISOR_PORT, server_urls) })
+        Ok(Self {
+            http,
+            endpoints: Endpoints::new(inventory, SUPERVISOR_PORT, server_urls),
+            tunnels: Tunnels::default(),
+        })
+    }
+
+    fn client(&self, url: &str) -> ConfigMaps {
+        ConfigMaps(Api::new(&self.http, &self.tunnels.local_url(url)))
     }
 
     async fn create_namespace(&self) -> Result<(), Failure> {
         let urls = self.endpoints.servers.iter().flat_map(|(_, urls)| urls);
-        let servers: Vec<_> = urls.map(|url| ConfigMaps(Api::new(&self.http, url))).collect();
+        let servers: Vec<_> = urls.map(|url| self.client(url)).collect();
         config_maps::prepare(&servers).await
     }
 }
@@ -82,7 +93,7 @@ impl Workload for ApiWorkload {
 
     fn connect(&self, urls: &[String]) -> Result<Box<dyn StoreClient>, Failure> {
         let url = urls.first().map_or("", String::as_str);
-        Ok(Box::new(ConfigMaps(Api::new(&self.http, url))))
+        Ok(Box::new(self.client(url)))
     }
 
     fn replicas(&self, _view: &ClusterView) -> Vec<(String, Vec<String>)> {
