@@ -132,6 +132,8 @@ fn options(known_hosts: &Path, mode: HostKeyMode) -> ConnectOptions {
             mode,
         },
         executor: executor(),
+        // Both ends of every handshake share this machine with the other tests.
+        connect_timeout: Duration::from_secs(120),
         ..ConnectOptions::new()
     }
 }
@@ -362,14 +364,13 @@ async fn a_disconnect_during_a_large_write_is_detected_and_keeps_the_old_file() 
     let host = Host::start(9);
     let cut = Arc::new(AtomicU64::new(0));
     let address = start_proxy(SocketAddr::new(host.address, SSH_PORT), Arc::clone(&cut)).await;
-    let mut options = options(&host.dir.path().join("known"), HostKeyMode::AcceptNew);
+    let options = options(&host.dir.path().join("known"), HostKeyMode::AcceptNew);
     reach(&host.target(), &options).await.0.unwrap();
     let path = host.root().join("etc/file").to_str().unwrap().to_owned();
     std::fs::write(&path, "old").unwrap();
     cut.store(6 << 20, Ordering::SeqCst);
     let target =
         SshTarget { address: address.ip().to_string(), port: address.port(), ..host.target() };
-    options.connect_timeout = Duration::from_secs(120);
     let mut session = reach(&target, &options).await.0.unwrap();
     let put = Change::PutFile {
         path: path.clone(),
@@ -413,25 +414,29 @@ async fn twenty_first_contacts_at_once_write_twenty_lines() {
     let host = Host::start(7);
     let known = host.dir.path().join("known");
     let options = options(&known, HostKeyMode::AcceptNew);
-    // Upload the executor first, so that the twenty sessions only connect.
-    reach(&host.target(), &options).await.0.unwrap();
+    // A key is recorded before the login. Without a client key, no executor has to start.
+    let stranger = SshTarget { keys: vec![host.dir.path().join("no_key")], ..host.target() };
     let to = SocketAddr::new(host.address, SSH_PORT);
     let mut contacts = Vec::new();
     for _ in 0..20 {
         let address = start_proxy(to, Arc::new(AtomicU64::new(0))).await;
-        let target =
-            SshTarget { address: address.ip().to_string(), port: address.port(), ..host.target() };
+        let target = SshTarget {
+            address: address.ip().to_string(),
+            port: address.port(),
+            ..stranger.clone()
+        };
         let options = options.clone();
         contacts.push(tokio::spawn(async move { reach(&target, &options).await.0.map(drop) }));
     }
     for contact in contacts {
-        contact.await.unwrap().unwrap();
+        let error = contact.await.unwrap().unwrap_err();
+        assert!(matches!(error, RemoteError::Authentication { .. }), "{error:?}");
     }
     let text = std::fs::read_to_string(&known).unwrap();
     let mut lines: Vec<&str> = text.lines().collect();
     lines.sort_unstable();
     lines.dedup();
-    assert_eq!(lines.len(), 21, "{text}");
+    assert_eq!(lines.len(), 20, "{text}");
     assert!(lines.iter().all(|line| line.split(' ').count() == 3), "{text}");
 }
 

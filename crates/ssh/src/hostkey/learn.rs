@@ -81,6 +81,8 @@ fn append(
     file.seek(SeekFrom::End(0))?;
     // Use a single write, so that a reader never sees a partial line.
     file.write_all(format!("{separator}{line}\n").as_bytes())?;
+    // A busy disk would otherwise delay each new host by the syncs of all hosts before it.
+    rustix::fs::flock(&file, FlockOperation::Unlock)?;
     file.sync_data()?;
     Ok(None)
 }

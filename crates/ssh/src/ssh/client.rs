@@ -3,11 +3,13 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use russh::client::{Config, Handle, Handler, Session};
 use russh::keys::PublicKeyOrCertificate;
 use russh::{Names, Preferred, cipher};
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::algorithms::{CIPHERS, HOST_KEYS, KEY_EXCHANGES, order_host_key_algorithms};
@@ -46,6 +48,7 @@ impl From<russh::Error> for ClientError {
 /// The handler that makes decisions during the handshake.
 pub(super) struct Client {
     key: HostKeyIdentity,
+    has_offered_key: Arc<AtomicBool>,
     accepted: Option<tokio::sync::oneshot::Sender<KeyAcceptance>>,
 }
 
@@ -108,6 +111,7 @@ impl Handler for Client {
         &mut self,
         offered: &PublicKeyOrCertificate,
     ) -> Result<bool, Self::Error> {
+        self.has_offered_key.store(true, Ordering::Relaxed);
         let offered =
             OfferedKey { key: offered.public_key(), certificate: offered.certificate().cloned() };
         let check = move |identity: &HostKeyIdentity| identity.check(&offered);
@@ -177,24 +181,27 @@ async fn login_over(
     let (accepted, mut acceptance) = tokio::sync::oneshot::channel();
     let key = HostKeyIdentity::new(target, route, options);
     let config = config(&key).await?;
-    let client = Client { key, accepted: Some(accepted) };
+    let has_offered_key = Arc::new(AtomicBool::new(false));
+    let client =
+        Client { key, has_offered_key: Arc::clone(&has_offered_key), accepted: Some(accepted) };
     let greeting = ServerBanner::default();
     let stream = RecordingStream { stream, greeting: greeting.clone() };
     let handshake = russh::client::connect_stream(Arc::new(config), stream, client);
-    let mut handle: Handle<Client> = match timeout(limit, handshake).await {
-        Ok(Ok(handle)) => handle,
-        Ok(Err(ClientError::Remote(error))) => return Err(error),
-        Ok(Err(ClientError::Ssh(error))) => {
-            return Err(match greeting.rejection_text() {
-                Some(banner) => rejected_by_server(target, &banner),
-                None => handshake_error(target, &error),
-            });
-        }
-        Err(_) => {
-            let reason = format!("no SSH handshake within {} s", limit.as_secs_f32());
-            return Err(unreachable_error(target, &reason, None));
-        }
-    };
+    let mut handle: Handle<Client> =
+        match limit_handshake(limit, &has_offered_key, Box::pin(handshake)).await {
+            Ok(Ok(handle)) => handle,
+            Ok(Err(ClientError::Remote(error))) => return Err(error),
+            Ok(Err(ClientError::Ssh(error))) => {
+                return Err(match greeting.rejection_text() {
+                    Some(banner) => rejected_by_server(target, &banner),
+                    None => handshake_error(target, &error),
+                });
+            }
+            Err(_) => {
+                let reason = format!("no SSH handshake within {} s", limit.as_secs_f32());
+                return Err(unreachable_error(target, &reason, None));
+            }
+        };
     match acceptance.try_recv() {
         Ok(KeyAcceptance::Learned { fingerprint }) => progress(Progress::Learned { fingerprint }),
         Ok(KeyAcceptance::Unchecked { warning }) => progress(Progress::Warning(warning)),
@@ -211,6 +218,21 @@ async fn login_over(
         hint: None,
     })??;
     Ok(handle)
+}
+
+/// Gives the server `limit` to offer its key. Checking and recording the key depends on the control
+/// node's disk and commands, whose slowness does not make the host unreachable.
+async fn limit_handshake<T>(
+    limit: Duration,
+    has_offered_key: &AtomicBool,
+    mut handshake: impl Future<Output = T> + Unpin,
+) -> Result<T, Elapsed> {
+    match timeout(limit, &mut handshake).await {
+        Err(_) if has_offered_key.load(Ordering::Relaxed) => {
+            timeout(LOGIN_TIMEOUT, handshake).await
+        }
+        result => result,
+    }
 }
 
 async fn config(key: &HostKeyIdentity) -> Result<Config, RemoteError> {
@@ -277,5 +299,19 @@ fn handshake_error(target: &SshTarget, error: &russh::Error) -> RemoteError {
             unreachable_error(target, &reason, Some(hint))
         }
         _ => unreachable_error(target, &format!("the SSH handshake failed: {error}"), None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_wait_for_the_server_counts_against_the_limit() {
+        let (offered, silent) = (AtomicBool::new(true), AtomicBool::new(false));
+        let slow_check = Box::pin(tokio::time::sleep(Duration::from_millis(50)));
+        assert!(limit_handshake(Duration::ZERO, &offered, slow_check).await.is_ok());
+        let no_answer = std::future::pending::<()>();
+        assert!(limit_handshake(Duration::ZERO, &silent, no_answer).await.is_err());
     }
 }
