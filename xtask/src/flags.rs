@@ -81,6 +81,8 @@ xflags::xflags! {
             repeated arch: String
             /// Skip link-time optimisation and most compression.
             optional --quick
+            /// Copy the programs into this directory, and build no packages.
+            optional --bin-dir dir: PathBuf
         }
 
         /// Start the binaries of target/dist in an empty root directory, and time them.

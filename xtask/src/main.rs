@@ -54,7 +54,10 @@ fn run(flags: Xtask) -> Result<()> {
         XtaskCmd::HostImage(args) => tools::host_image::install(sh, &args.name, &args.package)
             .map(|image| println!("{}", image.display())),
         XtaskCmd::Install(_) => install::run(sh),
-        XtaskCmd::Dist(args) => dist::run(sh, &args.arch, args.quick),
+        XtaskCmd::Dist(args) => match &args.bin_dir {
+            Some(dir) => dist::build_into(sh, &args.arch, args.quick, dir),
+            None => dist::run(sh, &args.arch, args.quick),
+        },
         XtaskCmd::DistCheck(args) => {
             dist::binary_check::run(sh, &Binaries::select(sh, &args.arch)?, false)
         }

@@ -2,6 +2,7 @@
 //! from a search directory.
 
 use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,6 +11,9 @@ use parking_lot::Mutex;
 use super::RemoteError;
 use super::elf::HostLibc;
 use super::executor::{Executor, LoadedBinary, can_run};
+
+/// The architectures for which a release has packages.
+const RELEASED_MACHINES: [&str; 2] = ["x86_64", "aarch64"];
 
 /// Finds binaries for hosts on which this program cannot run. They are named `k3sup-rs-<machine>`,
 /// where the machine is the output of `uname -m`.
@@ -36,12 +40,12 @@ impl Binaries {
         Arc::new(Self { directories, ..Self::default() })
     }
 
-    /// Searches `bin_dir` (`--bin-dir`), if given, and then `~/.cache/k3sup-rs/bin`.
+    /// Searches `bin_dir` (`--bin-dir`), if given, this program's package, and then
+    /// `~/.cache/k3sup-rs/bin`.
     pub fn with_default_dirs(bin_dir: Option<&Path>) -> Arc<Self> {
-        use etcetera::BaseStrategy as _;
-        let cache = etcetera::choose_base_strategy().ok();
-        let cache = cache.map(|base| base.cache_dir().join("k3sup-rs/bin"));
-        let directories = bin_dir.map(Path::to_owned).into_iter().chain(cache).collect();
+        let packaged = std::env::current_exe().ok().and_then(|program| packaged_dir(&program));
+        let directories =
+            bin_dir.map(Path::to_owned).into_iter().chain(packaged).chain(user_dir()).collect();
         Arc::new(Self {
             directories,
             cache_dir: super::compressed_cache::directory(),
@@ -52,7 +56,7 @@ impl Binaries {
     /// Returns a binary that runs on the host `name`, preferring `current_executable`.
     ///
     /// # Errors
-    /// Returns an error if no available binary runs there. The error explains why, and how to build
+    /// Returns an error if no available binary runs there. The error explains why, and how to get
     /// one.
     pub(super) async fn choose(
         &self,
@@ -80,13 +84,12 @@ impl Binaries {
                 Err(reason) => reasons.push(format!("{} {reason}", path.display())),
             }
         }
-        let machine = platform.machine;
+        let sources = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
+        let sources = sources.filter(|dir| is_own_source_tree(dir));
+        let directory = self.directories.last().map_or(Path::new("."), PathBuf::as_path);
         Err(RemoteError::Executor {
             message: format!("{}; nothing was pushed", reasons.join("; ")),
-            hint: Some(format!(
-                "build a static binary in the k3sup-rs source tree with `cargo xtask dist \
-                     {machine}`, then run again with `--bin-dir target/dist`"
-            )),
+            hint: Some(advice(platform.machine, sources, directory)),
         })
     }
 
@@ -106,6 +109,47 @@ impl HostPlatform<'_> {
             HostLibc::Unknown => format!("is {}", self.machine),
             library => format!("is {} with {library}", self.machine),
         }
+    }
+}
+
+/// Returns where the package of `PREFIX/bin/k3sup-rs` has the binaries of other architectures.
+fn packaged_dir(program: &Path) -> Option<PathBuf> {
+    // Outside an installation, the directory above may be one like /tmp, which anyone can write.
+    let bin = program.parent().filter(|dir| dir.ends_with("bin"))?;
+    let share = bin.with_file_name("share");
+    (owner(&share)? == owner(program)? || owner(&share)? == 0).then(|| share.join("k3sup-rs"))
+}
+
+fn user_dir() -> Option<PathBuf> {
+    use etcetera::BaseStrategy as _;
+    Some(etcetera::choose_base_strategy().ok()?.cache_dir().join("k3sup-rs/bin"))
+}
+
+/// Returns whether the sources of this build are still in `dir`, and belong to the user.
+fn is_own_source_tree(dir: &Path) -> bool {
+    owner(&dir.join("xtask")) == Some(rustix::process::getuid().as_raw())
+}
+
+fn owner(path: &Path) -> Option<u32> {
+    Some(path.symlink_metadata().ok()?.uid())
+}
+
+/// Returns a hint with one command that puts a static binary for `machine` into `directory`.
+fn advice(machine: &str, sources: Option<&Path>, directory: &Path) -> String {
+    let quoted = |path: &Path| shell_words::quote(&path.to_string_lossy()).into_owned();
+    let build = format!("cargo xtask dist {machine} --bin-dir {}", quoted(directory));
+    let version = k3sup_rs_core::version::current_version();
+    match sources {
+        Some(dir) => format!("build a static binary: `(cd {} && {build})`", quoted(dir)),
+        None if RELEASED_MACHINES.contains(&machine) => {
+            let package = format!("k3sup-rs-{version}-{machine}-linux");
+            let path = quoted(&directory.join(format!("k3sup-rs-{machine}")));
+            format!(
+                "download the release's {package}.tar.gz, then: `tar -xzOf {package}.tar.gz \
+                 {package}/bin/k3sup-rs | install -D /dev/stdin {path}`"
+            )
+        }
+        None => format!("get the sources of k3sup-rs {version}, and run there: `{build}`"),
     }
 }
 
@@ -174,6 +218,36 @@ mod tests {
         assert!(text.contains("with glibc 2.1: this program needs glibc 2."), "{text}");
         assert!(text.contains("is not a Linux binary; nothing was pushed"), "{text}");
         let RemoteError::Executor { hint, .. } = error else { panic!("{text}") };
-        assert!(hint.unwrap().contains("cargo xtask dist"));
+        assert!(hint.unwrap().contains(dir.path().to_str().unwrap()));
+    }
+
+    #[test]
+    fn a_package_is_searched_below_its_prefix() {
+        let prefix = tempfile::tempdir().unwrap();
+        let at = |path: &str| prefix.path().join(path);
+        for path in ["bin/k3sup-rs", "other/k3sup-rs", "share"] {
+            std::fs::create_dir_all(at(path)).unwrap();
+        }
+        assert_eq!(packaged_dir(&at("bin/k3sup-rs")), Some(at("share/k3sup-rs")));
+        assert_eq!(packaged_dir(&at("other/k3sup-rs")), None);
+    }
+
+    #[test]
+    fn the_advice_works_outside_the_source_tree() {
+        let hint = advice("aarch64", Some(Path::new("/my sources")), Path::new("/cache"));
+        assert!(
+            hint.ends_with("`(cd '/my sources' && cargo xtask dist aarch64 --bin-dir /cache)`")
+        );
+
+        let dir = tempfile::tempdir().unwrap();
+        let cache = dir.path().join("my cache");
+        let script = format!(
+            "p=k3sup-rs-{}-aarch64-linux; mkdir -p $p/bin; echo arm > $p/bin/k3sup-rs; \
+             tar -czf $p.tar.gz $p; {}",
+            k3sup_rs_core::version::current_version(),
+            advice("aarch64", None, &cache).split('`').nth(1).unwrap()
+        );
+        std::process::Command::new("sh").args(["-c", &script]).current_dir(&dir).status().unwrap();
+        assert_eq!(std::fs::read_to_string(cache.join("k3sup-rs-aarch64")).unwrap(), "arm\n");
     }
 }

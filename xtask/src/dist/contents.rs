@@ -1,12 +1,13 @@
-//! The contents that all packages share: manual pages, shell completions and documentation.
+//! The contents that all packages share: manual pages, shell completions, documentation, and the
+//! programs for hosts of other architectures.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use xshell::{Shell, cmd};
 
-use super::Binaries;
 use super::binary_check::emulator;
+use super::{Binaries, install_for_hosts};
 use crate::workspace::{self, Metadata, PRODUCT, text};
 
 /// The directory of `target/` in which packages are assembled. `[package.metadata.deb]` names it.
@@ -29,6 +30,8 @@ pub(super) struct Contents {
     pub(super) staging: PathBuf,
     /// The files that belong in `/usr/share`.
     share: PathBuf,
+    /// The program of each architecture in the release.
+    programs: Vec<PathBuf>,
 }
 
 impl Contents {
@@ -68,14 +71,18 @@ impl Contents {
             license: field("license"),
             staging,
             share,
+            programs: all.iter().map(|binaries| binaries.program.clone()).collect(),
         })
     }
 
-    /// Copies the files to `prefix/share`.
-    pub(super) fn install(&self, sh: &Shell, prefix: &Path) -> Result<()> {
+    /// Copies the files for the package of `own` to `prefix/share`.
+    pub(super) fn install(&self, sh: &Shell, own: &Binaries, prefix: &Path) -> Result<()> {
         let share = &self.share;
         sh.create_dir(prefix)?;
-        Ok(cmd!(sh, "cp --recursive {share} {prefix}").quiet().run()?)
+        cmd!(sh, "cp --recursive {share} {prefix}").quiet().run()?;
+        let dir = prefix.join("share").join(PRODUCT);
+        let mut others = self.programs.iter().filter(|program| **program != own.program);
+        others.try_for_each(|program| install_for_hosts(sh, program, &dir))
     }
 }
 

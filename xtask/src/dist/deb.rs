@@ -20,7 +20,7 @@ pub(super) fn write(
 ) -> Result<()> {
     let usr = contents.staging.join("deb");
     sh.remove_path(&usr)?;
-    contents.install(sh, &usr)?;
+    contents.install(sh, binaries, &usr)?;
     binaries.install(sh, &usr.join("bin"))?;
     // Debian's zsh reads another directory, and the manifest installs the licence as `copyright`.
     let zsh = usr.join("share/zsh");

@@ -72,7 +72,11 @@ impl Binaries {
 }
 
 fn target(arch: &str) -> String {
-    format!("{arch}-unknown-linux-musl")
+    match arch {
+        "armv7l" => "armv7-unknown-linux-musleabihf".to_owned(),
+        "riscv64" => "riscv64gc-unknown-linux-musl".to_owned(),
+        _ => format!("{arch}-unknown-linux-musl"),
+    }
 }
 
 /// Returns where `dist --quick` builds the program for this machine, next to its executor.
@@ -96,6 +100,26 @@ pub(crate) fn run(sh: &Shell, architectures: &[String], quick: bool) -> Result<(
     }
     binary_check::run(sh, &all, quick)?;
     package(sh, &all, quick)
+}
+
+/// Builds the programs for hosts of `architectures`, and copies them into `dir`.
+pub(crate) fn build_into(
+    sh: &Shell,
+    architectures: &[String],
+    quick: bool,
+    dir: &Path,
+) -> Result<()> {
+    sh.create_dir(output_dir(sh)?)?;
+    for binaries in Binaries::select(sh, architectures)? {
+        binaries.build(sh, quick)?;
+        install_for_hosts(sh, &binaries.program, dir)?;
+    }
+    Ok(())
+}
+
+/// Copies `program` into `dir` as data: the control node only uploads it.
+fn install_for_hosts(sh: &Shell, program: &Path, dir: &Path) -> Result<()> {
+    Ok(cmd!(sh, "install -D --mode 0644 --target-directory {dir} {program}").quiet().run()?)
 }
 
 /// Writes a tarball, a Debian package and a wheel for each architecture, and their checksums.

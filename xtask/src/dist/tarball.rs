@@ -21,7 +21,7 @@ pub(super) fn write(
     let name = format!("{PRODUCT}-{}-{}-linux", contents.version, binaries.arch);
     let staging = &contents.staging;
     let prefix = staging.join(&name);
-    contents.install(sh, &prefix)?;
+    contents.install(sh, binaries, &prefix)?;
     binaries.install(sh, &prefix.join("bin"))?;
     for link in ETCD_NAMES {
         symlink(PRODUCT, prefix.join("bin").join(link))?;

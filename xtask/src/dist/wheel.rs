@@ -27,7 +27,7 @@ pub(super) fn write(
     let Contents { version, description, license, .. } = contents;
     let tree = contents.staging.join(format!("wheel-{}", binaries.arch));
     let data = tree.join(format!("k3sup_rs-{version}.data"));
-    contents.install(sh, &data.join("data"))?;
+    contents.install(sh, binaries, &data.join("data"))?;
     binaries.install(sh, &data.join("scripts"))?;
     // A wheel cannot contain symbolic links.
     for name in ETCD_NAMES {
