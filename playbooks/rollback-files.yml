@@ -13,10 +13,20 @@
   loop: "{{ k3sup_previous_files | selectattr('saved') | list }}"
   loop_control:
     label: "{{ item.path }}"
+- name: Restore the previous links
+  file:
+    src: "{{ item.link }}"
+    path: "{{ item.path }}"
+    state: link
+    force: true
+    follow: false
+  loop: "{{ k3sup_previous_files | selectattr('link', 'defined') | list }}"
+  loop_control:
+    label: "{{ item.path }}"
 - name: Remove the new files
   file:
     path: "{{ item }}"
     state: absent
-  loop: "{{ k3sup_previous_files | rejectattr('saved') | map(attribute='path') | list }}"
+  loop: "{{ k3sup_previous_files | rejectattr('saved') | rejectattr('link', 'defined') | map(attribute='path') | list }}"
 - name: Unblock the service
   import_tasks: unblock-service.yml

@@ -85,6 +85,8 @@ pub(super) struct FakeHost {
     /// Whether only root, and not the login user, can make changes.
     pub(super) requires_root: bool,
     pub(super) files: BTreeMap<String, FakeFile>,
+    /// The targets of the entries of `files` that are symbolic links.
+    pub(super) links: BTreeMap<String, String>,
     pub(super) running: bool,
     pub(super) enabled: bool,
     /// A fingerprint of the binary, unit and configuration with which the node was started.
@@ -170,7 +172,10 @@ impl FakeWorld {
         let host = &self.hosts[name];
         match read {
             Read::Facts => ReadResult::Facts(Box::new(facts(name, host))),
-            Read::Path { path, hash, .. } => ReadResult::Path(path_facts(host, path, *hash)),
+            Read::Path { path, hash, follow } => {
+                let path = host.links.get(path).filter(|_| *follow).unwrap_or(path);
+                ReadResult::Path(path_facts(host, path, *hash))
+            }
             Read::File { path, .. } => {
                 ReadResult::File(host.files.get(path).and_then(|file| file.content.clone()))
             }
@@ -271,6 +276,7 @@ impl FakeWorld {
                     }
                 };
                 let file = FakeFile { content: Some(content), mode: *mode };
+                self.host(name).links.remove(path);
                 self.host(name).files.insert(path.clone(), file);
             }
             Change::MakeDirectory { path, mode, .. } => {
@@ -343,9 +349,7 @@ impl FakeWorld {
             | Change::MakeK3sAuthorities { .. }
             | Change::BumpSnapshot { .. }
             | Change::UnpackSnapshot { .. } => {}
-            Change::Link { path, .. } => {
-                self.host(name).files.insert(path.clone(), FakeFile { content: None, mode: 0o777 });
-            }
+            Change::Link { path, target } => self.link(name, path, target),
             Change::HardLink { path, .. } | Change::Move { from: path, .. } => {
                 return Err(not_found(path));
             }
@@ -354,11 +358,19 @@ impl FakeWorld {
         Ok(ChangeResult::Ok)
     }
 
+    pub(super) fn link(&mut self, name: &str, path: &str, target: &str) {
+        let host = self.host(name);
+        let content = host.files.get(target).and_then(|file| file.content.clone());
+        host.files.insert(path.to_owned(), FakeFile { content, mode: 0o777 });
+        host.links.insert(path.to_owned(), target.to_owned());
+    }
+
     fn remove(&mut self, name: &str, path: &str) {
         let layout = self.layout(name);
         let below = format!("{path}/");
         let host = self.host(name);
         host.files.retain(|file, _| file != path && !file.starts_with(&below));
+        host.links.retain(|link, _| host.files.contains_key(link));
         if layout.data_dir.starts_with(path) {
             host.disk = None;
         }
@@ -420,6 +432,10 @@ fn facts(name: &str, host: &FakeHost) -> Facts {
 
 fn path_facts(host: &FakeHost, path: &str, hash: bool) -> Option<PathFacts> {
     let file = host.files.get(path)?;
+    if let Some(target) = host.links.get(path) {
+        let (target, real) = (Some(target.clone()), Some(target.clone()));
+        return Some(PathFacts { kind: PathKind::Link, target, real, ..PathFacts::default() });
+    }
     let sha256 = file.content.as_ref().filter(|_| hash).map(|content| {
         // A copy reports the hash of its source.
         match content.strip_prefix(b"binary ") {

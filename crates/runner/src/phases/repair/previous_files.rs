@@ -26,8 +26,11 @@ const INDEX_BYTES_MAX: u64 = 1 << 20;
 #[derive(Debug, Serialize, Deserialize)]
 struct PreviousFile {
     path: String,
-    /// `None` if the file did not exist.
+    /// `None` if the file did not exist, or was a symbolic link.
     saved: Option<SavedContent>,
+    /// The target, if the file was a symbolic link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    link: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -108,6 +111,7 @@ impl PreviousFiles {
 
     /// Adds `path` to the index, and returns the changes that save it.
     fn save(&mut self, path: &str, observed: &ReadResult) -> Option<Vec<Change>> {
+        let mut link = None;
         let saved = match observed {
             ReadResult::Path(None) => None,
             ReadResult::Path(Some(facts)) if facts.kind == PathKind::File => Some(SavedContent {
@@ -116,6 +120,12 @@ impl PreviousFiles {
                 owner: facts.owner.clone(),
                 group: facts.group.clone(),
             }),
+            ReadResult::Path(Some(facts)) => {
+                // No node starts with a masked unit.
+                let masks = |target: &str| path == self.layout.unit_file && target == "/dev/null";
+                link = Some(facts.target.clone().filter(|target| !masks(target))?);
+                None
+            }
             _ => return None,
         };
         let directory = directory(&self.layout);
@@ -123,7 +133,7 @@ impl PreviousFiles {
             let content = FileContent::CopyOf { path: path.to_owned(), sha256: sha256.clone() };
             put_private(format!("{directory}/{sha256}"), content)
         });
-        self.files.push(PreviousFile { path: path.to_owned(), saved });
+        self.files.push(PreviousFile { path: path.to_owned(), saved, link });
         let index = FileContent::Bytes(json!(self.files).to_string().into());
         let mut changes =
             vec![Change::MakeDirectory { path: directory, mode: 0o700, owner: None, group: None }];

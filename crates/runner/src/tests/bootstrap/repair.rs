@@ -104,3 +104,18 @@ fn the_run_after_a_killed_one_still_rolls_back() {
         assert_rolled_back(&mut stage, &["server1"], &before);
     }
 }
+
+#[test]
+fn a_rollback_restores_a_symbolic_link() {
+    let mut stage = running(1, 0);
+    let mut world = stage.world.lock();
+    let config = world.layout("server1").config_file;
+    let file = world.host("server1").files[&config].clone();
+    world.host("server1").files.insert("/srv/config".to_owned(), file);
+    world.link("server1", &config, "/srv/config");
+    drop(world);
+    let before = state(&stage);
+    label(&mut stage, "", "fatal");
+    assert_rolled_back(&mut stage, &["server1"], &before);
+    assert_eq!(stage.world.lock().host("server1").links[&config], "/srv/config");
+}
