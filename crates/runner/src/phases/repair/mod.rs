@@ -20,7 +20,7 @@ use k3sup_rs_core::version::current_version;
 use serde_json::json;
 
 use self::decision::{NodeObservation, NodeRepair, Outage, ProcessState, StoreState};
-use self::previous_files::{PreviousFiles, RESTART_MARKER, directory_read, index_read};
+use self::previous_files::{Damage, PreviousFiles, RESTART_MARKER, directory_read, index_read};
 use crate::Run;
 use crate::address::NodeLocation;
 use crate::hosts::host::HostRun;
@@ -64,7 +64,7 @@ impl Run<'_> {
         if follows_plan(play) && !is_planned {
             self.read_all(self.hosts.iter().map(|host| self.state_reads(host)).collect()).await;
             self.read_all(self.hosts.iter().map(|host| self.detail_reads(host)).collect()).await;
-            self.track_previous_files();
+            self.track_previous_files().await;
             self.plan_repairs();
         }
     }
@@ -256,17 +256,31 @@ impl Run<'_> {
         }
     }
 
-    fn track_previous_files(&mut self) {
+    /// Lets each node be rolled back that has files which are worth returning to.
+    async fn track_previous_files(&mut self) {
         let lists: Vec<_> = self.hosts.iter().map(|host| self.previous_files_of(host)).collect();
-        for (host, list) in self.hosts.iter_mut().zip(lists) {
-            if let Some(list) = list {
+        let reads = lists.iter().map(|it| it.iter().flatten().flat_map(PreviousFiles::copy_reads));
+        self.read_all(reads.map(Iterator::collect).collect()).await;
+        let new_lists: Vec<_> = self.hosts.iter().map(|host| self.new_list_of(host)).collect();
+        for ((host, list), new_list) in self.hosts.iter_mut().zip(lists).zip(new_lists) {
+            let Some(list) = list else { continue };
+            let list = list.and_then(|list| list.verified(host));
+            let list = list.inspect_err(|damage| damage.report(&self.context, host));
+            if let Some(list) = list.ok().filter(|list| !list.is_empty()).or(new_list) {
                 list.attach_to(host);
             }
         }
     }
 
-    /// Returns the saved files of a node, or `None` if it has no files that are worth returning to.
-    fn previous_files_of(&self, host: &HostRun) -> Option<PreviousFiles> {
+    /// Returns an empty list if the node may work with the files on its disk.
+    fn new_list_of(&self, host: &HostRun) -> Option<PreviousFiles> {
+        let (layout, node) = (self.node_layout(host)?, self.observe_node(host)?);
+        let may_work = node.service.exists && node.outage() != Some(Outage::Crashing);
+        may_work.then(|| PreviousFiles::empty(layout))
+    }
+
+    /// Returns the files that a killed run has saved, or `None` if the node is not rolled back.
+    fn previous_files_of(&self, host: &HostRun) -> Option<Result<PreviousFiles, Damage>> {
         let (layout, node) = (self.node_layout(host)?, self.observe_node(host)?);
         if self.context.options.past_fence || has_moved(host) {
             return None;
@@ -281,9 +295,7 @@ impl Run<'_> {
             || !host.run_files.markers.iter().any(|marker| marker == RESTART_MARKER);
         // The files of a killed run have proved themselves, so the ones before them are obsolete.
         let is_obsolete = has_restarted && node.problem().is_none();
-        let index = host.host_state.peek(&index_read(layout)).filter(|_| !is_obsolete);
-        let files = PreviousFiles::new(layout, index);
-        let may_work = node.service.exists && node.outage() != Some(Outage::Crashing);
-        (may_work || !files.is_empty()).then_some(files)
+        let index = host.host_state.answer(&index_read(layout)).filter(|_| !is_obsolete);
+        Some(PreviousFiles::from_index(layout, index))
     }
 }

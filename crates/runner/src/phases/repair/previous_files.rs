@@ -5,7 +5,7 @@
 
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{Change, FileContent, PathKind, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{Change, FileContent, HostError, PathKind, Read, ReadResult};
 use k3sup_rs_ssh::RemoteError;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -50,6 +50,32 @@ pub(crate) struct PreviousFiles {
     files: Vec<PreviousFile>,
 }
 
+/// The reason that the saved files cannot be used.
+#[derive(Debug)]
+pub(super) enum Damage {
+    Unreadable(HostError),
+    /// The index at this path cannot be parsed.
+    Index(String, serde_json::Error),
+    /// The copy of this file does not have its hash.
+    Copy(String),
+}
+
+impl Damage {
+    /// Warns instead of failing, because the inventory still describes the node's files.
+    pub(super) fn report(&self, context: &RunContext<'_>, host: &mut HostRun) {
+        let cause = match self {
+            Self::Unreadable(error) => error.to_string(),
+            Self::Index(path, error) => format!("{path} is damaged ({error})"),
+            Self::Copy(path) => format!("the saved copy of {path} is missing or damaged"),
+        };
+        let warning = format!(
+            "{cause}, so earlier changes to the node's settings cannot be rolled back. If the node \
+             does not start, correct the inventory and run `k3sup-rs up` again"
+        );
+        host.warn_once(context, &warning);
+    }
+}
+
 fn directory(layout: &Layout) -> String {
     format!("{}/k3sup-previous", layout.data_dir)
 }
@@ -80,13 +106,45 @@ fn put_private(path: String, content: FileContent) -> Change {
 }
 
 impl PreviousFiles {
+    pub(super) fn empty(layout: &Layout) -> Self {
+        Self { layout: layout.clone(), files: Vec::new() }
+    }
+
     /// Continues the `index` of an earlier run, if there is one.
-    pub(super) fn new(layout: &Layout, index: Option<&ReadResult>) -> Self {
+    pub(super) fn from_index(
+        layout: &Layout,
+        index: Option<&Result<ReadResult, HostError>>,
+    ) -> Result<Self, Damage> {
         let files = match index {
-            Some(ReadResult::File(Some(text))) => serde_json::from_slice(text).unwrap_or_default(),
+            Some(Ok(ReadResult::File(Some(text)))) => serde_json::from_slice(text)
+                .map_err(|error| Damage::Index(index_path(layout), error))?,
+            Some(Err(error)) => return Err(Damage::Unreadable(error.clone())),
             _ => Vec::new(),
         };
-        Self { layout: layout.clone(), files }
+        Ok(Self { layout: layout.clone(), files })
+    }
+
+    fn copy_read(&self, saved: &SavedContent) -> Read {
+        let path = format!("{}/{}", directory(&self.layout), saved.sha256);
+        Read::Path { path, follow: false, hash: true }
+    }
+
+    /// Returns the reads for [`Self::verified`].
+    pub(super) fn copy_reads(&self) -> Vec<Read> {
+        self.files.iter().filter_map(|file| Some(self.copy_read(file.saved.as_ref()?))).collect()
+    }
+
+    /// Checks each copy against its hash. A rollback of only some files would give the node a
+    /// combination with which it has never run.
+    pub(super) fn verified(self, host: &HostRun) -> Result<Self, Damage> {
+        for file in &self.files {
+            let Some(saved) = &file.saved else { continue };
+            match host.host_state.peek(&self.copy_read(saved)) {
+                Some(ReadResult::Path(Some(it))) if it.sha256.as_ref() == Some(&saved.sha256) => {}
+                _ => return Err(Damage::Copy(file.path.clone())),
+            }
+        }
+        Ok(self)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -182,7 +240,9 @@ pub(crate) async fn reload(
 ) -> Result<(), RemoteError> {
     if let Some(PreviousFiles { layout, .. }) = host.previous_files.take_if(|it| !it.is_empty()) {
         let index = host.read_uncached(context, user, index_read(&layout)).await?;
-        PreviousFiles::new(&layout, index.as_ref().ok()).attach_to(host);
+        let files = PreviousFiles::from_index(&layout, Some(&index));
+        let files = files.inspect_err(|damage| damage.report(context, host));
+        files.unwrap_or_else(|_| PreviousFiles::empty(&layout)).attach_to(host);
     }
     Ok(())
 }
@@ -197,7 +257,8 @@ mod tests {
     fn a_stored_index_is_continued_with_further_settings() {
         let text = include_str!("fixtures/index.json");
         let layout = Layout::new(Distribution::K3s, Role::Server, None);
-        let previous = PreviousFiles::new(&layout, Some(&ReadResult::File(Some(text.into()))));
+        let index = Ok(ReadResult::File(Some(text.into())));
+        let previous = PreviousFiles::from_index(&layout, Some(&index)).unwrap();
         assert_eq!(json!(previous.files).to_string(), text.trim());
         assert!(previous.lacks(&layout.env_file));
         for path in [&layout.config_file, &layout.binary, &layout.token_file] {

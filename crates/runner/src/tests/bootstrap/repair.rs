@@ -119,3 +119,28 @@ fn a_rollback_restores_a_symbolic_link() {
     assert_rolled_back(&mut stage, &["server1"], &before);
     assert_eq!(stage.world.lock().host("server1").links[&config], "/srv/config");
 }
+
+/// Writes a file, or a directory if there is no `text`, below the data directory of `server1`.
+fn put_data(stage: &TestCluster, path: &str, text: Option<&'static str>) -> String {
+    let mut world = stage.world.lock();
+    let path = format!("{}/{path}", world.layout("server1").data_dir);
+    let file = FakeFile { content: text.map(Bytes::from), mode: 0o700 };
+    world.host("server1").files.insert(path.clone(), file);
+    path
+}
+
+#[test]
+fn damaged_saved_files_are_reported_and_not_restored() {
+    let mut stage = running(1, 0);
+    let before = state(&stage);
+    label(&mut stage, "", "fatal");
+    let index = r#"[{"path":"/a","saved":{"sha256":"0a","mode":"0600","owner":"0","group":"0"}}]"#;
+    for (index, warning) in [("[{", "index.json is damaged"), (index, "copy of /a is missing")] {
+        stage.world.lock().host("server1").running = false;
+        put_data(&stage, "k3sup-previous", None);
+        put_data(&stage, "k3sup-previous/index.json", Some(index));
+        put_data(&stage, "k3sup-previous/0a", Some("other content"));
+        assert_rolled_back(&mut stage, &["server1"], &before);
+        assert!(format!("{:?}", stage.events).contains(warning), "{warning}");
+    }
+}
