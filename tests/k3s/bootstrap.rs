@@ -309,6 +309,8 @@ fn the_kubeconfig_is_fetched_and_merged() {
     let pushed = lab.host_dir("server1").join("var/lib/rancher/k3s/agent/images/images.tar");
     assert!(std::fs::read(&pushed).unwrap() == images, "a large file arrives intact");
     assert!(!pushed.with_file_name("images.tar.k3sup-part").exists());
+    let record = lab.host_dir("server1").join("var/lib/rancher/k3s/agent/k3sup-images");
+    assert_eq!(std::fs::read_to_string(record).unwrap(), include_str!("../fixtures/k3sup-images"));
     let foreign = pushed.with_file_name("foreign.tar");
     std::fs::write(&foreign, "").unwrap();
     let inventory = std::fs::read_to_string(lab.inventory_path()).unwrap();

@@ -47,7 +47,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let locate = peer_locator(dir.path());
         assert!(locate("s2-0000000a").is_empty());
-        let text = "s1 10.0.0.1 6443\nnot a server\ns2 fd00::2 7443\n";
+        let text = concat!("not a server\n", include_str!("fixtures/server-addresses"));
         std::fs::write(dir.path().join("server-addresses"), text).unwrap();
         assert_eq!(locate("s2-0000000a"), ["[fd00::2]:2380"]);
         assert_eq!(locate("renamed-0000000a"), ["10.0.0.1:2380", "[fd00::2]:2380"]);

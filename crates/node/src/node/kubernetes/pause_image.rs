@@ -71,7 +71,8 @@ mod tests {
     async fn only_an_archive_or_the_user_changes_the_recorded_image() {
         let directory = tempfile::tempdir().unwrap();
         let [old, new] = ["3.6", "3.10"].map(|tag| format!("{UPSTREAM}{tag}"));
-        std::fs::write(directory.path().join("pause-image"), &old).unwrap();
+        std::fs::write(directory.path().join("pause-image"), include_str!("fixtures/pause-image"))
+            .unwrap();
         let choose = async |image| PauseImage::choose(image, directory.path()).await.unwrap();
         assert_eq!(choose(None).await.adopt(&[old.clone(), new.clone()].into()), None);
         assert_eq!(choose(Some("own")).await.adopt(&[new.clone()].into()), None);

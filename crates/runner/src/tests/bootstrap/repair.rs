@@ -144,3 +144,21 @@ fn damaged_saved_files_are_reported_and_not_restored() {
         assert!(format!("{:?}", stage.events).contains(warning), "{warning}");
     }
 }
+
+#[test]
+fn only_the_image_archives_of_the_stored_list_are_deleted() {
+    let mut stage = TestCluster::new(1, 0);
+    put_data(&stage, "agent", None);
+    put_data(&stage, "agent/copied-images", Some(include_str!("../fixtures/copied-images")));
+    let archives = ["app.tar", "base images.tar.zst", "foreign.tar"]
+        .map(|name| put_data(&stage, &format!("agent/images/{name}"), Some("")));
+    let directory = tempfile::tempdir().unwrap();
+    let vars = json!({ "kubernetes_images": [], "kubernetes_source": { "images": [] } });
+    let tasks = json!([{ "import_tasks": "kubernetes-images.yml" }]);
+    let handlers = json!([{ "name": "restart the node", "debug": {} }]);
+    let play = json!([{ "hosts": "all", "vars": vars, "tasks": tasks, "handlers": handlers }]);
+    std::fs::write(directory.path().join("prune.yml"), play.to_string()).unwrap();
+    assert_succeeded(&block_on(stage.play("prune.yml", Some(directory.path()))).unwrap());
+    let files = &stage.world.lock().hosts["server1"].files;
+    assert_eq!(archives.map(|path| files.contains_key(&path)), [false, false, true]);
+}
