@@ -16,9 +16,10 @@ const START: &str = "Starting k3s ";
 const STORE_FULL: &str = "mvcc: database space exceeded";
 
 /// Returns the lines of the current and the previous start that can explain a failure: the last ones,
-/// all fatal ones, and the last one about the quota. Stack traces are left out.
+/// all fatal ones, and the last one about the quota. Stack traces and lists of flags are left out.
 pub fn relevant_lines(log: &str) -> Vec<&str> {
-    let mut lines: Vec<&str> = log.lines().filter(|line| !is_stack_trace(line)).collect();
+    let mut lines: Vec<&str> =
+        log.lines().filter(|line| !is_stack_trace(line) && !is_flag_help(line)).collect();
     let starts = lines.iter().enumerate().filter(|(_, line)| line.contains(START));
     if let Some((previous_start, _)) = starts.rev().nth(1) {
         lines.drain(..previous_start);
@@ -78,12 +79,20 @@ fn is_fatal(line: &str) -> bool {
         "\"level\":\"fatal\"",
         "\"level\":\"panic\"",
         "Shutdown request received: ",
+        // Older kubelets log this as an error, print their usage and exit.
+        "Failed to parse kubelet flag",
     ];
     // Kubernetes' own fatal lines begin with `F`, month and day.
     let date = text.strip_prefix('F').and_then(|rest| rest.get(..4));
     prefixes.iter().any(|prefix| text.starts_with(prefix))
         || markers.iter().any(|marker| text.contains(marker))
         || date.is_some_and(|date| date.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// Returns whether a line describes a flag in a component's usage.
+fn is_flag_help(line: &str) -> bool {
+    let text = strip_journal_prefix(line);
+    text.starts_with("--") && text.contains("   ")
 }
 
 /// Returns whether a line is blank or part of a Go stack trace.
@@ -131,6 +140,14 @@ mod tests {
         let kept = relevant_lines(&log).join("\n");
         assert!(!kept.contains("io.go") && !kept.contains("goroutine") && !kept.contains("pipe"));
         assert_eq!(failure_message(&kept), Some(PANIC), "the condensed log gives the same result");
+    }
+
+    #[test]
+    fn the_cause_is_found_before_a_list_of_flags() {
+        let cause = r#"E0101 00:00:01.0 42 server.go:158] "Failed to parse kubelet flag" err="x""#;
+        let log =
+            journal(&[vec![STARTING, cause], vec!["    --port int   The port"; 200]].concat());
+        assert_eq!((failure_message(&log), relevant_lines(&log).len()), (Some(cause), 2));
     }
 
     #[test]
