@@ -81,6 +81,7 @@ fn a_lost_quorum_is_recovered() {
     lose(&lab, "server3");
     let printed = lab.refused("recover", &["--check"], 7);
     assert!(printed.contains("server2: its log ends with entry 12 of term 2"), "{printed}");
+    std::fs::write(lab.host_dir("server2").join("fake-k3s-crashes-once"), "").unwrap();
     let printed = lab.ok(lab.args("recover", &[]));
     assert!(printed.contains("with its own data"), "{printed}");
     assert_healthy(&lab, 4);

@@ -9,7 +9,7 @@ import os
 import sys
 
 from . import release
-from .files import LAB
+from .files import LAB, ROOT
 from .log import fatal, log
 
 
@@ -25,6 +25,9 @@ def run_node(command: str, args: list[str]) -> None:
 
         paths = [arg.split("=", 1)[1] for arg in args if arg.startswith("--cluster-reset-restore-path=")]
         cluster_reset(config, paths[0] if paths else None)
+    elif os.path.exists(ROOT + "/fake-k3s-crashes-once"):
+        os.remove(ROOT + "/fake-k3s-crashes-once")
+        fatal("leaderelection lost")
     elif command == "server":
         from .server import server
 

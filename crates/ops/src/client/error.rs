@@ -69,6 +69,16 @@ impl ErrorCause {
     }
 }
 
+impl ClientError {
+    /// Returns the kind of the error, if the executor reported it.
+    pub(crate) fn kind(&self) -> Option<&HostErrorKind> {
+        match &self.cause {
+            ErrorCause::Instruction(error) => Some(&error.kind),
+            _ => None,
+        }
+    }
+}
+
 impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.host.is_empty() {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_cluster::fence::{Fence, backup_dir_name};
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
-use k3sup_rs_cluster::protocol::{Change, Facts, FileContent, ServiceAction};
+use k3sup_rs_cluster::protocol::{Change, Facts, FileContent, HostErrorKind, ServiceAction};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -16,7 +16,7 @@ use k3sup_rs_runner::NodeLocation;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::job::RestoreJob;
-use crate::client::{HostClient, put_private_file};
+use crate::client::{ClientError, HostClient, put_private_file};
 use crate::distribution::Distribution;
 use crate::server::ServerSession;
 
@@ -140,10 +140,10 @@ impl RestoreServer {
         Ok(self.client.apply(changes).await?)
     }
 
-    async fn control_service(&mut self, action: ServiceAction) -> Result<(), Failure> {
+    async fn control_service(&mut self, action: ServiceAction) -> Result<(), ClientError> {
         let name = self.location.layout.service.clone();
         let change = Change::Service { name, action, timeout_ms: self.service_timeout_ms() };
-        Ok(self.client.apply(vec![change]).await?)
+        self.client.apply(vec![change]).await
     }
 
     fn service_timeout_ms(&self) -> u64 {
@@ -152,12 +152,18 @@ impl RestoreServer {
 
     /// Stops the node's service.
     pub(super) async fn stop(&mut self) -> Result<(), Failure> {
-        self.control_service(ServiceAction::Stop).await
+        Ok(self.control_service(ServiceAction::Stop).await?)
     }
 
     /// Starts the node's service and waits until the node is ready.
     pub(super) async fn start(&mut self) -> Result<(), Failure> {
-        self.control_service(ServiceAction::Start).await?;
+        match self.control_service(ServiceAction::Start).await {
+            // The service manager reports the first crash, which may be an accident.
+            Err(error) if error.kind() == Some(&HostErrorKind::Service) => {
+                self.control_service(ServiceAction::Start).await?;
+            }
+            result => result?,
+        }
         Ok(self.client.wait_until_ready(&self.location, self.service_timeout_ms()).await?)
     }
 

@@ -87,6 +87,8 @@ pub(super) struct FakeHost {
     pub(super) files: BTreeMap<String, FakeFile>,
     /// The targets of the entries of `files` that are symbolic links.
     pub(super) links: BTreeMap<String, String>,
+    /// The number of the node's next starts that fail.
+    pub(super) crashes_left: u32,
     pub(super) running: bool,
     pub(super) enabled: bool,
     /// A fingerprint of the binary, unit and configuration with which the node was started.

@@ -182,6 +182,10 @@ impl FakeWorld {
         if !self.hosts[name].files.contains_key(&layout.binary) {
             return Err(refuse(format!("{} is not there", layout.binary)));
         }
+        if let Some(left) = self.hosts[name].crashes_left.checked_sub(1) {
+            self.host(name).crashes_left = left;
+            return Err(refuse("it crashed"));
+        }
         if self.text(name, &layout.config_file).contains("fatal") {
             return Err(refuse("a setting is fatal"));
         }

@@ -6,7 +6,7 @@ use k3sup_rs_ansible::modules::{Wait, WaitCondition};
 use k3sup_rs_ansible::plan::{PlannedTask, conditions};
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::template::TemplateError;
-use k3sup_rs_cluster::protocol::{Change, HostErrorKind};
+use k3sup_rs_cluster::protocol::{Change, HostErrorKind, ServiceAction};
 use k3sup_rs_ssh::RemoteError;
 use serde_json::Value as Json;
 
@@ -148,7 +148,22 @@ impl ItemRunner<'_, '_> {
         let notify = &item.task_keywords.notify;
         let changes = planned.plan.changes.clone();
         let (marker_count, outcome) = self.send(changes, notify, was_in_flight).await?;
-        let ChangeOutcome::Results(responses) = outcome else { return Ok(None) };
+        let ChangeOutcome::Results(mut responses) = outcome else { return Ok(None) };
+        if matches!(responses.last(), Some(Err(error)) if error.kind == HostErrorKind::Service)
+            && let Some(failed) = responses.len().checked_sub(marker_count + 1)
+            && let Some(changes) = self.second_start(planned, failed)
+        {
+            let (offset, outcome) = Box::pin(self.send(changes, &[], false)).await?;
+            let ChangeOutcome::Results(rest) = outcome else { return Ok(None) };
+            if rest.get(offset).is_some_and(Result::is_ok) {
+                let name = self.host.name();
+                context.warn(format!(
+                    "{name}: the node started at the second attempt; `k3sup-rs logs {name}` shows why"
+                ));
+                responses.pop();
+                responses.extend(rest.into_iter().skip(offset));
+            }
+        }
         let first_error = responses.iter().find_map(|response| response.as_ref().err());
         let item_responses = responses.get(marker_count..).filter(|rest| !rest.is_empty());
         let item_responses = match (item_responses, first_error) {
@@ -162,6 +177,16 @@ impl ItemRunner<'_, '_> {
             outcome.hint = service_log(context, self.host, user, name, "").await.or(outcome.hint);
         }
         Ok(Some(outcome))
+    }
+
+    /// If the change at the index `failed` starts the node, returns the changes that continue the
+    /// plan. The service manager reports the first crash, which may be an accident.
+    fn second_start(&self, planned: &PlannedTask, failed: usize) -> Option<Vec<Change>> {
+        let changes = planned.plan.changes.get(failed..)?;
+        let Change::Service { name, action, .. } = changes.first()? else { return None };
+        let starts_node = matches!(action, ServiceAction::Start | ServiceAction::Restart)
+            && *name == node_service(self.host);
+        (starts_node && !self.context.library.is_user_playbook()).then(|| changes.to_vec())
     }
 
     async fn wait(

@@ -162,3 +162,15 @@ fn only_the_image_archives_of_the_stored_list_are_deleted() {
     let files = &stage.world.lock().hosts["server1"].files;
     assert_eq!(archives.map(|path| files.contains_key(&path)), [false, false, true]);
 }
+
+#[test]
+fn one_crash_fails_neither_a_join_nor_a_restart() {
+    let mut stage = TestCluster::new(1, 1);
+    for value in ["old", "new"] {
+        label(&mut stage, "", value);
+        stage.world.lock().hosts.values_mut().for_each(|host| host.crashes_left = 1);
+        assert_succeeded(&block_on(stage.up()).unwrap());
+        assert_up(&stage);
+        assert!(format!("{:?}", stage.events).contains("agent1: the node started at the second"));
+    }
+}
