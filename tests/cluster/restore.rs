@@ -153,12 +153,17 @@ fn one_server_becomes_three_and_a_lost_quorum_is_recovered() {
     writer.wait_for_more(20);
     let more = writer.stop();
 
-    // Two of three lose their disks.
+    // One server loses its disk, and the log of another is damaged.
     for server in ["server2", "server3"] {
         lab.lab("kill", server);
-        std::fs::remove_dir_all(lab.host_dir(server)).unwrap();
     }
-    lab.ok(lab.args("recover", &[]));
+    std::fs::remove_dir_all(lab.host_dir("server2")).unwrap();
+    let log = lab.host_dir("server3").join("var/lib/k3sup/server/db/etcd/wal");
+    for segment in std::fs::read_dir(log).unwrap() {
+        std::fs::write(segment.unwrap().path(), [b'x'; 4096]).unwrap();
+    }
+    let printed = lab.ok(lab.args("recover", &[]));
+    assert!(printed.contains("server3: cannot read the log"), "{printed}");
     let second = assert_one_cluster(&lab, &ALL);
     assert_ne!(first, second);
     let recovered = pairs(&lab);

@@ -3,7 +3,8 @@
 //!
 //! The format is that of etcd's `server/storage/wal`: segments of records, each with an 8-byte
 //! length (whose top byte encodes the padding) and a `walpb.Record` whose CRC-32C is chained across
-//! records. As in etcd, everything after the first incomplete record is ignored.
+//! records. As in etcd, everything after the first incomplete record is ignored, and a
+//! complete record that is invalid is an error.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -17,6 +18,9 @@ const SEGMENTS: &str = "server/db/etcd/member/wal";
 
 /// The maximum record size to read. etcd's own limit is far lower.
 const RECORD_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// The unit in which a disk writes.
+const SECTOR_BYTES: usize = 512;
 
 const ENTRY: i64 = 2;
 const CRC: i64 = 4;
@@ -64,7 +68,7 @@ pub(super) fn log_end(data_dir: &Path) -> io::Result<Option<LogEnd>> {
     let Some(segments) = segments(&data_dir.join(SEGMENTS))? else { return Ok(None) };
     let mut positions = SegmentEnd::default();
     for segment in segments.iter().rev() {
-        let segment_end = read_segment(File::open(segment)?)?;
+        let segment_end = read_segment(segment)?;
         positions.entry = segment_end.entry;
         positions.snapshot = positions.snapshot.max(segment_end.snapshot);
         if positions.entry.is_some() {
@@ -95,20 +99,24 @@ fn segments(dir: &Path) -> io::Result<Option<Vec<PathBuf>>> {
     Ok((!segments.is_empty()).then_some(segments))
 }
 
-fn read_segment(file: File) -> io::Result<SegmentEnd> {
-    let mut remaining = file.metadata()?.len();
-    let mut file = BufReader::new(file);
+fn read_segment(path: &Path) -> io::Result<SegmentEnd> {
+    let damage = |offset: u64| {
+        let message = format!("{} is damaged at byte {offset}", path.display());
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    };
+    let file = File::open(path)?;
+    let size = file.metadata()?.len();
+    let (mut file, mut remaining) = (BufReader::new(file), size);
     let mut positions = SegmentEnd::default();
     let mut crc = 0;
-    while let Some(record) = read_record(&mut file, &mut remaining)? {
-        if record.kind == CRC {
-            crc = record.crc;
-            continue;
-        }
-        crc = crc32c::crc32c_append(crc, &record.data);
-        if crc != record.crc {
-            break;
-        }
+    while let Some((bytes, record)) = read_record(&mut file, &mut remaining)? {
+        let is_valid =
+            |it: &Record| it.kind == CRC || it.crc == crc32c::crc32c_append(crc, &it.data);
+        let Some(record) = record.filter(is_valid) else {
+            let offset = size - remaining - bytes.len() as u64;
+            return if is_torn(&bytes, offset) { Ok(positions) } else { Err(damage(offset)) };
+        };
+        crc = record.crc;
         match record.kind {
             ENTRY => {
                 let Ok(entry) = Entry::decode(record.data.as_slice()) else { break };
@@ -121,11 +129,23 @@ fn read_segment(file: File) -> io::Result<SegmentEnd> {
             _ => {}
         }
     }
-    Ok(positions)
+    // A segment gets its name only after its first records are durable.
+    if size > 0 && remaining == size { Err(damage(0)) } else { Ok(positions) }
 }
 
-/// Reads the next record. Returns `None` at the end of the segment or at a truncated record.
-fn read_record(file: &mut impl Read, remaining: &mut u64) -> io::Result<Option<Record>> {
+/// Returns whether one of the sectors of the record at `offset` was never written.
+fn is_torn(record: &[u8], offset: u64) -> bool {
+    let first_bytes = SECTOR_BYTES - usize::try_from(offset).unwrap_or(0) % SECTOR_BYTES;
+    let (first, rest) = record.split_at(first_bytes.min(record.len()));
+    rest.chunks(SECTOR_BYTES).chain([first]).any(|part| part.iter().all(|byte| *byte == 0))
+}
+
+/// Reads the next record's bytes, and decodes them if possible. Returns `None` at the end of the
+/// segment or at a truncated record.
+fn read_record(
+    file: &mut impl Read,
+    remaining: &mut u64,
+) -> io::Result<Option<(Vec<u8>, Option<Record>)>> {
     let Some(rest) = remaining.checked_sub(8) else { return Ok(None) };
     let mut head = [0; 8];
     file.read_exact(&mut head)?;
@@ -141,7 +161,8 @@ fn read_record(file: &mut impl Read, remaining: &mut u64) -> io::Result<Option<R
     let mut bytes = vec![0; usize::try_from(length + padding).unwrap_or(0)];
     file.read_exact(&mut bytes)?;
     let record = bytes.get(..usize::try_from(length).unwrap_or(0)).unwrap_or_default();
-    Ok(Record::decode(record).ok())
+    let record = Record::decode(record).ok();
+    Ok(Some((bytes, record)))
 }
 
 #[cfg(test)]
@@ -203,10 +224,15 @@ mod tests {
         bytes.resize(100_000, 0);
         put(root, "0000000000000001-0000000000000008.wal", &bytes);
         assert_eq!(end(root), Some((3, 9)));
-        // The last record is truncated or corrupted on disk.
+        // The last record is truncated, corrupted or torn.
         put(root, "0000000000000001-0000000000000008.wal", &second[..second.len() - 8]);
         assert_eq!(end(root), Some((3, 8)));
         bytes[whole + 12] ^= 1;
+        for damaged in [bytes.as_slice(), b"no record at all"] {
+            put(root, "0000000000000001-0000000000000008.wal", damaged);
+            assert_eq!(log_end(root).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        }
+        bytes[whole + 8..].fill(0);
         put(root, "0000000000000001-0000000000000008.wal", &bytes);
         assert_eq!(end(root), Some((3, 8)));
     }

@@ -1,9 +1,8 @@
 //! The checks that run before a restore stops anything. A server is "left out" if the user named it
 //! in `--leave-out` to continue without it.
 
-use k3sup_rs_cluster::restore::{LogEnd, RestoreServerState};
+use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::quorum::quorum;
 
 use super::job::RestoreJob;
 use super::servers::RestoreServers;
@@ -104,71 +103,6 @@ pub(super) async fn run_checks(
         None => notes.push("the cluster is not serving".to_owned()),
     }
     Ok(notes)
-}
-
-/// Refuses to recover a cluster that has a quorum or, unless `is_forced`, can regain it.
-pub(super) fn require_lost_quorum(
-    servers: &RestoreServers<'_>,
-    states: &[RestoreServerState],
-    is_forced: bool,
-) -> Result<(), Failure> {
-    if let Some(view) = servers.connected.iter().find_map(|server| {
-        server.view.as_ref().filter(|view| view.leader_id.is_some() && view.ready)
-    }) {
-        return Err(refusal_error(format!(
-            "the cluster has quorum: its leader is {}",
-            view.leader_id.as_deref().unwrap_or_default()
-        ))
-        .hint("`k3sup-rs up` starts stopped servers; `k3sup-rs restore` restores a snapshot"));
-    }
-    let servers_with_data = states.iter().filter(|host| host.cluster().is_some()).count();
-    let views = servers.connected.iter().filter_map(|server| server.view.as_ref());
-    let voters = views.map(|view| view.members.len()).max().unwrap_or(states.len());
-    if !is_forced && states.iter().all(|host| host.reachable) && servers_with_data >= quorum(voters)
-    {
-        return Err(refusal_error(format!(
-            "{servers_with_data} of {voters} servers are reachable and have their data, which is a quorum"
-        ))
-        .hint("`k3sup-rs up` starts them; `recover --from SERVER` forces a recovery"));
-    }
-    Ok(())
-}
-
-/// Selects the server to recover from, which is `from` or the one with the most recent log, and
-/// returns it with notes for the user.
-pub(super) async fn select_recovery_source(
-    job: &RestoreJob<'_>,
-    servers: &mut RestoreServers<'_>,
-    from: Option<&str>,
-) -> Result<(String, Vec<String>), Failure> {
-    let mut log_ends: Vec<(LogEnd, String)> = Vec::new();
-    for server in &mut servers.connected {
-        if job.is_left_out(&server.name) {
-            continue;
-        }
-        if let Some(end) = server.client.log_end(&server.location).await? {
-            log_ends.push((end, server.name.clone()));
-        }
-    }
-    log_ends.sort();
-    let best = match from {
-        Some(from) => log_ends.iter().find(|(_, name)| name == from),
-        None => log_ends.last(),
-    };
-    let (end, first_server) = best
-        .ok_or_else(|| refusal_error("no reachable server has a log to recover from".to_owned()))?;
-    let mut notes: Vec<String> = log_ends
-        .iter()
-        .map(|(end, name)| {
-            format!("{name}: its log ends with entry {} of term {}", end.index, end.term)
-        })
-        .collect();
-    notes.push(format!(
-        "{first_server} is kept, up to entry {}. Later writes that a quorum acknowledged \
-             without this server, and that only the offline servers have, are lost",
-        end.index
-    ));
-    Ok((first_server.clone(), notes))
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ pub(crate) mod job;
 mod join;
 mod loss;
 pub mod namespace;
+mod recovery;
 mod request;
 mod safety_snapshot;
 pub(crate) mod server;
@@ -109,9 +110,13 @@ pub async fn recover(
     let from = request.from.as_deref();
     let address_plan = addresses::plan(&job, &mut servers).await?;
     if !address_plan.needs_reset() {
-        check::require_lost_quorum(&servers, &states, from.is_some())?;
+        recovery::require_no_leader(&servers)?;
     }
-    let (first, mut notes) = check::select_recovery_source(&job, &mut servers, from).await?;
+    let logs = recovery::ServerLogs::read(&job, &mut servers).await?;
+    if !address_plan.needs_reset() && from.is_none() {
+        logs.require_lost_majority(&servers, &states)?;
+    }
+    let (first, mut notes) = logs.select(from)?;
     notes.extend(check::run_checks(&job, &mut servers, &states, &first, None).await?);
     notes.extend(addresses::check(&address_plan)?);
     let intent = job.new_intent(FenceOperation::Recover, first, &states, &now)?;

@@ -1,0 +1,104 @@
+//! Decides whether a cluster needs a recovery, and from which server.
+
+use k3sup_rs_cluster::protocol::HostErrorKind;
+use k3sup_rs_cluster::restore::{LogEnd, RestoreServerState};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::quorum::quorum;
+
+use super::check::refusal_error;
+use super::job::RestoreJob;
+use super::servers::RestoreServers;
+
+/// Refuses to recover a cluster that has a quorum.
+pub(super) fn require_no_leader(servers: &RestoreServers<'_>) -> Result<(), Failure> {
+    let views = servers.connected.iter().filter_map(|server| server.view.as_ref());
+    let Some(leader) = views.filter(|view| view.ready).find_map(|view| view.leader_id.as_ref())
+    else {
+        return Ok(());
+    };
+    Err(refusal_error(format!("the cluster has quorum: its leader is {leader}"))
+        .hint("`k3sup-rs up` starts stopped servers; `k3sup-rs restore` restores a snapshot"))
+}
+
+/// The Raft logs of the reachable servers.
+#[derive(Default)]
+pub(super) struct ServerLogs {
+    /// The end of each sound log with its server, the most recent last.
+    ends: Vec<(LogEnd, String)>,
+    /// The error of each damaged log, which names its server.
+    damage: Vec<String>,
+}
+
+impl ServerLogs {
+    pub(super) async fn read(
+        job: &RestoreJob<'_>,
+        servers: &mut RestoreServers<'_>,
+    ) -> Result<Self, Failure> {
+        let mut logs = Self::default();
+        for server in servers.connected.iter_mut().filter(|it| !job.is_left_out(&it.name)) {
+            let mut result = server.client.log_end(&server.location).await;
+            // A log that is being written may look damaged for a moment.
+            if result.as_ref().is_err_and(|error| error.kind().is_some()) {
+                result = server.client.log_end(&server.location).await;
+            }
+            match result {
+                Ok(end) => logs.ends.extend(end.map(|end| (end, server.name.clone()))),
+                Err(error) if error.kind() == Some(&HostErrorKind::Other) => {
+                    logs.damage.push(error.to_string());
+                }
+                // A full disk or a lost connection may hide the most recent log.
+                Err(error) => return Err(error.into()),
+            }
+        }
+        logs.ends.sort();
+        Ok(logs)
+    }
+
+    /// Refuses to recover a cluster that can regain its quorum.
+    pub(super) fn require_lost_majority(
+        &self,
+        servers: &RestoreServers<'_>,
+        states: &[RestoreServerState],
+    ) -> Result<(), Failure> {
+        let members = states.iter().filter(|host| host.cluster().is_some());
+        let sound = members.filter(|host| self.ends.iter().any(|it| it.1 == host.name)).count();
+        let views = servers.connected.iter().filter_map(|server| server.view.as_ref());
+        let voters = views.map(|view| view.members.len()).max().unwrap_or(states.len());
+        if states.iter().all(|host| host.reachable) && sound >= quorum(voters) {
+            return Err(refusal_error(format!(
+                "{sound} of {voters} servers are reachable and have their data, which is a quorum"
+            ))
+            .hint("`k3sup-rs up` starts them; `recover --from SERVER` forces a recovery"));
+        }
+        Ok(())
+    }
+
+    /// Selects the server to recover from, which is `from` or the one with the most recent sound
+    /// log, and returns it with notes for the user.
+    pub(super) fn select(&self, from: Option<&str>) -> Result<(String, Vec<String>), Failure> {
+        let best = self.ends.iter().rfind(|(_, name)| from.is_none_or(|from| from == name));
+        let (end, first) = best.ok_or_else(|| self.no_source_error(from))?;
+        let ends = self.ends.iter().map(|(end, name)| {
+            format!("{name}: its log ends with entry {} of term {}", end.index, end.term)
+        });
+        let damage = self.damage.iter().map(|it| format!("{it}; it rejoins without this data"));
+        let kept = format!(
+            "{first} is kept, up to entry {}. Later writes that a quorum acknowledged without \
+             this server are lost",
+            end.index
+        );
+        Ok((first.clone(), ends.chain(damage).chain([kept]).collect()))
+    }
+
+    fn no_source_error(&self, from: Option<&str>) -> Failure {
+        let mut lines = vec![match from {
+            Some(from) => format!("{from} is not a reachable server with a sound log"),
+            None => "no reachable server has a log to recover from".to_owned(),
+        }];
+        lines.extend_from_slice(&self.damage);
+        refusal_error(lines.join("\n")).hint(match self.ends.last() {
+            Some((_, name)) => format!("`k3sup-rs recover --from {name}` uses the most recent log"),
+            None => "`k3sup-rs restore --snapshot latest` restores the newest snapshot".to_owned(),
+        })
+    }
+}
