@@ -190,7 +190,15 @@ impl Execution<'_> {
         let description = step.describe(self.intent);
         let journal_result = result.as_ref().map(|()| None);
         operation.record_step(step.host().unwrap_or("all"), &description, journal_result);
-        result.map_err(|failure| {
+        result.map_err(|mut failure| {
+            if let (RestoreStep::Reset(name), FenceOperation::Recover) =
+                (step, self.intent.operation)
+            {
+                failure = failure.hint(format!(
+                    "if the data of {name} is damaged, run `k3sup-rs recover --from SERVER` with \
+                     another server, or `k3sup-rs restore --snapshot latest`"
+                ));
+            }
             let message = format!("{}\nwhile: {description}", failure.message);
             self.with_recovery_hints(Failure { message, ..failure })
         })

@@ -43,8 +43,8 @@ pub async fn restore(
 ) -> Result<RestoreOutcome, Failure> {
     let job = RestoreJob::new("restore", context, &request.leave_out)?;
     let mut servers = RestoreServers::connect(&job).await?;
-    let states = servers.observe(None).await?;
-    let now = now_unix_s().to_string();
+    let mut states = servers.observe(None).await?;
+    let now = recovery::abandon_failed(&mut states, now_unix_s()).to_string();
     if let Some(intent) = find_unfinished_intent(&states, &now) {
         return resume_if_same_snapshot(&job, servers, intent, &request.snapshot).await;
     }
@@ -97,17 +97,26 @@ pub async fn recover(
 ) -> Result<RestoreOutcome, Failure> {
     let job = RestoreJob::new("recover", context, &request.leave_out)?;
     let mut servers = RestoreServers::connect(&job).await?;
-    let states = servers.observe(None).await?;
-    let now = now_unix_s().to_string();
+    let mut states = servers.observe(None).await?;
+    let from = request.from.as_deref();
+    let is_other_source = |first: &str| from.is_some_and(|from| from != first);
+    let mut now = now_unix_s();
+    if states.iter().flat_map(|host| &host.fence).any(|fence| is_other_source(&fence.first)) {
+        now = recovery::abandon_failed(&mut states, now);
+    }
+    let now = now.to_string();
     if let Some(intent) = find_unfinished_intent(&states, &now) {
         if intent.operation != FenceOperation::Recover {
             let message = format!("restore {} is unfinished", intent.id);
             let advice = states.iter().find_map(|host| host.fence.as_ref()).map(Fence::advice);
             return Err(Failure::new(ExitCode::Refused, message).hint(advice.unwrap_or_default()));
         }
+        if is_other_source(&intent.first) {
+            let message = format!("an unfinished recovery has already reset {}", intent.first);
+            return Err(check::refusal_error(message).hint("`k3sup-rs recover` continues it"));
+        }
         return continue_unfinished(&job, servers, intent).await;
     }
-    let from = request.from.as_deref();
     let address_plan = addresses::plan(&job, &mut servers).await?;
     if !address_plan.needs_reset() {
         recovery::require_no_leader(&servers)?;

@@ -1,5 +1,6 @@
 //! Decides whether a cluster needs a recovery, and from which server.
 
+use k3sup_rs_cluster::fence::{Fence, FenceOperation};
 use k3sup_rs_cluster::protocol::HostErrorKind;
 use k3sup_rs_cluster::restore::{LogEnd, RestoreServerState};
 use k3sup_rs_core::error::Failure;
@@ -18,6 +19,25 @@ pub(super) fn require_no_leader(servers: &RestoreServers<'_>) -> Result<(), Fail
     };
     Err(refusal_error(format!("the cluster has quorum: its leader is {leader}"))
         .hint("`k3sup-rs up` starts stopped servers; `k3sup-rs restore` restores a snapshot"))
+}
+
+/// Returns whether a later operation may replace `fence`. Without quorum a rollback cannot finish,
+/// so this is the only way on if the source of a recovery turns out to be unusable.
+pub(super) fn is_replaceable(fence: &Fence) -> bool {
+    fence.operation == FenceOperation::Recover && !fence.is_open()
+}
+
+/// Removes from `states` the fences of a recovery whose reset has not succeeded. Returns the
+/// timestamp for a new operation, which is later than theirs.
+pub(super) fn abandon_failed(states: &mut [RestoreServerState], now_unix_s: u64) -> u64 {
+    let disks = || states.iter().filter_map(|host| host.disk.as_ref());
+    let is_reset = |id: &String| disks().any(|disk| disk.restore_id.as_ref() == Some(id));
+    let mut fences = states.iter().filter_map(|host| host.fence.as_ref());
+    if fences.any(|fence| !is_replaceable(fence) || is_reset(&fence.restore_id)) {
+        return now_unix_s;
+    }
+    let fences = states.iter_mut().filter_map(|host| host.fence.take());
+    fences.map(|fence| fence.since_unix_s.saturating_add(1)).fold(now_unix_s, u64::max)
 }
 
 /// The Raft logs of the reachable servers.

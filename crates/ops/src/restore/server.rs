@@ -99,6 +99,9 @@ impl RestoreServer {
             running: observed.is_running,
             aside: backups.any(|path| observed.paths.contains(path)),
         };
+        // IDs start with a timestamp.
+        let is_earlier = |fence: &Fence| intent.is_some_and(|intent| fence.restore_id < intent.id);
+        state.fence.take_if(|fence| is_earlier(fence) && super::recovery::is_replaceable(fence));
         self.restored = observed.last_restore.and_then(|text| serde_json::from_slice(&text).ok());
         self.view = observed.view;
         self.distribution.identify_cluster(self, &mut state);
