@@ -162,6 +162,9 @@ fn one_server_becomes_three_and_a_lost_quorum_is_recovered() {
     for segment in std::fs::read_dir(log).unwrap() {
         std::fs::write(segment.unwrap().path(), [b'x'; 4096]).unwrap();
     }
+    // Its node cannot be queried either.
+    let key = lab.host_dir("server3").join("var/lib/k3sup/server/tls/client-admin.key");
+    std::fs::write(key, "damaged").unwrap();
     let printed = lab.ok(lab.args("recover", &[]));
     assert!(printed.contains("server3: cannot read the log"), "{printed}");
     let second = assert_one_cluster(&lab, &ALL);

@@ -85,7 +85,13 @@ impl HostClient<'_> {
             Read::Directory { path: data_path("server") },
             Read::Directory { path: data_path("server/db") },
         ];
-        let mut replies = self.read_all(reads).await?;
+        let count = reads.len();
+        let mut replies = self.session().read(reads).await;
+        // A node that hangs, or whose certificates are damaged, must not prevent a restore.
+        if let Ok([_, _, _, view @ Err(_), ..]) = replies.as_deref_mut() {
+            *view = Ok(ReadResult::Cluster(None));
+        }
+        let mut replies = self.check_replies(count, replies)?;
         let [
             ReadResult::File(fence),
             ReadResult::File(last_restore),
