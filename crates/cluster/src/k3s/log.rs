@@ -20,6 +20,15 @@ const STORE_FULL: &str = "mvcc: database space exceeded";
 pub fn relevant_lines(log: &str) -> Vec<&str> {
     let mut lines: Vec<&str> =
         log.lines().filter(|line| !is_stack_trace(line) && !is_flag_help(line)).collect();
+    // K3s also logs fatal errors when it is asked to stop.
+    let mut is_stopping = false;
+    lines.retain(|line| {
+        if let Some((_, event)) = line.split_once(" systemd[1]: ") {
+            is_stopping = event.starts_with("Stopping ");
+        }
+        is_stopping &= !line.contains(START);
+        !(is_stopping && is_fatal(line))
+    });
     let starts = lines.iter().enumerate().filter(|(_, line)| line.contains(START));
     if let Some((previous_start, _)) = starts.rev().nth(1) {
         lines.drain(..previous_start);
@@ -79,8 +88,13 @@ fn is_fatal(line: &str) -> bool {
         "\"level\":\"fatal\"",
         "\"level\":\"panic\"",
         "Shutdown request received: ",
-        // Older kubelets log this as an error, print their usage and exit.
+        // Kubernetes logs these as errors, and then exits.
         "Failed to parse kubelet flag",
+        "Failed to validate kubelet ",
+        "Failed to load kubelet config file",
+        "Failed to set feature gates from",
+        "Failed to run kubelet",
+        "\"Leaderelection lost\"",
     ];
     // Kubernetes' own fatal lines begin with `F`, month and day.
     let date = text.strip_prefix('F').and_then(|rest| rest.get(..4));
@@ -148,6 +162,15 @@ mod tests {
         let log =
             journal(&[vec![STARTING, cause], vec!["    --port int   The port"; 200]].concat());
         assert_eq!((failure_message(&log), relevant_lines(&log).len()), (Some(cause), 2));
+    }
+
+    #[test]
+    fn an_error_during_a_requested_stop_is_no_cause() {
+        let stop = "2026-01-01T00:00:00+0000 s1 systemd[1]: Stopping k3s.service...";
+        let rest = journal(&["level=fatal msg=\"flannel exited: <nil>\"", STARTING]);
+        assert_eq!(failure_message(&format!("{stop}\n{rest}")), None);
+        let cause = r#"E0101 00:00:01.0 42 server.go:292] "Failed to run kubelet" err="x""#;
+        assert_eq!(failure_message(&format!("{stop}\n{rest}\n{cause}")), Some(cause));
     }
 
     #[test]
