@@ -91,6 +91,12 @@ impl HostClient<'_> {
         if let Ok([_, _, _, view @ Err(_), ..]) = replies.as_deref_mut() {
             *view = Ok(ReadResult::Cluster(None));
         }
+        if let Ok([_, _, Err(disk), ..]) = replies.as_deref_mut() {
+            let store = data_path("server/db/etcd");
+            disk.hint.get_or_insert(format!(
+                "to continue without this server's data, rename {store} on it and run the command again"
+            ));
+        }
         let mut replies = self.check_replies(count, replies)?;
         let [
             ReadResult::File(fence),
