@@ -68,10 +68,10 @@ pub async fn examine(
             [checks::preflight_with(&cluster_facts, &inspections), token_findings].concat()
         }
         SurveyPurpose::Doctor => {
-            let symptoms = run.health_findings(&cluster_facts).await;
+            let health = run.kubernetes_health(&cluster_facts).await;
             let causes =
                 [checks::address_findings(&run.cluster.addresses), token_findings].concat();
-            checks::diagnose(&cluster_facts, &inspections, causes, symptoms)
+            checks::diagnose(&cluster_facts, &inspections, causes, &health)
         }
     };
     // Messages quote logs and configuration files.

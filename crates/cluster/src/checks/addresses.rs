@@ -1,7 +1,7 @@
 //! Reports the differences between the inventory's addresses and the cluster's.
 
-use super::advice::RUN_UP;
 use super::finding::{Check, Finding};
+use super::remedy::Remedy;
 use crate::addresses::AddressPlan;
 
 /// Returns the obstacles of `plan` or, if there are none, its changes.
@@ -19,7 +19,7 @@ pub fn address_findings(plan: &AddressPlan) -> Vec<Finding> {
         } else {
             Finding::warning(Check::Identity, "address", message)
         };
-        finding.with_action(RUN_UP).for_host(&change.host)
+        finding.with_action(Remedy::up().to_string()).for_host(&change.host)
     });
     let why = "a node listens on its configured address, and the others connect to it there";
     obstacles.chain(changes).map(|finding| Finding { why, ..finding }).collect()

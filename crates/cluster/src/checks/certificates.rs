@@ -2,23 +2,24 @@
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
-use super::installation::restart_action;
+use super::installation::restart_remedy;
 use super::limits::{CA_EXPIRY_WARNING_DAYS, LEAF_EXPIRY_WARNING_DAYS};
+use super::remedy::{Diagnostic, Remedy};
 use crate::view::CertificateView;
 
 const DAY_S: u64 = 86_400;
 
 /// Returns, for each host, one finding per certificate that expires soon, or else one with the
 /// shortest remaining validity.
-pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
-    let host_findings = |host: &HostObservation| -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts) -> Vec<Diagnostic> {
+    let host_findings = |host: &HostObservation| -> Vec<Diagnostic> {
         let found = host_certificates(cluster, host).into_iter().chain(check_rotation(host));
         found.map(|found| found.for_host(&host.name)).collect()
     };
     cluster.hosts.iter().flat_map(host_findings).collect()
 }
 
-fn host_certificates(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Finding> {
+fn host_certificates(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Diagnostic> {
     let on_disk = &host.certificates;
     let certificates = match (&host.view, on_disk.is_empty()) {
         (Some(view), true) => &view.certificates,
@@ -29,13 +30,13 @@ fn host_certificates(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Find
     else {
         return Vec::new();
     };
-    let findings: Vec<Finding> = certificates
+    let findings: Vec<Diagnostic> = certificates
         .iter()
         .filter_map(|certificate| check_expiry(cluster, host, certificate))
         .collect();
     if findings.is_empty() {
         let days = earliest_expiry.saturating_sub(cluster.now_unix_s) / DAY_S;
-        return vec![Finding::passed(Check::Certificates, format!("{days} days"))];
+        return vec![Finding::passed(Check::Certificates, format!("{days} days")).into()];
     }
     findings
 }
@@ -44,35 +45,35 @@ fn check_expiry(
     cluster: &ClusterFacts,
     host: &HostObservation,
     certificate: &CertificateView,
-) -> Option<Finding> {
+) -> Option<Diagnostic> {
     let is_ca = certificate.subject == certificate.issuer || certificate.file.ends_with("-ca.crt");
     let remaining_s = certificate.not_after_unix_s.checked_sub(cluster.now_unix_s);
-    let action = if is_ca {
-        "run `k3sup-rs certificate rotate-ca`".to_owned()
+    let remedy = if is_ca {
+        Remedy::run("certificate rotate-ca")
     } else {
         // A starting node renews the certificates that have fewer than 120 days left.
-        restart_action(host)
+        restart_remedy(host)
     };
     let file = format!("{}/{}", host.data_dir, certificate.file);
     let Some(days) = remaining_s.map(|remaining| remaining / DAY_S) else {
         let days_expired = (cluster.now_unix_s - certificate.not_after_unix_s) / DAY_S;
         let message = format!("the certificate {file} expired {days_expired} days ago");
-        return Some(Finding::failure(Check::Certificates, "over", message).with_action(action));
+        return Some(Finding::failure(Check::Certificates, "over", message).with_remedy(remedy));
     };
     if days >= if is_ca { CA_EXPIRY_WARNING_DAYS } else { LEAF_EXPIRY_WARNING_DAYS } {
         return None;
     }
     let message = format!("the certificate {file} expires in {days} days");
-    Some(Finding::warning(Check::Certificates, format!("{days} days"), message).with_action(action))
+    Some(Finding::warning(Check::Certificates, format!("{days} days"), message).with_remedy(remedy))
 }
 
 /// Warns about the CAs that a rotation keeps between its stages.
-fn check_rotation(host: &HostObservation) -> Option<Finding> {
+fn check_rotation(host: &HostObservation) -> Option<Diagnostic> {
     let is_staged = |file: &str| file.contains("/next/") || file.contains("/previous/");
     host.certificates.iter().any(|certificate| is_staged(&certificate.file)).then(|| {
         let message = "a rotation of the CAs is unfinished, and no server can join until it ends";
         Finding::warning(Check::Certificates, "rotating", message)
-            .with_action("run `k3sup-rs certificate rotate-ca`")
+            .with_remedy(Remedy::run("certificate rotate-ca"))
     })
 }
 
@@ -112,9 +113,8 @@ mod tests {
             now_unix_s: NOW,
             ..ClusterFacts::default()
         };
-        let summarize = |found: Finding| {
-            (found.severity, format!("{} {}", found.value, found.action.unwrap_or_default()))
-        };
+        let summarize =
+            |found: Diagnostic| (found.severity, format!("{} {}", found.value, found.remedy));
         check(&cluster).into_iter().map(summarize).collect()
     }
 

@@ -56,12 +56,15 @@ impl ClusterFacts {
         self.host_of(node_of(&member.name)).or_else(|| self.servers().find(has_its_data))
     }
 
-    /// Formats `k3sup-rs COMMAND -i INVENTORY`, omitting the inventory if its path is unknown.
-    pub(super) fn command(&self, subcommand: &str) -> String {
-        match self.inventory.as_str() {
-            "" => format!("k3sup-rs {subcommand}"),
-            inventory => format!("k3sup-rs {subcommand} -i {inventory}"),
-        }
+    /// Adds the inventory, if its path is known, to each command in `advice` that takes one.
+    pub(super) fn complete_commands(&self, advice: &str) -> String {
+        let complete = |text: &str| match text.strip_prefix("k3sup-rs ") {
+            Some(command) if !self.inventory.is_empty() && !command.starts_with("lab ") => {
+                format!("{text} -i {}", self.inventory)
+            }
+            _ => text.to_owned(),
+        };
+        advice.split('`').map(complete).collect::<Vec<_>>().join("`")
     }
 }
 

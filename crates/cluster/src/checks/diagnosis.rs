@@ -1,24 +1,26 @@
 //! Combines all checks of a running cluster into causes and their symptoms.
 
-use super::advice::{self, RUN_DEFRAG};
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding, Severity};
 use super::inspection::{HostInspection, Inspections};
+use super::remedy::{Diagnostic, Remedy};
 use super::symptoms::Symptoms;
 use super::{
-    balancers, certificates, data, disks, installation, leader, member_data, network, nodes,
-    snapshots, store,
+    advice, balancers, certificates, data, disks, installation, leader, member_data, network,
+    nodes, snapshots, store,
 };
+use crate::health::ClusterHealth;
 use crate::safety::SafetyRule;
 
 /// Returns the findings about a running cluster: the worst first, and causes before their symptoms.
-/// The caller adds the `causes` and `symptoms` that it has found itself.
+/// The caller adds the `causes` that it has found itself.
 pub fn diagnose(
     cluster: &ClusterFacts,
     inspections: &Inspections,
-    mut causes: Vec<Finding>,
-    symptoms: Vec<Finding>,
+    causes: Vec<Finding>,
+    health: &ClusterHealth,
 ) -> Vec<Finding> {
+    let mut causes: Vec<Diagnostic> = causes.into_iter().map(Diagnostic::from).collect();
     // Probes of a wrong address say nothing about firewalls.
     let misaddressed = causes.iter().filter(|cause| cause.check == Check::Identity);
     let misaddressed: Vec<_> = misaddressed.map(|cause| cause.host.clone()).collect();
@@ -28,25 +30,29 @@ pub fn diagnose(
     let mut effects = nodes::check(cluster, inspections, &known);
     effects.extend(store::check(cluster, &known));
     effects.extend(leader::check(cluster, &known));
-    effects.extend(symptoms);
-    effects.extend(snapshots::check(cluster));
+    effects.extend(health.diagnostics());
+    effects.extend(snapshots::check(cluster).into_iter().map(Diagnostic::from));
     let (further_causes, effects): (Vec<_>, Vec<_>) =
         effects.into_iter().partition(|effect| is_cause(cluster, effect, &causes));
     causes.extend(further_causes);
     let is_full = cluster.servers().any(HostObservation::logs_full_store);
     let repair = member_data::cluster_repair(cluster, inspections);
-    advice::arrange(cluster, causes, effects, repair.as_deref().or(is_full.then_some(RUN_DEFRAG)))
+    advice::arrange(cluster, causes, effects, repair.or(is_full.then(Remedy::defrag)).as_ref())
 }
 
-fn find_causes(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Finding> {
+fn find_causes(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Diagnostic> {
     let mut findings = super::common_checks(cluster, inspections);
     findings.retain(|it| it.check != Check::Network || it.severity < Severity::Bad);
     findings.extend(network::blocked_ports(cluster, inspections));
+    let mut findings: Vec<Diagnostic> = findings.into_iter().map(Diagnostic::from).collect();
     for host in &cluster.hosts {
         let host_findings = match inspections.get(&host.name) {
             Some(inspection) => check_host(cluster, host, inspection),
             None if host.lost.is_some() => {
-                vec![Finding::unknown(Check::System, "its services, disks and ports are not known")]
+                vec![
+                    Finding::unknown(Check::System, "its services, disks and ports are not known")
+                        .into(),
+                ]
             }
             None => Vec::new(),
         };
@@ -59,11 +65,16 @@ fn find_causes(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Finding
         finding.check == Check::Quorum
             || (has_data_fault && rules.iter().any(|rule| finding.value == rule.name()))
     };
-    findings.extend(data::check(cluster).into_iter().filter(|finding| !is_repeated(finding)));
+    findings.extend(
+        data::check(cluster)
+            .into_iter()
+            .filter(|finding| !is_repeated(finding))
+            .map(Diagnostic::from),
+    );
     findings.extend(certificates::check(cluster));
     findings.extend(leader::check_disk_latency(cluster));
     findings.extend(balancers::check_virtual_ip(cluster, inspections));
-    for finding in &mut findings {
+    for Diagnostic { finding, .. } in &mut findings {
         finding.severity = severity_in_service(cluster, finding);
     }
     findings
@@ -87,14 +98,14 @@ fn check_host(
     cluster: &ClusterFacts,
     host: &HostObservation,
     inspection: &HostInspection,
-) -> Vec<Finding> {
-    let mut findings: Vec<Finding> =
-        inspection.unread.iter().map(|error| Finding::unknown(Check::Node, error)).collect();
+) -> Vec<Diagnostic> {
+    let mut findings: Vec<Diagnostic> =
+        inspection.unread.iter().map(|error| Finding::unknown(Check::Node, error).into()).collect();
     if let Some(balancer) = &inspection.balancer {
         findings.extend(balancers::check(cluster, host, balancer, inspection.frozen_pid.is_some()));
         return findings;
     }
-    findings.extend(disks::check_inodes(host, inspection));
+    findings.extend(disks::check_inodes(host, inspection).map(Diagnostic::from));
     let data_fault = member_data::check(cluster, host, inspection);
     let mut installed = installation::check(cluster, host, inspection);
     // The repair of the data also replaces the certificates.
@@ -104,7 +115,7 @@ fn check_host(
 }
 
 /// Returns whether `effect` is a cause itself, because nothing that was found before explains it.
-fn is_cause(cluster: &ClusterFacts, effect: &Finding, causes: &[Finding]) -> bool {
+fn is_cause(cluster: &ClusterFacts, effect: &Finding, causes: &[Diagnostic]) -> bool {
     let host = effect.host.as_deref().and_then(|name| cluster.host_of(name));
     let Some(host) = host.filter(|_| effect.check == Check::Node) else {
         return effect.check == Check::Alarms;

@@ -44,7 +44,7 @@ fn check_path(space: &SpaceObservation) -> Option<Finding> {
         let message = format!("{reason}; {path} cannot be written");
         return Some(Finding::failure(Check::Disk, "not writable", message).with_action(format!(
             "make the file system writable: `findmnt -T {path}` names it, and `dmesg` shows \
-             disk errors; repair and remount it. If only permission is missing, use `become`"
+             disk errors; repair and remount it, or use `become` if only permission is missing"
         )));
     }
     (space.free_bytes < space.needed_bytes).then(|| {

@@ -1,10 +1,10 @@
 //! Checks the files and the service from which a node starts. A running node hides their faults
 //! until its next restart.
 
-use super::advice::RUN_UP;
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
 use super::inspection::{FileFault, FileKind, HostInspection};
+use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 
 /// Returns the problems of the node on `host`.
@@ -12,7 +12,7 @@ pub(super) fn check(
     cluster: &ClusterFacts,
     host: &HostObservation,
     inspection: &HostInspection,
-) -> Vec<Finding> {
+) -> Vec<Diagnostic> {
     let mut findings = Vec::from_iter(check_name(cluster, host, inspection));
     findings.extend(inspection.file_faults.iter().map(|it| file_finding(host, inspection, it)));
     findings.extend(check_credentials(cluster, host, inspection));
@@ -22,18 +22,22 @@ pub(super) fn check(
     }
     if inspection.pending_handlers > 0 {
         let message = "a run changed files, and was interrupted before it restarted their service";
-        let action = format!("{RUN_UP}. If it was another command, run that again instead");
-        findings.push(Finding::warning(Check::Node, "interrupted", message).with_action(action));
+        let remedy = Remedy::up().or_if("it was another command, run that again instead");
+        findings.push(Finding::warning(Check::Node, "interrupted", message).with_remedy(remedy));
     }
     findings
 }
 
-pub(super) fn disabled_finding(check: Check, service: &str) -> Finding {
+pub(super) fn disabled_finding(check: Check, service: &str) -> Diagnostic {
     let message = format!("its service {service} is disabled, so it does not start at boot");
-    Finding::warning(check, "disabled", message).with_action(RUN_UP)
+    Finding::warning(check, "disabled", message).with_remedy(Remedy::up())
 }
 
-fn file_finding(host: &HostObservation, inspection: &HostInspection, fault: &FileFault) -> Finding {
+fn file_finding(
+    host: &HostObservation,
+    inspection: &HostInspection,
+    fault: &FileFault,
+) -> Diagnostic {
     let name = &host.name;
     let (path, kind, state) = match fault {
         FileFault::Missing(path, kind) => (path, *kind, "missing".to_owned()),
@@ -44,7 +48,7 @@ fn file_finding(host: &HostObservation, inspection: &HostInspection, fault: &Fil
                 "{path} has changed: K3s does not start again if it is newer than the datastore's \
                  copy and differs from it"
             );
-            return Finding::warning(Check::Node, "passwd", message).with_action(RUN_UP);
+            return Finding::warning(Check::Node, "passwd", message).with_remedy(Remedy::up());
         }
     };
     let noun = match kind {
@@ -54,17 +58,19 @@ fn file_finding(host: &HostObservation, inspection: &HostInspection, fault: &Fil
         FileKind::Token => "token file",
         FileKind::Runtime => "container runtime",
     };
-    let action = match kind {
-        FileKind::Runtime => format!("reinstall the package that provides {path} on {name}"),
-        _ if inspection.foreign_drop_ins.contains(path) => {
-            format!("correct or delete {path} on {name}, which is not from the inventory")
+    let remedy = match kind {
+        FileKind::Runtime => {
+            Remedy::manual(format!("reinstall the package that provides {path} on {name}"))
         }
+        _ if inspection.foreign_drop_ins.contains(path) => Remedy::manual(format!(
+            "correct or delete {path} on {name}, which is not from the inventory"
+        )),
         FileKind::Unit | FileKind::Configuration if inspection.is_adopted => {
-            format!("repair {path} on {name}, which another tool installed")
+            Remedy::manual(format!("repair {path} on {name}, which another tool installed"))
         }
-        _ => RUN_UP.to_owned(),
+        _ => Remedy::up(),
     };
-    Finding::failure(Check::Node, noun, format!("its {noun} {path} is {state}")).with_action(action)
+    Finding::failure(Check::Node, noun, format!("its {noun} {path} is {state}")).with_remedy(remedy)
 }
 
 /// Describes the damaged and missing certificates and keys, of either the CAs or the node itself.
@@ -107,28 +113,25 @@ fn check_credentials(
     cluster: &ClusterFacts,
     host: &HostObservation,
     inspection: &HostInspection,
-) -> Option<Finding> {
+) -> Option<Diagnostic> {
     let faults = credential_faults(cluster, host, inspection, false);
     let (_, value) = faults.first()?;
     let damaged = faults.iter().filter(|(_, state)| *state == "damaged");
     let damaged: Vec<&str> = damaged.map(|(path, _)| path.as_str()).collect();
-    let mut action = restart_action(host);
+    let mut remedy = restart_remedy(host);
     let replaces_them =
         host.is_server() && cluster.distribution.profile().replaces_damaged_credentials;
     if !damaged.is_empty() && !replaces_them {
-        action = format!("delete {} on {}; then {action}", damaged.join(" and "), host.name);
+        remedy = Remedy::manual(format!("delete {} on {}", damaged.join(" and "), host.name))
+            .then(remedy);
     }
     let finding = Finding::failure(Check::Certificates, *value, describe_credentials(&faults));
-    Some(finding.with_action(action))
+    Some(finding.with_remedy(remedy))
 }
 
 /// Returns the advice that restarts a node: `up` leaves a ready one alone.
-pub(super) fn restart_action(host: &HostObservation) -> String {
-    if host.is_ready() {
-        format!("run `k3sup-rs restart --limit {}`", host.name)
-    } else {
-        RUN_UP.to_owned()
-    }
+pub(super) fn restart_remedy(host: &HostObservation) -> Remedy {
+    if host.is_ready() { Remedy::restart(&host.name) } else { Remedy::up() }
 }
 
 /// Detects an adopted node whose host name has changed. Other nodes are named by the inventory.
@@ -136,7 +139,7 @@ fn check_name(
     cluster: &ClusterFacts,
     host: &HostObservation,
     inspection: &HostInspection,
-) -> Option<Finding> {
+) -> Option<Diagnostic> {
     let (name, address) = (&inspection.node_name, host.node_ip.as_ref()?);
     let is_other_host = |node: &str| cluster.host_of(node).is_some_and(|it| it.name != host.name);
     let mut nodes = best_view(cluster).filter(|_| inspection.is_adopted)?.nodes.iter();
@@ -144,11 +147,8 @@ fn check_name(
         .find(|it| it.internal_ip == *address && it.name != *name && !is_other_host(&it.name))
         .map(|node| &node.name)?;
     let message = format!("its host name is {name}, but the cluster knows {address} as {old}");
-    let action = format!(
-        "set the host name of {} back to {old}; then {}. If the new name is intended, run \
-         `k3sup-rs remove {old}`",
-        host.name,
-        restart_action(host)
-    );
-    Some(Finding::failure(Check::Identity, "renamed", message).with_action(action))
+    let remedy = Remedy::manual(format!("set the host name of {} back to {old}", host.name))
+        .then(restart_remedy(host))
+        .or_if(format!("the new name is intended, run `k3sup-rs remove {old}`"));
+    Some(Finding::failure(Check::Identity, "renamed", message).with_remedy(remedy))
 }

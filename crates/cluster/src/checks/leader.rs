@@ -3,19 +3,19 @@
 
 use k3sup_rs_core::quorum::quorum;
 
-use super::advice::RUN_UP;
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::counters::Counters;
 use super::finding::{Check, Finding, Severity};
 use super::limits::{
     COMMIT_GOOD_US, FSYNC_GOOD_US, LEADER_CHANGES_WARNED_PER_HOUR, LEADER_WINDOW_S,
 };
+use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use super::symptoms::{SLOWDOWN_CAUSES, Symptoms};
 use super::text::{format_duration, format_ms};
 
 /// Checks the disk latency of running members, using their own metrics.
-pub(super) fn check_disk_latency(cluster: &ClusterFacts) -> Vec<Finding> {
+pub(super) fn check_disk_latency(cluster: &ClusterFacts) -> Vec<Diagnostic> {
     let check_host = |host: &HostObservation| {
         let counters = host.counters.as_ref()?;
         check_write_latency(host, counters).map(|finding| finding.for_host(&host.name))
@@ -23,7 +23,7 @@ pub(super) fn check_disk_latency(cluster: &ClusterFacts) -> Vec<Finding> {
     cluster.servers().filter_map(check_host).collect()
 }
 
-fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Finding> {
+fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Diagnostic> {
     let fsync = counters.fsync.p99_us().filter(|p99| *p99 > FSYNC_GOOD_US);
     let commit = counters.commit.p99_us().filter(|p99| *p99 > COMMIT_GOOD_US);
     let (subject, p99_us, good_us) = match (fsync, commit) {
@@ -37,14 +37,14 @@ fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Fi
         format_ms(good_us)
     );
     let finding = Finding::warning(Check::DiskSpeed, format!("p99 {}", format_ms(p99_us)), message);
-    Some(finding.with_action(format!(
+    Some(finding.with_remedy(Remedy::manual(format!(
         "`iostat -x 1` on {} shows other disk activity; put {} on a dedicated SSD",
         host.name, host.data_dir
-    )))
+    ))))
 }
 
 /// Checks that there is a leader and that it is stable.
-pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Diagnostic> {
     let mut findings = Vec::new();
     findings.extend(check_leader_present(cluster, symptoms));
     findings.extend(check_leader_changes(cluster, symptoms));
@@ -52,7 +52,7 @@ pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Find
 }
 
 /// Detects a healthy majority that has no leader.
-fn check_leader_present(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
+fn check_leader_present(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Diagnostic> {
     let view = best_view(cluster).filter(|view| view.leader_id.is_none())?;
     let voters = view.members.iter().filter(|member| member.voter);
     let healthy = voters.clone().filter(|member| member.healthy).count();
@@ -61,10 +61,10 @@ fn check_leader_present(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Opti
     }
     let message =
         format!("there is no leader although a majority responds; {}", causes(cluster, symptoms));
-    Some(Finding::failure(Check::Leader, "none", message).with_action(RUN_UP))
+    Some(Finding::failure(Check::Leader, "none", message).with_remedy(Remedy::up()))
 }
 
-fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
+fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Diagnostic> {
     // The first leader that a member sees does not count as a change.
     let change_counts = |host: &HostObservation| {
         let counters = host.counters.as_ref().filter(|counters| counters.started_unix_s > 0)?;
@@ -79,15 +79,15 @@ fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Opti
         rated.max_by_key(|(severity, count, _)| (*severity, *count))?;
     let value = format!("{count} changes in {}", format_duration(uptime_s));
     if severity == Severity::Good {
-        return Some(Finding::passed(Check::Leader, value));
+        return Some(Finding::passed(Check::Leader, value).into());
     }
     let message = format!(
         "the leader changed {count} times in {}; {}",
         format_duration(uptime_s),
         causes(cluster, symptoms)
     );
-    let action = "remove the cause; `k3sup-rs logs --since 1h` shows each change";
-    Some(Finding::warning(Check::Leader, value, message).with_action(action))
+    let remedy = Remedy::manual("remove the cause; `k3sup-rs logs --since 1h` shows each change");
+    Some(Finding::warning(Check::Leader, value, message).with_remedy(remedy))
 }
 
 /// Returns the severity of `count` leader changes within `uptime_s` seconds.
@@ -170,7 +170,8 @@ mod tests {
         let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").for_host("s3");
         let fine = Finding::passed(Check::Network, "").for_host("s1");
         let elsewhere = Finding::failure(Check::Ports, "", "a port is taken").for_host("s1");
-        let finding = check(&cluster(hosts), &Symptoms(&[slow, fine, elsewhere])).remove(0);
+        let finding =
+            check(&cluster(hosts), &Symptoms(&[slow, fine, elsewhere].map(Into::into))).remove(0);
         assert_eq!(
             finding.message,
             "the leader changed 8 times in 60 min; likely because of s3: its disk is slow; s2: its node \

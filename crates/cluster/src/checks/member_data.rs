@@ -2,12 +2,12 @@
 
 use k3sup_rs_core::quorum::quorum;
 
-use super::advice::RUN_UP;
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
 use super::inspection::{HostInspection, Inspections};
 use super::installation::{credential_faults, describe_credentials};
 use super::nodes::last_failure;
+use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use crate::fence::FenceOperation;
 use crate::view::{Datastore, MemberView};
@@ -27,44 +27,44 @@ pub(super) fn check(
     cluster: &ClusterFacts,
     host: &HostObservation,
     inspection: &HostInspection,
-) -> Option<Finding> {
+) -> Option<Diagnostic> {
     let failure = |value, message: String| Finding::failure(Check::Data, value, message);
     if let Some(fence) = &inspection.fence {
         let message = format!("it is fenced by an operation that has not ended: {}", fence.reason);
-        return Some(failure("fenced", message).with_action(RUN_UP));
+        return Some(failure("fenced", message).with_remedy(Remedy::up()));
     }
     let name = &host.name;
-    let replace = format!("run `k3sup-rs replace {name}`");
+    let replace = Remedy::replace(name);
     let can_replace = cluster.servers().any(|other| other.name != *name && other.is_ready());
     Some(match data_fault(cluster, host, inspection)? {
         DataFault::Wiped => {
             let message =
                 format!("{} has no data of the store: it is empty or lost", host.data_dir);
-            let action = format!("{RUN_UP}. If the disk is only unmounted, mount it first");
-            failure("lost", message).with_action(action)
+            let remedy = Remedy::up().or_if("the disk is only unmounted, mount it first");
+            failure("lost", message).with_remedy(remedy)
         }
         DataFault::Removed => {
-            failure("removed", "its member was removed from the cluster".to_owned()).with_action(
-                format!(
-                    "{RUN_UP}. If {name} should stay out, delete it from the inventory instead"
-                ),
+            failure("removed", "its member was removed from the cluster".to_owned()).with_remedy(
+                Remedy::up()
+                    .or_if(format!("{name} should stay out, delete it from the inventory instead")),
             )
         }
         DataFault::Damaged(reason) => {
-            let action = if can_replace {
+            let remedy = if can_replace {
                 replace
             } else {
-                format!("{RUN_UP} to start the other servers; then {replace}")
+                Remedy::up().then(replace).because("that needs the other servers to run")
             };
-            failure("damaged", format!("its store is damaged: {reason}")).with_action(action)
+            failure("damaged", format!("its store is damaged: {reason}")).with_remedy(remedy)
         }
         DataFault::Authorities(message) if can_replace => {
-            failure("damaged", message).with_action(replace)
+            failure("damaged", message).with_remedy(replace)
         }
-        DataFault::Authorities(message) => failure("damaged", message).with_action(format!(
-            "copy these files to {name} from another server or a backup; then {RUN_UP}. If there \
-             is no copy, run `k3sup-rs restore --snapshot latest`"
-        )),
+        DataFault::Authorities(message) => failure("damaged", message).with_remedy(
+            Remedy::manual(format!("copy these files to {name} from another server or a backup"))
+                .then(Remedy::up())
+                .or_if("there is no copy, run `k3sup-rs restore --snapshot latest`"),
+        ),
     })
 }
 
@@ -114,30 +114,28 @@ fn has_started(host: &HostObservation) -> bool {
 
 /// Returns the advice for a cluster that `up` cannot repair. A server that was not inspected is
 /// assumed to have its data, so that no advice discards what it may hold.
-pub(super) fn cluster_repair(cluster: &ClusterFacts, inspections: &Inspections) -> Option<String> {
+pub(super) fn cluster_repair(cluster: &ClusterFacts, inspections: &Inspections) -> Option<Remedy> {
     if let Some(fence) = inspections.values().find_map(|inspection| inspection.fence.as_ref()) {
         let advice = match fence.operation {
-            FenceOperation::Superseded => "run `k3sup-rs restore --resume`",
-            FenceOperation::Rollback => "run `k3sup-rs restore --rollback`",
-            FenceOperation::Restore | FenceOperation::Recover => {
-                "run `k3sup-rs restore --resume`. If the operation was a mistake, run `k3sup-rs \
-                 restore --rollback` instead"
-            }
+            FenceOperation::Superseded => Remedy::run("restore --resume"),
+            FenceOperation::Rollback => Remedy::run("restore --rollback"),
+            FenceOperation::Restore | FenceOperation::Recover => Remedy::run("restore --resume")
+                .or_if("the operation was a mistake, run `k3sup-rs restore --rollback` instead"),
         };
-        return Some(advice.to_owned());
+        return Some(advice);
     }
     let (mut intact, mut lost) = (0, 0);
     // `recover` compares the logs of all servers, and stops at one that it cannot read.
-    let mut preparations = Vec::new();
+    let mut preparations = Remedy::default();
     for host in cluster.servers() {
         match inspections.get(&host.name).map(|it| data_fault(cluster, host, it)) {
             Some(Some(DataFault::Wiped)) => lost += 1,
             Some(Some(DataFault::Damaged(_))) => {
                 lost += 1;
-                preparations.push(format!(
-                    "on {}, stop the service {} and move {}/server/db/etcd aside; then ",
+                preparations = preparations.then(Remedy::manual(format!(
+                    "on {}, stop the service {} and move {}/server/db/etcd aside",
                     host.name, host.service_name, host.data_dir
-                ));
+                )));
             }
             Some(Some(DataFault::Removed)) => {}
             Some(_) if host.disk.is_none() => {}
@@ -149,14 +147,16 @@ pub(super) fn cluster_repair(cluster: &ClusterFacts, inspections: &Inspections) 
     if lost == 0 || intact >= quorum(intact + lost) {
         return None;
     }
+    let mount = "mount them and run `k3sup-rs up` instead";
     Some(if intact > 0 {
-        preparations.concat()
-            + "run `k3sup-rs recover`, because too few servers have their data for a quorum. If their \
-         disks are only unmounted, or they never joined, mount them and run `k3sup-rs up` instead"
+        preparations
+            .then(Remedy::run("recover"))
+            .because("too few servers have their data for a quorum")
+            .or_if(format!("their disks are only unmounted, or they never joined, {mount}"))
     } else {
-        "run `k3sup-rs restore --snapshot latest`, because no server has usable data. If the \
-         snapshots are lost too, pass a downloaded bundle instead of `latest`. If the disks are \
-         only unmounted, or there never was a cluster, mount them and run `k3sup-rs up` instead"
-            .to_owned()
+        Remedy::run("restore --snapshot latest")
+            .because("no server has usable data")
+            .or_if("the snapshots are lost too, pass a downloaded bundle instead of `latest`")
+            .or_if(format!("the disks are only unmounted, or there never was a cluster, {mount}"))
     })
 }

@@ -24,6 +24,7 @@ mod machine;
 mod member_data;
 mod network;
 mod nodes;
+mod remedy;
 mod routes;
 mod snapshots;
 mod store;
@@ -39,6 +40,9 @@ pub use diagnosis::diagnose;
 pub use finding::{Check, Finding, Severity, exit_code, refusal};
 pub use inspection::{BalancerInspection, FileFault, FileKind, HostInspection, Inspections};
 pub use network::{NetworkTopology, RequiredPort};
+pub(crate) use remedy::{Diagnostic, Remedy};
+
+use crate::health::ClusterHealth;
 
 /// Returns the problems that prevent a cluster from working, now or later.
 pub fn preflight(cluster: &ClusterFacts) -> Vec<Finding> {
@@ -49,12 +53,15 @@ pub fn preflight(cluster: &ClusterFacts) -> Vec<Finding> {
 pub fn preflight_with(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Finding> {
     let mut findings = common_checks(cluster, inspections);
     findings.extend(data::check(cluster));
-    advice::complete_commands(cluster, sort_findings(cluster, findings))
+    for action in findings.iter_mut().filter_map(|finding| finding.action.as_mut()) {
+        *action = cluster.complete_commands(action);
+    }
+    sort_findings(cluster, findings)
 }
 
 /// Like [`diagnose`], from `cluster` alone.
 pub fn doctor(cluster: &ClusterFacts) -> Vec<Finding> {
-    diagnose(cluster, &Inspections::new(), Vec::new(), Vec::new())
+    diagnose(cluster, &Inspections::new(), Vec::new(), &ClusterHealth::default())
 }
 
 /// Runs the checks shared by `preflight` and `doctor`. An unreachable host (`lost` holds the

@@ -2,11 +2,11 @@
 //! reason that it is unreachable, and its `last_words` are the last log lines of its service.
 //! `Symptoms` holds the findings of earlier checks, which may be the cause.
 
-use super::advice::RUN_UP;
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
 use super::inspection::{HostInspection, Inspections};
 use super::limits::SETTLED_AFTER_S;
+use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
 use crate::k3s::log::failure_message;
@@ -17,7 +17,7 @@ pub(super) fn check(
     cluster: &ClusterFacts,
     inspections: &Inspections,
     symptoms: &Symptoms<'_>,
-) -> Vec<Finding> {
+) -> Vec<Diagnostic> {
     let has_node = |host: &&HostObservation| {
         matches!(host.role, Some(Role::Server | Role::Agent)) && host.lost.is_none()
     };
@@ -31,12 +31,12 @@ pub(super) fn check(
 }
 
 /// Checks the Kubernetes components of a built-in node.
-fn check_components(host: &HostObservation) -> Option<Finding> {
+fn check_components(host: &HostObservation) -> Option<Diagnostic> {
     let kubernetes = host.view.as_ref()?.kubernetes.as_ref()?;
     Some(match &kubernetes.problem {
-        None => Finding::passed(Check::Kubernetes, &kubernetes.version),
+        None => Finding::passed(Check::Kubernetes, &kubernetes.version).into(),
         Some(problem) => {
-            Finding::failure(Check::Kubernetes, "unhealthy", problem).with_action(RUN_UP)
+            Finding::failure(Check::Kubernetes, "unhealthy", problem).with_remedy(Remedy::up())
         }
     })
 }
@@ -46,22 +46,21 @@ fn check_node(
     host: &HostObservation,
     inspection: Option<&HostInspection>,
     symptoms: &Symptoms<'_>,
-) -> Finding {
+) -> Diagnostic {
     if let Some(pid) = inspection.and_then(|inspection| inspection.frozen_pid) {
         let message =
             format!("its node is frozen and does not respond: process {pid} is suspended");
-        return Finding::failure(Check::Node, "silent", message).with_action(RUN_UP);
+        return Finding::failure(Check::Node, "silent", message).with_remedy(Remedy::up());
     }
     let (value, message) = match &host.view {
-        Some(view) if view.ready => return Finding::passed(Check::Node, "ready"),
+        Some(view) if view.ready => return Finding::passed(Check::Node, "ready").into(),
         Some(_) if is_stuck_behind(cluster, host) => {
             let message = "its store follows the leader but does not catch up, as when its log was \
                  deleted or its disk was rolled back";
-            return Finding::failure(Check::Node, "not ready", message).with_action(format!(
-                "run `k3sup-rs replace {}`. If `k3sup-rs status` shows its lag shrinking, wait \
-                 instead",
-                host.name
-            ));
+            return Finding::failure(Check::Node, "not ready", message).with_remedy(
+                Remedy::replace(&host.name)
+                    .or_if("`k3sup-rs status` shows its lag shrinking, wait instead"),
+            );
         }
         Some(view) => {
             let reason = view.not_ready_reason.as_deref().unwrap_or("no reason given");
@@ -71,7 +70,7 @@ fn check_node(
         None => describe_unresponsive(host, symptoms),
     };
     let drop_ins = inspection.map(|it| it.foreign_drop_ins.as_slice()).unwrap_or_default();
-    Finding::failure(Check::Node, value, message).with_action(repair(cluster, host, drop_ins))
+    Finding::failure(Check::Node, value, message).with_remedy(repair(cluster, host, drop_ins))
 }
 
 /// Returns whether an unready server stays behind although the others have quorum. A leader never
@@ -130,29 +129,30 @@ pub(super) fn last_failure(host: &HostObservation) -> Option<&str> {
 }
 
 /// Returns the advice for a node whose fault no other check explains.
-fn repair(cluster: &ClusterFacts, host: &HostObservation, foreign_drop_ins: &[String]) -> String {
+fn repair(cluster: &ClusterFacts, host: &HostObservation, foreign_drop_ins: &[String]) -> Remedy {
     let (name, failure) = (&host.name, last_failure(host));
     // K3s logs the same message, and retries instead of exiting.
     let last_line = host.last_words.as_deref().and_then(|log| log.lines().last());
     if failure.into_iter().chain(last_line).any(|line| line.contains("Node password rejected")) {
-        return format!(
-            "run `k3sup-rs replace {name}`, because it has lost the password that proves its \
-             name. If another host has the same name, correct the inventory instead"
-        );
+        return Remedy::replace(name)
+            .because("it has lost the password that proves its name")
+            .or_if("another host has the same name, correct the inventory instead");
     }
     let diagnose = cluster.distribution.profile().diagnose;
     if let Some(diagnosis) = failure.filter(|_| !host.logs_full_store()).and_then(diagnose) {
-        return format!("{}: {}", diagnosis.cause, diagnosis.remedy);
+        return Remedy::from_hint(&format!("{}: {}", diagnosis.cause, diagnosis.remedy));
     }
     if failure.is_some() && !foreign_drop_ins.is_empty() {
         let files = foreign_drop_ins.join(", ");
-        return format!("check {files} on {name}, which `up` does not manage; then {RUN_UP}");
+        return Remedy::manual(format!("check {files} on {name}, which `up` does not manage"))
+            .then(Remedy::up());
     }
-    let action = format!("{RUN_UP}. If that fails, `k3sup-rs logs {name}` shows why");
-    if host.is_running() && cluster.has_ready_server() {
-        return format!("{action}, and `k3sup-rs replace {name}` sets the node up with new data");
-    }
-    action
+    let logs = format!("that fails, `k3sup-rs logs {name}` shows why");
+    Remedy::up().or_if(if host.is_running() && cluster.has_ready_server() {
+        format!("{logs}, and `k3sup-rs replace {name}` sets the node up with new data")
+    } else {
+        logs
+    })
 }
 
 #[cfg(test)]
@@ -171,7 +171,7 @@ mod tests {
         }
     }
 
-    fn found(host: HostObservation, symptoms: &[Finding]) -> Vec<Finding> {
+    fn found(host: HostObservation, symptoms: &[Diagnostic]) -> Vec<Diagnostic> {
         let cluster = ClusterFacts {
             hosts: vec![host],
             inventory: "inv.yaml".to_owned(),
@@ -219,15 +219,15 @@ mod tests {
         let taken =
             Finding::failure(Check::Ports, "", "port 2380 is taken by nginx").for_host("s1");
         let elsewhere = Finding::failure(Check::Ports, "", "port 1 is taken").for_host("s2");
-        let found = found(silent, &[taken, elsewhere]).remove(0);
+        let found = found(silent, &[taken.into(), elsewhere.into()]).remove(0);
         assert_eq!(
             found.message,
             "its service failed; likely because port 2380 is taken by nginx; it last failed with: error: \
              cannot bind"
         );
         assert_eq!(
-            found.action.as_deref(),
-            Some("run `k3sup-rs up`. If that fails, `k3sup-rs logs s1` shows why")
+            found.remedy.to_string(),
+            "run `k3sup-rs up`. If that fails, `k3sup-rs logs s1` shows why"
         );
     }
 

@@ -4,25 +4,26 @@
 
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
-use super::advice::{RUN_DEFRAG, RUN_UP};
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding, Severity};
 use super::limits::{
     LAG_BAD, LAG_WARNED, LEARNER_STUCK_AFTER_S, QUOTA_BAD_PERCENT, QUOTA_WARNED_PERCENT,
 };
 use super::nodes::describe_unresponsive;
+use super::remedy::{Diagnostic, Remedy};
 use super::symptoms::{SLOWDOWN_CAUSES, Symptoms, cause_suffix};
 use super::text::{format_duration, format_size, percent};
 use crate::safety::node_of;
 use crate::view::{ClusterView, MemberView};
 
 /// Runs all checks of this module.
-pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Diagnostic> {
     let mut findings = Vec::new();
     match best_view(cluster) {
         None => findings.extend([
             no_response_finding(cluster),
-            Finding::unknown(Check::Members, "no server reports the members, alarms and quota"),
+            Finding::unknown(Check::Members, "no server reports the members, alarms and quota")
+                .into(),
         ]),
         // With an external datastore there are no members.
         Some(view) if view.members.is_empty() => {}
@@ -46,16 +47,16 @@ pub(super) fn best_view(cluster: &ClusterFacts) -> Option<&ClusterView> {
 }
 
 /// Returns the finding for a cluster in which no server responds.
-fn no_response_finding(cluster: &ClusterFacts) -> Finding {
+fn no_response_finding(cluster: &ClusterFacts) -> Diagnostic {
     if cluster.servers().all(|host| host.disk.is_none() && host.lost.is_none()) {
         let reason = "no server has data: there is no cluster yet";
-        return Finding::unknown(Check::Quorum, reason).with_action(RUN_UP);
+        return Finding::unknown(Check::Quorum, reason).with_remedy(Remedy::up());
     }
     let message = "no server responds: nothing can be read or written";
-    Finding::failure(Check::Quorum, "none", message).with_action(RUN_UP)
+    Finding::failure(Check::Quorum, "none", message).with_remedy(Remedy::up())
 }
 
-fn voters(view: &ClusterView) -> Finding {
+fn voters(view: &ClusterView) -> Diagnostic {
     let voters = view.members.iter().filter(|member| member.voter);
     let healthy = voters.clone().filter(|member| member.healthy).count();
     let voters = voters.count();
@@ -65,18 +66,18 @@ fn voters(view: &ClusterView) -> Finding {
     match fault_tolerance(voters, healthy) {
         None => {
             Finding::failure(Check::Quorum, value, format!("the quorum is lost: {voter_summary}"))
-                .with_action(RUN_UP)
+                .with_remedy(Remedy::up())
         }
         Some(0) if voters > 1 => {
             let message = format!("the cluster cannot survive another failure: {voter_summary}");
-            let action = if healthy == voters {
-                format!("add a server to the inventory; then {RUN_UP}")
+            let remedy = if healthy == voters {
+                Remedy::manual("add a server to the inventory").then(Remedy::up())
             } else {
-                RUN_UP.to_owned()
+                Remedy::up()
             };
-            Finding::warning(Check::Quorum, value, message).with_action(action)
+            Finding::warning(Check::Quorum, value, message).with_remedy(remedy)
         }
-        Some(_) => Finding::passed(Check::Quorum, value),
+        Some(_) => Finding::passed(Check::Quorum, value).into(),
     }
 }
 
@@ -85,13 +86,13 @@ fn check_member(
     view: &ClusterView,
     member: &MemberView,
     symptoms: &Symptoms<'_>,
-) -> Vec<Finding> {
+) -> Vec<Diagnostic> {
     let host = cluster.host_of_member(member);
     let node = host.map_or_else(|| node_of(&member.name), |host| &host.name);
     let mut findings = Vec::new();
     if member.voter {
         findings.push(if member.healthy {
-            Finding::passed(Check::Members, "healthy")
+            Finding::passed(Check::Members, "healthy").into()
         } else {
             member_down_finding(member, host, symptoms)
         });
@@ -101,7 +102,7 @@ fn check_member(
     findings
         .extend(member.lag.filter(|_| member.healthy).map(|lag| check_lag(node, lag, symptoms)));
     let assign_host =
-        |finding: Finding| if host.is_some() { finding.for_host(node) } else { finding };
+        |finding: Diagnostic| if host.is_some() { finding.for_host(node) } else { finding };
     findings.into_iter().map(assign_host).collect()
 }
 
@@ -113,41 +114,40 @@ fn member_down_finding(
     member: &MemberView,
     host: Option<&HostObservation>,
     symptoms: &Symptoms<'_>,
-) -> Finding {
+) -> Diagnostic {
     let name = display_name(member);
-    let (cause, action) = match host {
-        None => ("its host is not in the inventory".to_owned(), stray_member_action(member)),
-        Some(host @ HostObservation { lost: Some(reason), .. }) => {
-            (format!("its host cannot be reached: {reason}"), super::unreachable_host_action(host))
-        }
+    let (cause, remedy) = match host {
+        None => ("its host is not in the inventory".to_owned(), stray_member_remedy(member)),
+        Some(host @ HostObservation { lost: Some(reason), .. }) => (
+            format!("its host cannot be reached: {reason}"),
+            Remedy::from_hint(&super::unreachable_host_action(host)),
+        ),
         Some(host) if host.view.is_none() => {
-            (describe_unresponsive(host, symptoms).1, RUN_UP.to_owned())
+            (describe_unresponsive(host, symptoms).1, Remedy::up())
         }
         Some(host) => {
             let cause = symptoms.causes_on(&host.name, SLOWDOWN_CAUSES);
             let cause = cause.unwrap_or_else(|| {
                 "its node responds locally, but the other members cannot reach it".to_owned()
             });
-            (cause, super::installation::restart_action(host))
+            (cause, super::installation::restart_remedy(host))
         }
     };
     let message = format!("its member {name} is down: {cause}");
-    Finding::failure(Check::Members, "down", message).with_action(action)
+    Finding::failure(Check::Members, "down", message).with_remedy(remedy)
 }
 
 /// Returns the advice for an unhealthy member that belongs to no host of the inventory.
-fn stray_member_action(member: &MemberView) -> String {
+fn stray_member_remedy(member: &MemberView) -> Remedy {
     match node_of(&member.name) {
-        "" => format!(
-            "{RUN_UP}. If no server has the address {}, remove the member with `etcdctl member \
-             remove {}`",
+        "" => Remedy::up().or_if(format!(
+            "no server has the address {}, remove the member with `etcdctl member remove {}`",
             member.peer_urls.join(", "),
             member.hex_id().unwrap_or(&member.id)
-        ),
-        node => format!(
-            "add {node} to the inventory; then {RUN_UP}. If its host is permanently lost, run \
-             `k3sup-rs remove {node}` instead"
-        ),
+        )),
+        node => Remedy::manual(format!("add {node} to the inventory"))
+            .then(Remedy::up())
+            .or_if(format!("its host is permanently lost, run `k3sup-rs remove {node}` instead")),
     }
 }
 
@@ -156,18 +156,20 @@ fn check_learner(
     view: &ClusterView,
     member: &MemberView,
     symptoms: &Symptoms<'_>,
-) -> Finding {
+) -> Diagnostic {
     let name = display_name(member);
     let node = node_of(&member.name);
     let age_s = view.nodes.iter().find(|node_view| node_view.name == node);
     let age_s = age_s.map(|node_view| cluster.now_unix_s.saturating_sub(node_view.created_unix_s));
-    let action = match cluster.host_of_member(member) {
-        Some(host) => format!("{RUN_UP}. If that fails, run `k3sup-rs replace {}`", host.name),
-        None => stray_member_action(member),
+    let remedy = match cluster.host_of_member(member) {
+        Some(host) => {
+            Remedy::up().or_if(format!("that fails, run `k3sup-rs replace {}`", host.name))
+        }
+        None => stray_member_remedy(member),
     };
     if !member.healthy {
         let message = format!("its member {name} is a learner that does not respond: it is stuck");
-        return Finding::failure(Check::Learners, "stuck", message).with_action(action);
+        return Finding::failure(Check::Learners, "stuck", message).with_remedy(remedy);
     }
     if age_s.is_some_and(|age| age > LEARNER_STUCK_AFTER_S) {
         let cause = symptoms.causes_on(node, SLOWDOWN_CAUSES);
@@ -178,15 +180,15 @@ fn check_learner(
             format_duration(age_s.unwrap_or(0)),
             cause_suffix(cause.as_deref())
         );
-        return Finding::failure(Check::Learners, "stuck", message).with_action(action);
+        return Finding::failure(Check::Learners, "stuck", message).with_remedy(remedy);
     }
-    Finding::passed(Check::Learners, "catching up")
+    Finding::passed(Check::Learners, "catching up").into()
 }
 
-fn check_lag(node: &str, lag: u64, symptoms: &Symptoms<'_>) -> Finding {
+fn check_lag(node: &str, lag: u64, symptoms: &Symptoms<'_>) -> Diagnostic {
     let value = lag.to_string();
     if lag < LAG_WARNED {
-        return Finding::passed(Check::Lag, value);
+        return Finding::passed(Check::Lag, value).into();
     }
     let cause = symptoms.causes_on(node, SLOWDOWN_CAUSES);
     let message = format!("its member is {lag} entries behind{}", cause_suffix(cause.as_deref()));
@@ -195,12 +197,13 @@ fn check_lag(node: &str, lag: u64, symptoms: &Symptoms<'_>) -> Finding {
     } else {
         Finding::failure(Check::Lag, value, message)
     };
-    finding
-        .with_action("check again in a minute: a member that was offline catches up automatically")
+    finding.with_remedy(Remedy::manual(
+        "check again in a minute: a member that was offline catches up automatically",
+    ))
 }
 
 /// Reports each alarm once, however many servers report it.
-fn alarms(cluster: &ClusterFacts) -> Vec<Finding> {
+fn alarms(cluster: &ClusterFacts) -> Vec<Diagnostic> {
     let mut alarms: Vec<&str> = cluster
         .servers()
         .filter_map(|host| host.view.as_ref())
@@ -220,39 +223,43 @@ fn alarms(cluster: &ClusterFacts) -> Vec<Finding> {
             });
             let message = format!("{}{}", result.message, evidence.unwrap_or_default());
             let result = Finding { message, ..result };
-            return result.with_action(RUN_DEFRAG);
+            return result.with_remedy(Remedy::defrag());
         }
         let mut members = best_view(cluster).into_iter().flat_map(|view| &view.members);
         let member = members.find(|it| it.hex_id().is_some_and(|id| alarm.ends_with(id)));
+        let disarm = Remedy::manual("clear the alarm with `etcdctl alarm disarm`");
         match member.and_then(|member| cluster.host_of_member(member)) {
-            Some(HostObservation { name, .. }) => result.for_host(name).with_action(format!(
-                "clear the alarm with `etcdctl alarm disarm`; then run `k3sup-rs replace {name}`, \
-                 because its data differs from that of the others"
-            )),
-            None => result.with_action("clear the alarm with `etcdctl alarm disarm`"),
+            Some(HostObservation { name, .. }) => result.for_host(name).with_remedy(
+                disarm
+                    .then(Remedy::replace(name))
+                    .because("its data differs from that of the others"),
+            ),
+            None => result.with_remedy(disarm),
         }
     };
-    let mut result: Vec<Finding> = alarms.iter().map(finding).collect();
+    let mut result: Vec<Diagnostic> = alarms.iter().map(finding).collect();
     // A K3s that keeps crashing reports no alarms, but its log has the error.
     if best_view(cluster).is_none() && cluster.servers().any(HostObservation::logs_full_store) {
         let message = "the store has reached its quota and refuses all writes (`database space \
                        exceeded` in the servers' logs)";
-        result.push(Finding::failure(Check::Alarms, "NOSPACE", message).with_action(RUN_DEFRAG));
+        result.push(
+            Finding::failure(Check::Alarms, "NOSPACE", message).with_remedy(Remedy::defrag()),
+        );
     }
     if result.is_empty() && best_view(cluster).is_some() {
-        return vec![Finding::passed(Check::Alarms, "none")];
+        return vec![Finding::passed(Check::Alarms, "none").into()];
     }
     result
 }
 
-fn quota(host: &HostObservation) -> Option<Finding> {
+fn quota(host: &HostObservation) -> Option<Diagnostic> {
     let counters = host.counters.as_ref().filter(|counters| counters.quota_bytes > 0)?;
     let used_percent = percent(counters.store_bytes, counters.quota_bytes);
     let value = format!("{used_percent}% of {}", format_size(counters.quota_bytes));
     let severity = match used_percent {
         QUOTA_BAD_PERCENT.. => Severity::Bad,
         QUOTA_WARNED_PERCENT.. => Severity::Warning,
-        _ => return Some(Finding::passed(Check::Quota, value).for_host(&host.name)),
+        _ => return Some(Finding::passed(Check::Quota, value).for_host(&host.name).into()),
     };
     let message = format!(
         "its store uses {} of its {} quota",
@@ -260,9 +267,9 @@ fn quota(host: &HostObservation) -> Option<Finding> {
         format_size(counters.quota_bytes)
     );
     let finding = Finding { severity, ..Finding::warning(Check::Quota, value, message) };
-    let action = "run `k3sup-rs defrag`. If that frees too little, raise `etcd-arg: \
-         [quota-backend-bytes=…]` on all servers";
-    Some(finding.with_action(action).for_host(&host.name))
+    let remedy = Remedy::run("defrag")
+        .or_if("that frees too little, raise `etcd-arg: [quota-backend-bytes=…]` on all servers");
+    Some(finding.with_remedy(remedy).for_host(&host.name))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Uses earlier findings as the likely causes of later ones.
 
-use super::finding::{Check, Finding, Severity};
+use super::finding::{Check, Severity};
+use super::remedy::Diagnostic;
 
 /// The checks whose failure can slow a member down or cause leader loss.
 pub(super) const SLOWDOWN_CAUSES: &[Check] = &[
@@ -18,13 +19,13 @@ pub(super) const OUTAGE_CAUSES: &[Check] =
     &[Check::Certificates, Check::Disk, Check::Ports, Check::Clock, Check::Network, Check::Memory];
 
 /// Findings that may be causes.
-pub(super) struct Symptoms<'a>(pub(super) &'a [Finding]);
+pub(super) struct Symptoms<'a>(pub(super) &'a [Diagnostic]);
 
 impl Symptoms<'_> {
     /// Joins the messages of the problems that `checks` found on `host`. Returns `None` if there
     /// are none.
     pub(super) fn causes_on(&self, host: &str, checks: &[Check]) -> Option<String> {
-        let is_cause = |finding: &&Finding| {
+        let is_cause = |finding: &&Diagnostic| {
             finding.severity >= Severity::Warning
                 && checks.contains(&finding.check)
                 && finding.host.as_deref() == Some(host)

@@ -1,48 +1,25 @@
 //! Turns assessments into `doctor`'s findings, with the steps that repair each fault.
 
 use super::{Aspect, Assessment, ClusterHealth};
-use crate::checks::{Check, ClusterFacts, Finding, Severity};
-
-/// The steps that repair a fault.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Remedy {
-    /// The step that k3sup-rs cannot take, which comes first.
-    manual_step: Option<String>,
-    /// The arguments of the k3sup-rs commands that follow.
-    commands: Vec<String>,
-}
-
-impl Remedy {
-    fn describe(&self, cluster: &ClusterFacts) -> Option<String> {
-        let run = |arguments: &String| match cluster.inventory.as_str() {
-            "" => format!("run `k3sup-rs {arguments}`"),
-            inventory => format!("run `k3sup-rs {arguments} -i {inventory}`"),
-        };
-        let steps: Vec<String> =
-            self.manual_step.iter().cloned().chain(self.commands.iter().map(run)).collect();
-        (!steps.is_empty()).then(|| steps.join("; then "))
-    }
-}
+use crate::checks::{Check, ClusterFacts, Diagnostic, Finding, Remedy, Severity};
 
 impl Assessment {
-    /// Advises a step that k3sup-rs cannot take.
-    pub(super) fn advise(mut self, step: impl Into<String>) -> Self {
-        self.remedy.manual_step = Some(step.into());
-        self
+    /// Adds `next` to the advice.
+    pub(super) fn then(self, next: Remedy) -> Self {
+        Self { remedy: self.remedy.then(next), ..self }
     }
 
-    /// Advises running k3sup-rs with `arguments`.
-    pub(super) fn then_run(mut self, arguments: &str) -> Self {
-        self.remedy.commands.push(arguments.to_owned());
-        self
+    /// Advises a step that k3sup-rs cannot take.
+    pub(super) fn advise(self, step: impl Into<String>) -> Self {
+        self.then(Remedy::manual(step))
     }
 
     /// Advises a restart, at which a node sets up its rules, routes, images and Node again.
     pub(super) fn then_restart(self, host: &str) -> Self {
-        self.then_run(&format!("restart --limit {host}"))
+        self.then(Remedy::restart(host))
     }
 
-    fn finding(&self, cluster: &ClusterFacts) -> Finding {
+    fn diagnostic(&self) -> Diagnostic {
         let check = match self.aspect {
             Aspect::PodNetwork => Check::PodNetwork,
             Aspect::Dns => Check::Dns,
@@ -57,10 +34,11 @@ impl Assessment {
             value: self.value.clone(),
             message: self.message.clone(),
             why: impact(self.aspect).unwrap_or(check.why()),
-            action: self.remedy.describe(cluster),
+            action: None,
             forceable: false,
             fixable: false,
         }
+        .with_remedy(self.remedy.clone())
     }
 }
 
@@ -85,6 +63,10 @@ impl ClusterHealth {
     /// Returns the findings about Kubernetes, causes first. Faults of hosts, services and the store
     /// are left to [`crate::checks::doctor`], which knows their causes.
     pub fn findings(&self, cluster: &ClusterFacts) -> Vec<Finding> {
+        self.diagnostics().into_iter().map(|it| it.finish(cluster)).collect()
+    }
+
+    pub(crate) fn diagnostics(&self) -> Vec<Diagnostic> {
         let has_lower_fault = |it: &Assessment| {
             let mut lower = self.faults().filter(|fault| fault.aspect < it.aspect);
             lower.any(|fault| fault.host.is_none() || fault.host == it.host)
@@ -93,6 +75,6 @@ impl ClusterHealth {
             Aspect::ApiServer => !has_lower_fault(it),
             aspect => aspect > Aspect::ApiServer || it.severity == Severity::Warning,
         };
-        self.assessments.iter().filter(is_reported).map(|it| it.finding(cluster)).collect()
+        self.assessments.iter().filter(is_reported).map(Assessment::diagnostic).collect()
     }
 }

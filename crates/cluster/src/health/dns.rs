@@ -6,6 +6,7 @@ use super::{
     Aspect, Assessment, ClusterHealth, ClusterObjects, DnsPod, DnsState, HealthFacts, HealthProbe,
     HealthProbeResult, HostHealthFacts,
 };
+use crate::checks::Remedy;
 
 const KUBECTL: &str = "kubectl -n kube-system";
 
@@ -47,7 +48,7 @@ fn has_network_fault(lower: &ClusterHealth, host: &HostHealthFacts) -> bool {
 fn then_reapply(fault: Assessment, facts: &HealthFacts, dns: &DnsState) -> Assessment {
     match facts.hosts.iter().find(|host| dns.is_addon && host.serves_api()) {
         Some(server) => fault.then_restart(&server.name),
-        None => fault.then_run("up"),
+        None => fault.then(Remedy::up()),
     }
 }
 

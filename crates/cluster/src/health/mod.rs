@@ -14,7 +14,6 @@ mod probes;
 #[cfg(test)]
 mod tests;
 
-use advice::Remedy;
 pub use facts::{
     ClusterObjects, DnsPod, DnsState, HealthFacts, HealthSettings, HostHealthFacts, NodeState,
     ObjectFault, StartFailureCause,
@@ -22,7 +21,7 @@ pub use facts::{
 pub use probes::{HealthProbe, HealthProbeResult};
 use serde::{Deserialize, Serialize};
 
-use crate::checks::Severity;
+use crate::checks::{Remedy, Severity};
 use crate::view::ClusterView;
 
 /// The extent of an observation. Each includes those before it, and takes one more round trip.

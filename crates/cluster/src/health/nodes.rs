@@ -8,6 +8,7 @@ use super::{
     Aspect, Assessment, ClusterObjects, HealthFacts, HealthProbe, HealthProbeResult, HealthScope,
     HostHealthFacts, NodeState, ObjectFault, StartFailureCause,
 };
+use crate::checks::Remedy;
 use crate::checks::workloads::names;
 use crate::layout::Distribution;
 
@@ -35,7 +36,8 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
 fn missing_node(host: &HostHealthFacts) -> Option<Assessment> {
     let fault = Assessment::bad(Aspect::Node, format!("Kubernetes has no Node {}", host.node_name));
     // A kubelet registers only when it starts.
-    let fault = if host.is_down() { fault.then_run("up") } else { fault.then_restart(&host.name) };
+    let fault =
+        if host.is_down() { fault.then(Remedy::up()) } else { fault.then_restart(&host.name) };
     host.has_kubelet.then_some(fault)
 }
 
@@ -60,7 +62,9 @@ fn conditions(facts: &HealthFacts, host: &HostHealthFacts, node: &NodeState) -> 
             let fault = Assessment::bad(Aspect::Node, message).with_value("not ready");
             let lacks_plugin = problem.contains("NetworkPluginNotReady");
             all.push(if lacks_plugin && facts.settings.has_custom_network {
-                fault.advise("add a CNI plugin to `manifests`, or repair its pod").then_run("up")
+                fault
+                    .advise("add a CNI plugin to `manifests`, or repair its pod")
+                    .then(Remedy::up())
             } else {
                 fault.then_restart(&host.name)
             });
@@ -97,7 +101,7 @@ fn versions(objects: &ClusterObjects) -> Option<Assessment> {
         nodes.iter().map(|(version, nodes)| format!("{version} on {}", names(nodes))).collect();
     let message = format!("the kubelets have different versions: {}", groups.join("; "));
     let warning = Assessment::warning(Aspect::Node, message);
-    (groups.len() > 1).then(|| warning.advise("set the newest in the inventory").then_run("up"))
+    (groups.len() > 1).then(|| warning.advise("set the newest in the inventory").then(Remedy::up()))
 }
 
 fn kubelet(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment> {
@@ -151,7 +155,7 @@ fn pods(objects: &ClusterObjects, host: &HostHealthFacts) -> Option<Assessment> 
                 "on the kernel command line of {name}, remove cgroup_disable=memory and add \
                  cgroup_enable=memory"
             ))
-            .then_run(&format!("reboot --all --limit {name}")),
+            .then(Remedy::run(&format!("reboot --all --limit {name}"))),
         StartFailureCause::DiskSpace => {
             fault("its disk is full").advise(format!("free disk space on {name}"))
         }
@@ -160,7 +164,7 @@ fn pods(objects: &ClusterObjects, host: &HostHealthFacts) -> Option<Assessment> 
                 "make sure that the image is in a registry that {name} reaches, or in the \
                  inventory's image archives"
             ))
-            .then_run("up")
+            .then(Remedy::up())
             .then_restart(name),
         StartFailureCause::Network => fault("its CNI plugin fails")
             .advise(format!("repair or reinstall the CNI plugins on {name}"))

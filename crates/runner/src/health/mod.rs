@@ -5,7 +5,7 @@ mod settings;
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::checks::{ClusterFacts, Finding};
+use k3sup_rs_cluster::checks::ClusterFacts;
 use k3sup_rs_cluster::health::{
     ClusterHealth, HealthFacts, HealthProbeResult, HealthScope, HostHealthFacts, assess,
 };
@@ -68,16 +68,16 @@ impl Run<'_> {
         Box::pin(self.complete_health(facts, &[])).await
     }
 
-    /// Returns `doctor`'s findings about Kubernetes. Nodes that did not respond to the survey of
+    /// Observes Kubernetes for `doctor`. Nodes that did not respond to the survey of
     /// `cluster` are not awaited again.
-    pub(crate) async fn health_findings(&mut self, cluster: &ClusterFacts) -> Vec<Finding> {
+    pub(crate) async fn kubernetes_health(&mut self, cluster: &ClusterFacts) -> ClusterHealth {
         if self.cluster.locations.values().all(|location| location.kubernetes.is_none()) {
-            return Vec::new();
+            return ClusterHealth::default();
         }
         let silent = cluster.hosts.iter().filter(|host| host.view.is_none());
         let silent: Vec<&str> = silent.map(|host| host.name.as_str()).collect();
         let facts = self.configured_facts(HealthScope::Full);
-        Box::pin(self.complete_health(facts, &silent)).await.findings(cluster)
+        Box::pin(self.complete_health(facts, &silent)).await
     }
 
     async fn complete_health(&mut self, mut facts: HealthFacts, silent: &[&str]) -> ClusterHealth {

@@ -3,6 +3,7 @@ use crate::checks::{
     BalancerInspection, FileFault, FileKind, ProbeObservation, SpaceObservation, preflight_with,
 };
 use crate::fence::Fence;
+use crate::health::{Aspect, Assessment};
 use crate::layout::Role;
 use crate::protocol::{Cgroups, Facts, ProbeOutcome, ServiceFacts};
 use crate::view::{ClusterView, DiskView, MemberView, NodeView};
@@ -103,7 +104,8 @@ impl Cluster {
     }
 
     fn problems(&self) -> Vec<Finding> {
-        let mut findings = diagnose(&self.facts, &self.inspections, Vec::new(), Vec::new());
+        let mut findings =
+            diagnose(&self.facts, &self.inspections, Vec::new(), &ClusterHealth::default());
         findings.retain(|finding| finding.severity >= Severity::Warning);
         findings
     }
@@ -273,7 +275,8 @@ fn a_lost_address_is_not_blamed_on_a_firewall() {
         AddressChange { host: "s3".to_owned(), from, to, is_lost: true, replaced_member: None };
     let plan = AddressPlan { changes: vec![change], ..AddressPlan::default() };
     let causes = crate::checks::address_findings(&plan);
-    let findings = diagnose(&cluster.facts, &cluster.inspections, causes, Vec::new());
+    let findings =
+        diagnose(&cluster.facts, &cluster.inspections, causes, &ClusterHealth::default());
     assert!(findings[0].line().starts_with("s3: its node still has the address 10.0.0.3"));
     assert!(findings.iter().all(|finding| !finding.message.contains("blocked")), "{findings:#?}");
 }
@@ -282,8 +285,8 @@ fn a_lost_address_is_not_blamed_on_a_firewall() {
 fn a_blocked_port_does_not_explain_the_pod_network() {
     let mut cluster = Cluster::new();
     cluster.block(|_, to| to == "s3");
-    let symptom = Finding::failure(Check::PodNetwork, "", "").with_action("forward").for_host("s3");
-    let findings =
-        diagnose(&cluster.facts, &cluster.inspections, Vec::new(), vec![symptom.clone()]);
-    assert_eq!(findings[1], symptom);
+    let symptom = Assessment::new(Aspect::PodNetwork, Severity::Bad, "").on("s3");
+    let health = ClusterHealth { assessments: vec![symptom], ..ClusterHealth::default() };
+    let findings = diagnose(&cluster.facts, &cluster.inspections, Vec::new(), &health);
+    assert_eq!(findings[1], health.findings(&cluster.facts)[0]);
 }

@@ -44,7 +44,7 @@ fn cluster_facts(view: Option<ClusterView>) -> ClusterFacts {
 
 fn found(cluster_facts: &ClusterFacts, check: Check) -> Vec<Finding> {
     let all = super::check(cluster_facts, &Symptoms(&[])).into_iter();
-    all.filter(|found| found.check == check).collect()
+    all.filter(|found| found.check == check).map(|it| it.finish(cluster_facts)).collect()
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn lag_is_judged_by_etcds_limits_with_its_cause() {
         assert_eq!(found.severity, expected, "{lag}");
     }
     let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").for_host("s2");
-    let found = check_lag("s2", 2_000, &Symptoms(&[slow]));
+    let found = check_lag("s2", 2_000, &Symptoms(&[slow.into()]));
     assert_eq!(found.message, "its member is 2000 entries behind; likely because its disk is slow");
 }
 
