@@ -33,7 +33,7 @@ pub fn diagnose(
     effects.extend(health.diagnostics());
     effects.extend(snapshots::check(cluster).into_iter().map(Diagnostic::from));
     let (further_causes, effects): (Vec<_>, Vec<_>) =
-        effects.into_iter().partition(|effect| is_cause(cluster, effect, &causes));
+        effects.into_iter().partition(|effect| is_cause(cluster, inspections, effect, &causes));
     causes.extend(further_causes);
     let is_full = cluster.servers().any(HostObservation::logs_full_store);
     let repair = member_data::cluster_repair(cluster, inspections);
@@ -115,13 +115,20 @@ fn check_host(
 }
 
 /// Returns whether `effect` is a cause itself, because nothing that was found before explains it.
-fn is_cause(cluster: &ClusterFacts, effect: &Finding, causes: &[Diagnostic]) -> bool {
+fn is_cause(
+    cluster: &ClusterFacts,
+    inspections: &Inspections,
+    effect: &Finding,
+    causes: &[Diagnostic],
+) -> bool {
     let host = effect.host.as_deref().and_then(|name| cluster.host_of(name));
     let Some(host) = host.filter(|_| effect.check == Check::Node) else {
         return effect.check == Check::Alarms;
     };
     let mut bad = causes.iter().filter(|cause| cause.severity == Severity::Bad);
-    if bad.clone().any(|cause| cause.host == effect.host) {
+    if bad.clone().any(|cause| cause.host == effect.host)
+        || !nodes::awaited_servers(cluster, inspections, host).is_empty()
+    {
         return false;
     }
     // A node that runs may only be waiting for others.

@@ -4,13 +4,17 @@
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
-use super::inspection::{HostInspection, Inspections};
+use super::inspection::Inspections;
 use super::limits::SETTLED_AFTER_S;
 use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
 use crate::k3s::log::failure_message;
 use crate::layout::{Distribution, Role};
+
+/// The errors with which K3s exits when its store has no leader.
+const LEADER_LOSS_ERRORS: [&str; 3] =
+    ["leaderelection lost", "Leaderelection lost", "leader election lost"];
 
 /// Returns the findings for each reachable host that should run a node.
 pub(super) fn check(
@@ -23,7 +27,7 @@ pub(super) fn check(
     };
     let hosts = cluster.hosts.iter().filter(has_node);
     let check_host = |host: &HostObservation| {
-        let node = check_node(cluster, host, inspections.get(&host.name), symptoms);
+        let node = check_node(cluster, host, inspections, symptoms);
         let findings = [Some(node), check_components(host)];
         findings.map(|finding| finding.map(|finding| finding.for_host(&host.name)))
     };
@@ -44,9 +48,10 @@ fn check_components(host: &HostObservation) -> Option<Diagnostic> {
 fn check_node(
     cluster: &ClusterFacts,
     host: &HostObservation,
-    inspection: Option<&HostInspection>,
+    inspections: &Inspections,
     symptoms: &Symptoms<'_>,
 ) -> Diagnostic {
+    let inspection = inspections.get(&host.name);
     if let Some(pid) = inspection.and_then(|inspection| inspection.frozen_pid) {
         let message =
             format!("its node is frozen and does not respond: process {pid} is suspended");
@@ -67,10 +72,39 @@ fn check_node(
             let cause = cause_suffix(symptoms.causes_on(&host.name, OUTAGE_CAUSES).as_deref());
             ("not ready", format!("its node is not ready: {reason}{cause}"))
         }
-        None => describe_unresponsive(host, symptoms),
+        None => {
+            let (value, message) = describe_unresponsive(host, symptoms);
+            match awaited_servers(cluster, inspections, host).join(", ").as_str() {
+                "" => (value, message),
+                down => {
+                    (value, format!("{message}; likely because it has no leader without {down}"))
+                }
+            }
+        }
     };
     let drop_ins = inspection.map(|it| it.foreign_drop_ins.as_slice()).unwrap_or_default();
     Finding::failure(Check::Node, value, message).with_remedy(repair(cluster, host, drop_ins))
+}
+
+/// Returns the servers that are down, if that explains why `host` does not respond. Without a leader,
+/// a K3s server answers no request, and exits when its controllers lose their Leases.
+pub(super) fn awaited_servers<'a>(
+    cluster: &'a ClusterFacts,
+    inspections: &Inspections,
+    host: &HostObservation,
+) -> Vec<&'a str> {
+    let is_down = |server: &HostObservation| {
+        let has_own_error = |line: &str| !LEADER_LOSS_ERRORS.iter().any(|it| line.contains(it));
+        server.lost.is_some()
+            || (server.service.is_some() && !server.is_running())
+            || inspections.get(&server.name).is_some_and(|it| it.frozen_pid.is_some())
+            || last_failure(server).is_some_and(has_own_error)
+    };
+    let may_wait = cluster.distribution == Distribution::K3s
+        && inspections.get(&host.name).is_some_and(|it| it.has_store)
+        && cluster.servers().all(|server| server.view.is_none())
+        && !is_down(host);
+    cluster.servers().filter(|it| may_wait && is_down(it)).map(|it| it.name.as_str()).collect()
 }
 
 /// Returns whether an unready server stays behind although the others have quorum. A leader never

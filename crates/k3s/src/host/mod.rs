@@ -45,7 +45,12 @@ const PAGE_SIZE: usize = 20;
 
 /// Returns the cluster as the host's node sees it, or `None` if the node does not respond.
 pub async fn view(node: &K3sNode) -> HostResult<Option<Box<ClusterView>>> {
-    Ok(fetch_view(node).await.ok().map(Box::new))
+    let mut view = fetch_view(node).await;
+    // When the leader hangs or loses power, reads on all servers fail until the next is elected.
+    if view.is_err() && node.is_server && store::has_leader(&node.data_dir).await {
+        view = fetch_view(node).await;
+    }
+    Ok(view.ok().map(Box::new))
 }
 
 /// Waits until the host's node is ready. On timeout, returns the reason that it is not ready.

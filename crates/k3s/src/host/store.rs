@@ -71,6 +71,12 @@ async fn status(client: Client) -> Result<StatusResponse, String> {
     }
 }
 
+/// Returns whether the local member responds and knows a leader.
+pub(super) async fn has_leader(data_dir: &str) -> bool {
+    let Ok(client) = client(data_dir, LOCAL_ENDPOINT) else { return false };
+    status(client).await.is_ok_and(|status| status.leader != 0)
+}
+
 async fn is_reachable(endpoint: &str) -> bool {
     let address = endpoint.split("://").nth(1).unwrap_or_default().trim_end_matches('/');
     let Some((host, port)) = address.rsplit_once(':') else { return false };

@@ -290,3 +290,19 @@ fn a_blocked_port_does_not_explain_the_pod_network() {
     let findings = diagnose(&cluster.facts, &cluster.inspections, Vec::new(), &health);
     assert_eq!(findings[1], health.findings(&cluster.facts)[0]);
 }
+
+#[test]
+fn k3s_servers_without_a_leader_follow_the_server_that_is_down() {
+    let mut cluster = Cluster::new();
+    cluster.facts.distribution = crate::layout::Distribution::K3s;
+    cluster.crash(0, "").service = Some(running());
+    cluster.crash(1, "level=fatal msg=\"leaderelection lost for k3s\"");
+    cluster.crash(2, "").service = Some(running());
+    cluster.s3().frozen_pid = Some(7);
+    let problems = cluster.problems();
+    assert!(problems[0].line().starts_with("s3: its node is frozen"), "{problems:#?}");
+    for waiting in &problems[1..3] {
+        assert!(waiting.message.ends_with("it has no leader without s3"), "{waiting:?}");
+        assert_eq!(waiting.action, problems[0].action);
+    }
+}
