@@ -214,6 +214,19 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         },
     ),
     (
+        &[
+            "to parse kubelet flag",
+            "to validate kubelet ",
+            "Error: unknown flag: --",
+            "Error: invalid argument \"",
+        ],
+        Diagnosis {
+            cause: "a Kubernetes component rejects one of its settings",
+            remedy: "the log names the setting; correct it in the inventory (`kubelet-arg`, \
+                 `kube-apiserver-arg` and the like)",
+        },
+    ),
+    (
         &["panic: "],
         Diagnosis {
             cause: "K3s itself crashed",
@@ -419,6 +432,12 @@ mod tests {
     fn the_cause_wins_over_its_consequences() {
         let log = "dial tcp: connection refused\nduplicate node name found\netcdserver: no leader";
         assert!(diagnose(log).unwrap().cause.contains("this name"));
+    }
+
+    #[test]
+    fn a_rejected_flag_is_not_blamed_on_the_network() {
+        let log = "dial tcp: connection refused\nError: unknown flag: --x";
+        assert!(diagnose(log).unwrap().cause.contains("rejects one of its settings"));
     }
 
     #[test]
