@@ -12,6 +12,9 @@ use super::text::format_ms;
 use crate::layout::{Distribution, Role};
 use crate::protocol::ProbeOutcome;
 
+/// K3s's heartbeat interval, which advice for a slow network must not shorten.
+const ADVISED_HEARTBEAT_MIN_MS: u64 = 500;
+
 /// A port that other hosts must be able to reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequiredPort {
@@ -162,10 +165,11 @@ fn failure_reason(probe: &ProbeObservation) -> Option<String> {
     }
 }
 
-/// Takes the shortest TCP round trip to each other host, and returns the longest of those.
+/// Takes the shortest TCP round trip to each other member of the store, and returns the longest of those.
 pub(super) fn longest_rtt_us(host: &HostObservation) -> Option<(&str, u64)> {
     let mut shortest: BTreeMap<&str, u64> = BTreeMap::new();
-    for probe in host.probes.iter().filter(|probe| !probe.udp) {
+    let is_member = |to: &str| host.probes.iter().any(|it| it.to == to && it.port == PEER_PORT);
+    for probe in host.probes.iter().filter(|probe| !probe.udp && is_member(&probe.to)) {
         if let ProbeOutcome::Yes { rtt_us } = probe.reached {
             let best = shortest.entry(&probe.to).or_insert(rtt_us);
             *best = rtt_us.min(*best);
@@ -184,11 +188,11 @@ fn check_round_trip(host: &HostObservation) -> Option<Finding> {
         "a round trip to {to} takes {value}; it should be under {}",
         format_ms(RTT_WARNED_US)
     );
+    let heartbeat_ms = (rtt_us.div_ceil(1000) * 2).max(ADVISED_HEARTBEAT_MIN_MS);
     let action = format!(
-        "keep the servers in one region; or give all of them `etcd-arg: [heartbeat-interval={}, \
-         election-timeout={}]`",
-        rtt_us.div_ceil(1000),
-        rtt_us.div_ceil(1000) * 10,
+        "keep the servers in one region. If the leader keeps changing, give all of them `etcd-arg: \
+         [heartbeat-interval={heartbeat_ms}, election-timeout={}]`",
+        heartbeat_ms * 10,
     );
     Some(Finding::warning(Check::RoundTrip, value, message).with_action(action))
 }

@@ -104,12 +104,17 @@ fn unexpected_peers_and_errors_are_distinguished() {
 fn slowest_peer_is_chosen_by_its_best_round_trip() {
     let at =
         |to: &str, port, ms: u64| probe(to, port, false, ProbeOutcome::Yes { rtt_us: ms * 1000 });
-    let host = server(vec![at("s2", 2379, 90), at("s2", 2380, 2), at("s3", 2380, 51)]);
+    let host = server(vec![
+        at("s2", 2379, 90),
+        at("s2", 2380, 2),
+        at("s3", 2380, 51),
+        at("a1", 10250, 99),
+    ]);
     assert_eq!(longest_rtt_us(&host), Some(("s3", 51_000)));
     let found = check(&host).pop().unwrap();
     assert_eq!(found.severity, Severity::Warning);
     assert_eq!(found.message, "a round trip to s3 takes 51.0 ms; it should be under 50.0 ms");
-    assert!(found.action.unwrap().contains("heartbeat-interval=51, election-timeout=510"));
+    assert!(found.action.unwrap().contains("heartbeat-interval=500, election-timeout=5000"));
     let mut agent = host.clone();
     agent.role = Some(Role::Agent);
     assert_eq!(check(&agent).len(), 1, "round trips matter only between servers");
