@@ -6,6 +6,7 @@ use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
 use super::inspection::Inspections;
 use super::limits::SETTLED_AFTER_S;
+use super::machine::is_overloaded;
 use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
@@ -40,7 +41,14 @@ fn check_components(host: &HostObservation) -> Option<Diagnostic> {
     Some(match &kubernetes.problem {
         None => Finding::passed(Check::Kubernetes, &kubernetes.version).into(),
         Some(problem) => {
-            Finding::failure(Check::Kubernetes, "unhealthy", problem).with_remedy(Remedy::up())
+            let mut remedy = Remedy::up();
+            if is_overloaded(host) {
+                remedy = remedy.or_if(format!(
+                    "it is only slow, reduce the load on {} instead: its CPUs are overloaded",
+                    host.name
+                ));
+            }
+            Finding::failure(Check::Kubernetes, "unhealthy", problem).with_remedy(remedy)
         }
     })
 }
@@ -263,6 +271,17 @@ mod tests {
             found.remedy.to_string(),
             "run `k3sup-rs up`. If that fails, `k3sup-rs logs s1` shows why"
         );
+    }
+
+    #[test]
+    fn the_advice_for_a_component_mentions_an_overload() {
+        let mut view = ClusterView::default();
+        view.kubernetes.get_or_insert_default().problem = Some("no response".to_owned());
+        let mut host = HostObservation { view: Some(view), ..host() };
+        host.facts.get_or_insert_default().cpus = 2;
+        assert_eq!(check_components(&host).unwrap().remedy, Remedy::up());
+        host.vitals.get_or_insert_default().load_milli = 80_000;
+        assert!(check_components(&host).unwrap().remedy.to_string().contains("load on s1"));
     }
 
     #[test]
