@@ -31,12 +31,25 @@ pub(super) fn load_balancers(services: &[Json]) -> Vec<ObjectFault> {
 }
 
 pub(super) async fn claims(client: &Client) -> Result<Vec<ObjectFault>, ApiError> {
-    let (claims, classes) = futures::try_join!(
+    let (claims, classes, volumes) = futures::try_join!(
         list(client, "/api/v1/persistentvolumeclaims"),
         list(client, "/apis/storage.k8s.io/v1/storageclasses"),
+        list(client, "/api/v1/persistentvolumes"),
     )?;
-    let unserved = claims.iter().filter(|claim| is_unserved(claim, &classes));
+    let unserved = claims
+        .iter()
+        .filter(|claim| is_unserved(claim, &classes) && !may_bind_soon(claim, &volumes));
     Ok(unserved.map(qualified_name).map(ObjectFault::Claim).collect())
+}
+
+/// Returns whether a claim is new, and a free volume has its class.
+fn may_bind_soon(claim: &Json, volumes: &[Json]) -> bool {
+    let is_candidate = |volume: &Json| {
+        matches!(text(volume, "/status/phase"), "Pending" | "Available")
+            && text(volume, "/spec/storageClassName") == text(claim, "/spec/storageClassName")
+    };
+    age(text(claim, "/metadata/creationTimestamp")) <= PROVISIONING_TIME
+        && volumes.iter().any(is_candidate)
 }
 
 fn is_unserved(claim: &Json, classes: &[Json]) -> bool {
@@ -55,6 +68,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_new_claim_gets_time_to_bind_a_free_volume() {
+        let claim = |time: &str| json!({ "metadata": { "creationTimestamp": time } });
+        let (new, old) = (claim("2999-01-01T00:00:00Z"), claim("2020-01-01T00:00:00Z"));
+        let free = [json!({ "status": { "phase": "Available" } })];
+        assert!(may_bind_soon(&new, &free));
+        assert!(!may_bind_soon(&new, &[]) && !may_bind_soon(&old, &free));
+    }
 
     #[test]
     fn a_claim_that_waits_for_its_pod_is_served() {
