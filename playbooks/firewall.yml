@@ -14,6 +14,8 @@
               case "$1 $2" in
               "any "*) rule="$ports/$3" ;;
               *" any") rule="from $1" ;;
+              # Older releases of ufw cannot name VRRP.
+              *" none") rule="from $1 proto $3"; ufw --dry-run allow $rule >/dev/null 2>&1 || rule="from $1" ;;
               *) rule="from $1 to any port $ports proto $3" ;;
               esac
               echo "$added" | grep -Fxq "ufw allow $rule" || echo "ufw allow $rule"
@@ -32,6 +34,7 @@
                   case $1 in *:*) family=ipv6 ;; *) family=ipv4 ;; esac
                   for port in $(echo "$2" | tr , ' '); do
                       rule="rule family=\"$family\" source address=\"$1\" port port=\"$port\" protocol=\"$3\" accept"
+                      [ "$port" != none ] || rule="rule family=\"$family\" source address=\"$1\" protocol value=\"$3\" accept"
                       echo "$rules" | grep -Fxq "$rule" || rich="$rich --add-rich-rule='$rule'"
                   done ;;
               esac

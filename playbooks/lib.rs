@@ -131,6 +131,7 @@ pub static SHARED: &[(&str, &str)] = embed![
     "plays/verify-quorum.yml",
     "plays/verify-restore.yml",
     "plays/verify.yml",
+    "plays/virtual-ip.yml",
     "pod-check-request.yml",
     "pod-check.yml",
     "reboot.yml",
@@ -145,5 +146,8 @@ pub static SHARED: &[(&str, &str)] = embed![
     "unblock-service.yml",
     "upgrade-finish.yml",
     "upgrade-restart.yml",
+    "virtual-ip/configure.yml",
+    "virtual-ip/install.yml",
+    "virtual-ip/remove.yml",
     "workloads.yml",
 ];

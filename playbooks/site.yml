@@ -40,6 +40,14 @@
       include_tasks: kubernetes-check-files.yml
       when: kubernetes_source is defined and config is defined
 
+- name: Prepare the virtual IP
+  hosts: servers
+  any_errors_fatal: true
+  tasks:
+    - name: Install the programs for the virtual IP
+      include_tasks: virtual-ip/install.yml
+      when: k3sup_vip is defined
+
 - name: Configure the firewalls
   hosts: servers:agents
   tasks:
@@ -192,6 +200,8 @@
       listen: restart the node
       include_tasks: maintenance-finish.yml
       when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+
+- import_playbook: plays/virtual-ip.yml
 
 - import_playbook: plays/loadbalancers.yml
 

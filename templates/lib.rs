@@ -54,4 +54,8 @@ pub static SHARED: &[(&str, &str)] = embed![
     "nginx.conf.j2",
     "remove-tree.sh.j2",
     "snapshot-s3.yaml.j2",
+    "virtual-ip/check.sh.j2",
+    "virtual-ip/keepalived.conf.j2",
+    "virtual-ip/vip.openrc.j2",
+    "virtual-ip/vip.service.j2",
 ];

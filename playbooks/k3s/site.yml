@@ -17,6 +17,14 @@
     - name: Validate the manifests
       import_tasks: manifests-check.yml
 
+- name: Prepare the virtual IP
+  hosts: servers
+  any_errors_fatal: true
+  tasks:
+    - name: Install the programs for the virtual IP
+      include_tasks: virtual-ip/install.yml
+      when: k3sup_vip is defined
+
 - name: Configure the firewalls
   hosts: servers:agents
   tasks:
@@ -292,6 +300,8 @@
       when: >-
         snapshot is defined and snapshot.s3 is defined and snapshot.s3.config_secret is defined
         and inventory_hostname == (servers | selectattr('api') | map(attribute='name') | first)
+
+- import_playbook: plays/virtual-ip.yml
 
 - import_playbook: plays/loadbalancers.yml
 

@@ -11,6 +11,9 @@
   hosts: "{{ leaving_host }}"
   any_errors_fatal: true
   tasks:
+    - name: Remove the virtual IP
+      include_tasks: virtual-ip/remove.yml
+      when: k3sup_vip_installed is defined
     - name: Stop the server before its removal
       import_tasks: k3s/stop-leaving-server.yml
       when: distribution == 'k3s'

@@ -14,6 +14,9 @@
 - name: Reset the servers
   hosts: servers
   tasks:
+    - name: Remove the virtual IP
+      include_tasks: virtual-ip/remove.yml
+      when: k3sup_vip_installed is defined
     - name: Remove the node
       import_tasks: "{{ k3sup_removal_tasks }}"
   handlers:

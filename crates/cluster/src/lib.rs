@@ -28,6 +28,7 @@ pub mod safety;
 pub mod snapshots;
 pub mod split_brain;
 pub mod view;
+pub mod virtual_ip;
 
 pub use k3sup_rs_core::member::MemberId;
 pub use k3sup_rs_core::quorum;

@@ -1,6 +1,9 @@
 //! Reads a node's addresses and ports from its inventory variables.
 
+use std::net::IpAddr;
+
 use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_cluster::virtual_ip::parse_address;
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use serde_json::{Value as Json, json};
@@ -28,6 +31,11 @@ pub fn eval_host_var(engine: &Engine, vars: &Vars, expression: &str) -> Option<S
 pub fn configured_vip(engine: &Engine, vars: &Vars) -> Option<String> {
     let vip = eval_host_var(engine, vars, "loadbalancer_vip")?;
     Some(vip.split('/').next().unwrap_or_default().to_owned())
+}
+
+/// Returns the servers' virtual IP address.
+pub fn configured_api_vip(engine: &Engine, vars: &Vars) -> Option<IpAddr> {
+    parse_address(&eval_host_var(engine, vars, "api_vip")?)
 }
 
 /// Returns the port of a server's supervisor.

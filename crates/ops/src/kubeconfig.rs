@@ -111,8 +111,8 @@ async fn read(
     Ok((config, facts))
 }
 
-/// Returns the API URL for clients: the inventory's endpoint, else the only load balancer, else the
-/// server.
+/// Returns the API URL for clients: the inventory's endpoint, else the servers' virtual IP, else
+/// the load balancer, else the server.
 pub(crate) fn api_url(inventory: &Inventory, host: &Host) -> String {
     let engine = Engine::new();
     let eval = |expression: &str| settings::eval_host_var(&engine, &host.vars, expression);
@@ -125,10 +125,12 @@ pub(crate) fn api_url(inventory: &Inventory, host: &Host) -> String {
         });
     let server_port = || settings::server_port(&engine, &host.vars);
     let api_port = || eval("api_port").and_then(|port| port.parse().ok());
-    let (name, port) = match (eval("api_endpoint"), balancer_address) {
-        (Some(endpoint), _) => (endpoint, api_port().unwrap_or_else(server_port)),
-        (None, Some(balancer_address)) => (balancer_address, SUPERVISOR_PORT),
-        (None, None) => (
+    let api_vip = settings::configured_api_vip(&engine, &host.vars);
+    let (name, port) = match (eval("api_endpoint"), api_vip, balancer_address) {
+        (Some(endpoint), ..) => (endpoint, api_port().unwrap_or_else(server_port)),
+        (None, Some(api_vip), _) => (api_vip.to_string(), server_port()),
+        (None, None, Some(balancer_address)) => (balancer_address, SUPERVISOR_PORT),
+        (None, None, None) => (
             eval("node_ip | first_address").unwrap_or_else(|| connection_address(host)),
             server_port(),
         ),
@@ -196,6 +198,8 @@ mod tests {
             ("{}", "", "https://10.0.0.1:6443"),
             ("{api_endpoint: api.example.com}", "", "https://api.example.com:6443"),
             ("{api_endpoint: api, api_port: 443}", "", "https://api:443"),
+            ("{api_vip: 10.0.0.9, config: {https-listen-port: 7443}}", "", "https://10.0.0.9:7443"),
+            ("{api_vip: 10.0.0.9, api_endpoint: api}", "", "https://api:6443"),
             ("{loadbalancer_vip: 10.0.0.9/24}", "", "https://10.0.0.9:6443"),
             ("{config: {https-listen-port: 7443}}", "", "https://10.0.0.1:7443"),
             (

@@ -10,6 +10,7 @@ use k3sup_rs_cluster::addresses::{InstalledNode, NodeAddresses, first_address};
 use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{Facts, Read};
 use k3sup_rs_cluster::view::{Datastore, DiskView};
+use k3sup_rs_cluster::virtual_ip::first_own_address;
 use k3sup_rs_core::address::authority;
 use k3sup_rs_core::limits::AGENT_HEALTH_PORT;
 use k3sup_rs_distribution::network::NodeNetwork;
@@ -55,7 +56,7 @@ impl NodeLocation {
         distribution: Distribution,
     ) -> Self {
         let provisioner = provisioner(distribution);
-        let default_address = facts.default_address.as_ref().or_else(|| facts.addresses.first());
+        let default_address = facts.default_address.as_ref().or_else(|| first_own_address(facts));
         let with_facts;
         let (network, vars) = if let Ok(network) = NodeNetwork::configured(engine, vars) {
             (network, vars)

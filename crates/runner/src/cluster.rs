@@ -16,8 +16,8 @@ use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::token::{AGENT_USER, Token, TokenError};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_distribution::settings::{
-    configured_address, configured_server_address, configured_vip, eval_host_var, server_port,
-    server_url,
+    configured_address, configured_api_vip, configured_server_address, configured_vip,
+    eval_host_var, server_port, server_url,
 };
 use serde_json::{Value as Json, json};
 
@@ -82,6 +82,8 @@ pub(super) struct ClusterState {
     balancers: Vec<(String, String)>,
     /// The address through which each host reaches the cluster.
     entry_addresses: BTreeMap<String, String>,
+    /// The servers' virtual IP.
+    api_vip: Option<String>,
     ca_hash: Option<String>,
     name: String,
     secret: Secret,
@@ -400,6 +402,9 @@ impl ClusterState {
     /// Records the addresses of servers and load balancers from the inventory.
     fn read_inventory_addresses(&mut self, engine: &Engine, hosts: &[FleetHost]) {
         self.balancers.clear();
+        let mut servers = hosts.iter().filter(|host| host.role == Some(Role::Server));
+        self.api_vip =
+            servers.find_map(|it| Some(configured_api_vip(engine, &it.vars)?.to_string()));
         for host in hosts {
             match host.role {
                 Some(Role::Server) => {
@@ -425,11 +430,12 @@ impl ClusterState {
         }
     }
 
-    /// Returns all names and addresses that a client may use to connect through a load balancer.
+    /// Returns all names and addresses that lead to the servers: the load balancers and `api_vip`.
     fn entry_names(&self, host: &str) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
         let balancers = self.balancers.iter().flat_map(|(name, address)| [name, address]);
-        for name in self.entry_addresses.get(host).into_iter().chain(balancers) {
+        for name in self.entry_addresses.get(host).into_iter().chain(balancers).chain(&self.api_vip)
+        {
             // A load balancer's inventory name is not necessarily a valid DNS name.
             if !names.contains(name) && is_valid_san(name) {
                 names.push(name.clone());

@@ -9,7 +9,7 @@ use k3sup_rs_cluster::checks::{NetworkTopology, RequiredPort};
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::FirewallNeeds;
-use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_distribution::settings::{configured_address, configured_api_vip};
 use serde_json::{Value as Json, json};
 
 use super::Run;
@@ -41,6 +41,8 @@ struct FirewallHost<'a> {
     open_ports: Vec<String>,
     /// The networks from which all traffic is allowed.
     networks: Vec<String>,
+    /// Whether the host shares a virtual IP with the servers.
+    uses_vrrp: bool,
 }
 
 impl Run<'_> {
@@ -132,7 +134,8 @@ impl<'a> FirewallHost<'a> {
         let setting = |key: &str| list(&format!("(config | default({{}}))['{key}'] | default([])"));
         let FirewallNeeds { ports: extra_ports, networks } =
             provisioner(distribution).firewall_needs(&setting, has_kubernetes)?;
-        Ok(Self { name, role, port, extra_ports, open_ports, networks })
+        let uses_vrrp = role == Role::Server && configured_api_vip(engine, vars).is_some();
+        Ok(Self { name, role, port, extra_ports, open_ports, networks, uses_vrrp })
     }
 
     fn rules(&self, topology: NetworkTopology, neighbours: &[Neighbour]) -> Vec<String> {
@@ -147,6 +150,9 @@ impl<'a> FirewallHost<'a> {
             let mut required_ports = topology.required_ports(other.role, self.role, self.port);
             if other.role != Role::LoadBalancer {
                 required_ports.extend(&self.extra_ports);
+            }
+            if self.uses_vrrp && other.role == Role::Server {
+                rules.push(format!("{} none vrrp", other.address));
             }
             for (udp, protocol) in [(false, "tcp"), (true, "udp")] {
                 let ports: BTreeSet<u16> = required_ports
@@ -250,6 +256,17 @@ mod tests {
                 "10.0.0.2 8472,51820,51821 udp",
             ]
         );
+    }
+
+    #[test]
+    fn only_servers_exchange_vrrp() {
+        let vrrp = |name, role| {
+            let mut rules = rules(&[("api_vip", json!("10.0.0.100"))], name, role).unwrap();
+            rules.retain(|rule| rule.ends_with("vrrp"));
+            rules
+        };
+        assert_eq!(vrrp("s1", Role::Server), ["10.0.0.2 none vrrp"]);
+        assert!(vrrp("a1", Role::Agent).is_empty());
     }
 
     #[test]

@@ -45,6 +45,7 @@ pub async fn examine(
     let empty_playbook = Playbook { file: String::new(), plays: Vec::new() };
     run.gather(&empty_playbook).await?;
     let safety = run.safety_findings();
+    let virtual_ip = run.virtual_ip_findings(purpose == SurveyPurpose::Doctor).await;
     let token_findings = run.token_findings(purpose).await;
     let external = run.cluster.has_external_datastore;
     let depth = |host: &HostRun| {
@@ -65,12 +66,14 @@ pub async fn examine(
     inventory.clone_into(&mut cluster_facts.inventory);
     let mut findings = match purpose {
         SurveyPurpose::Preflight => {
-            [checks::preflight_with(&cluster_facts, &inspections), token_findings].concat()
+            [checks::preflight_with(&cluster_facts, &inspections), token_findings, virtual_ip]
+                .concat()
         }
         SurveyPurpose::Doctor => {
             let health = run.kubernetes_health(&cluster_facts).await;
             let causes =
-                [checks::address_findings(&run.cluster.addresses), token_findings].concat();
+                [checks::address_findings(&run.cluster.addresses), token_findings, virtual_ip]
+                    .concat();
             checks::diagnose(&cluster_facts, &inspections, causes, &health)
         }
     };

@@ -30,6 +30,7 @@ mod snapshots;
 mod store;
 mod symptoms;
 mod text;
+pub mod virtual_ip;
 pub mod workloads;
 
 pub use addresses::address_findings;

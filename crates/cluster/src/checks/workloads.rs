@@ -84,7 +84,7 @@ pub fn check_endpoint(url: &str, server: Option<&str>) -> Finding {
         "the kubeconfig points at {server} ({url}); if that server dies, kubectl fails although the cluster runs"
     );
     Finding::warning(Check::Endpoint, url, message)
-        .with_action("add a load balancer, or set `api_endpoint` to a name for all servers; see docs/guide/loadbalancers.md")
+        .with_action("set `api_vip` to a free address, add a load balancer, or set `api_endpoint` to a name for all servers; see docs/guide/loadbalancers.md")
 }
 
 fn check_scheduling(node: &NodeLoss) -> Option<Finding> {

@@ -80,6 +80,7 @@ impl Run<'_> {
                 }
                 if host.fleet.role == Some(Role::Server) {
                     planned_reads.push(fence_read(&location.layout.data_dir));
+                    planned_reads.extend(crate::phases::virtual_ip::reads(host));
                 }
             }
             if host.run_files.has_paths() {
@@ -87,6 +88,7 @@ impl Run<'_> {
             }
         }
         self.read_all(planned_reads).await;
+        self.prepare_virtual_ip();
         if self.has_phase(Phase::ObserveCluster) {
             self.plan_addresses().await;
         }

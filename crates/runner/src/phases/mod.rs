@@ -11,6 +11,7 @@ pub(crate) mod health_gate;
 mod quorum;
 pub(crate) mod repair;
 mod servers;
+pub(crate) mod virtual_ip;
 
 use std::collections::BTreeSet;
 
@@ -160,8 +161,13 @@ impl Run<'_> {
             Phase::ReadWorkloads => self.prepare_workloads()?,
             Phase::CheckConfiguration => self.check_planned_configuration(playbook)?,
             Phase::CheckSnapshots => self.warn_about_snapshots(),
-            Phase::Preflight if !self.context.options.skip_preflight => self.preflight().await?,
-            Phase::ResolveRelease | Phase::FindToken | Phase::Preflight => {}
+            Phase::Preflight => {
+                self.check_virtual_ip().await?;
+                if !self.context.options.skip_preflight {
+                    self.preflight().await?;
+                }
+            }
+            Phase::ResolveRelease | Phase::FindToken => {}
         }
         Ok(())
     }

@@ -78,6 +78,11 @@ const CLUSTER: &[Variable] = &[
     variable("tls_san", List(&Joined(Syntax::CertificateName)),
         "Additional names and addresses for the server certificates")
         .on(SERVERS).example("[api.example.com]"),
+    variable("api_vip", Text(Syntax::VirtualIp),
+        "A free address in the servers' subnet, which a server with a working API holds")
+        .on(SERVERS).example("192.0.2.10"),
+    variable("api_vip_router_id", Integer(1, 255), "The VRRP router ID of `api_vip`")
+        .default("The last byte of the address").on(SERVERS),
     variable("service_environment", Mapping(Syntax::EnvironmentName),
         "Environment variables of the built-in node's service").embedded(),
     variable("files", List(&Record(FILE_KEYS)),

@@ -56,12 +56,8 @@ pub(super) const UNSUPPORTED: &[Unsupported] = &[
     )
     .unless(&["{}"]),
     unsupported(&["opt_tls_san"], "set `tls_san`").unless(&["[]"]),
-    unsupported(
-        &["apiserver_endpoint"],
-        "nothing holds this address; set `loadbalancer_vip`, and either add a group \
-         `loadbalancers` or put the output of `k3sup-rs render kube-vip` in `extra_manifests`",
-    )
-    .always(),
+    unsupported(&["apiserver_endpoint"], "nothing holds this address; set `api_vip` to it")
+        .always(),
     unsupported(
         &["kube_vip_*"],
         "kube-vip is not installed; put the output of `k3sup-rs render kube-vip` in \

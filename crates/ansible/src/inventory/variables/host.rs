@@ -19,9 +19,11 @@ const SETTINGS: [&str; 5] =
     ["server_config_yaml", "agent_config_yaml", "extra_server_args", "extra_agent_args", CONFIG];
 
 /// The variables that a run reads before its first task, taking one that fails for unset.
-const READ_BY_RUN: [&str; 6] = [
+const READ_BY_RUN: [&str; 8] = [
     "api_endpoint",
     "api_port",
+    "api_vip",
+    "api_vip_router_id",
     "loadbalancer_address",
     "loadbalancer_vip",
     "node_ip",

@@ -201,7 +201,11 @@ fn variables_without_effect_cause_warnings() {
         (format!("{cluster}k3s_server_location: /mnt}}}}"), "`k3s_server_location` has no effect"),
         (
             format!("{cluster}apiserver_endpoint: a, x: '{{{{ apiserver_endpoint }}}}'}}}}"),
-            "`loadbalancer_vip`",
+            "`api_vip`",
+        ),
+        (
+            "servers: {hosts: {s1: {loadbalancer_vip: 10.0.0.9}}}".to_owned(),
+            "nothing holds `loadbalancer_vip`",
         ),
         (
             format!("{cluster}metal_lb_type: a, metal_lb_mode: b}}}}"),
@@ -215,6 +219,9 @@ fn variables_without_effect_cause_warnings() {
     }
     let own = k3s("api_host: a\ndb_port: 1\nnode_label: a=b\nnode_labels: '{{ node_label }}'");
     assert_eq!(report(&resolve_valid(&own).warnings), "");
+    let held = k3s("loadbalancer_vip: 10.0.0.9\nmanifests: [kube-vip.yaml]")
+        .replace("lb: {hosts: {l1: }}", "");
+    assert_eq!(report(&resolve_valid(&held).warnings), "");
     let similar = k3s("app_port: 1\nnode_id: 1\nk9s_version: a\nfirewalld: true");
     assert_eq!(report(&resolve_valid(&similar).warnings), "");
     let defaults = format!("{cluster}systemd_dir: /etc/systemd/system, extra_agent_args: ''}}}}");

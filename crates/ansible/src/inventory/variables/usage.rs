@@ -153,6 +153,14 @@ fn misplaced(
         let groups = alternatives(variable.roles.iter().map(|role| role_group(*role)));
         return Some(usage.no_effect(" here").hint(format!("it applies to the hosts in {groups}")));
     }
+    if variable.name == "loadbalancer_vip" && !may_hold_balancer_vip(inventory) {
+        let message = "nothing holds `loadbalancer_vip`: there are no `loadbalancers`, and no \
+                       manifest is named kube-vip";
+        return Some(usage.mark.finding(message).hint(
+            "rename it to `api_vip` for the servers to hold it, or to `loadbalancer_address` if \
+             something else does",
+        ));
+    }
     if variable.name != CONFIG || usage.reaches(&[Role::Server]) {
         return None;
     }
@@ -161,6 +169,14 @@ fn misplaced(
     let key = settings.keys().find(|key| !applicable.contains_key(*key))?;
     let warning = usage.mark.finding(format!("`config`: `{key}` has no effect on agents"));
     Some(warning.hint("it is a setting of the servers"))
+}
+
+/// Returns whether the inventory has load balancers, or seems to install kube-vip.
+fn may_hold_balancer_vip(inventory: &Inventory) -> bool {
+    let sources = ["manifests", "extra_manifests", "charts", "files"];
+    let values = inventory.servers().flat_map(|host| sources.map(|name| host.vars.get(name)));
+    let mut texts = values.flatten().filter_map(template_of).map(Json::to_string);
+    inventory.load_balancers().next().is_some() || texts.any(|text| text.contains("kube-vip"))
 }
 
 fn wrong_distribution(

@@ -90,6 +90,14 @@ fn kubernetes_node() -> Json {
     })
 }
 
+/// Returns what a run computes for a server with `api_vip`.
+fn vrrp_instance() -> Json {
+    json!({
+        "address": "10.0.0.9", "port": 6443, "interface": "eth0", "source": "10.0.0.1",
+        "source_interface": "eth0", "peers": [], "router_id": 9, "priority": 250,
+    })
+}
+
 /// Returns what a value must not change: the structure of YAML, the syntax check of a script, or
 /// else the number of lines.
 fn structure(template: &str, text: &str) -> Json {
@@ -143,6 +151,8 @@ fn no_value_changes_the_structure_of_a_file() {
                 vars.insert("kubernetes_node".to_owned(), Var::Plain(kubernetes_node()));
             }
             for (name, value) in [
+                ("k3sup_vip", vrrp_instance()),
+                ("k3sup_vip_check", json!("/check")),
                 ("enter", json!(false)),
                 ("datastore_endpoint", json!("postgres://db")),
                 ("cloud_init_binary_url", json!("https://example.com")),

@@ -1,0 +1,192 @@
+//! Observes and checks the servers' virtual IP, and provides the variables of
+//! `playbooks/virtual-ip/`.
+
+use std::net::IpAddr;
+
+use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::checks::{self, Finding, virtual_ip};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{CommandSpec, MeasureRequest, ProbeEndpoint, Read, ReadResult};
+use k3sup_rs_cluster::virtual_ip::{
+    CONFIG_FILE, SERVICE, SYSTEM_CONFIG_FILE, VirtualIp, VirtualIpHost, parse_address,
+};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_distribution::settings::{configured_address, eval_host_var, server_port};
+use serde_json::json;
+
+use crate::Run;
+use crate::hosts::fleet::FleetHost;
+use crate::hosts::host::HostRun;
+
+/// Prints the neighbour table's entry for `$1`, once the kernel has tested an old one again.
+const NEIGHBOUR_SCRIPT: &str = r#"PATH=$PATH:/usr/sbin:/sbin
+while entry=$(ip neigh show "$1"); do
+    case $entry in *DELAY* | *PROBE*) sleep 1 ;; *) echo "$entry"; break ;; esac
+done"#;
+
+/// Returns the reads that show the state of the virtual IP on a server.
+pub(crate) fn reads(host: &HostRun) -> Vec<Read> {
+    let mut reads = vec![file_read(host, CONFIG_FILE), directory_read(host)];
+    if host.fleet.vars.get("api_vip").is_some() {
+        reads.extend([file_read(host, SYSTEM_CONFIG_FILE), service_read()]);
+    }
+    reads
+}
+
+fn file_read(host: &HostRun, path: &str) -> Read {
+    Read::File { path: format!("{}{path}", host.lab_root()), bytes_max: 1024 * 1024 }
+}
+
+/// The directory is created first and removed last.
+fn directory_read(host: &HostRun) -> Read {
+    Read::Directory { path: format!("{}/etc/{SERVICE}", host.lab_root()) }
+}
+
+fn service_read() -> Read {
+    Read::Service { name: SERVICE.to_owned() }
+}
+
+impl Run<'_> {
+    /// Sets `k3sup_vip` on the servers that are to run keepalived, and `k3sup_vip_installed` on
+    /// those that have its files.
+    pub(crate) fn prepare_virtual_ip(&mut self) {
+        let mut vars = Vec::new();
+        for host in self.hosts.iter().filter(|host| host.is_server()) {
+            if let Some(ReadResult::Names(Some(_))) = host.host_state.peek(&directory_read(host)) {
+                vars.push((host.name().to_owned(), "k3sup_vip_installed", json!(true)));
+            }
+        }
+        if let Some(vip) = self.virtual_ip().filter(|it| virtual_ip::check_settings(it).is_empty())
+        {
+            for server in vip.servers.iter().filter(|it| self.postponing_peer(&vip, it).is_none()) {
+                let instance = vip.instance(server);
+                vars.extend(instance.map(|it| (server.name.to_owned(), "k3sup_vip", json!(it))));
+            }
+        }
+        for (host, name, value) in vars {
+            let vars = self.cluster.extra_host_vars.entry(host).or_default();
+            vars.insert(name.to_owned(), Var::Plain(value));
+        }
+    }
+
+    /// Refuses an address that the servers cannot hold.
+    pub(super) async fn check_virtual_ip(&mut self) -> Result<(), Failure> {
+        let Some(vip) = self.virtual_ip() else { return Ok(()) };
+        for server in vip.servers.iter().filter(|it| !it.is_excluded) {
+            if let Some(peer) = self.postponing_peer(&vip, server) {
+                self.context.warn(format!(
+                    "{} cannot hold `api_vip` until {peer} knows its address; run `k3sup-rs up` \
+                     without --limit",
+                    server.name
+                ));
+            }
+        }
+        let mut findings = virtual_ip::check_settings(&vip);
+        if findings.is_empty() && !self.context.options.skip_preflight {
+            findings.extend(self.probe_virtual_ip().await);
+        }
+        let force = self.context.options.force;
+        // A restore must finish, if necessary without the address.
+        if self.context.options.past_fence && !findings.is_empty() {
+            for vars in self.cluster.extra_host_vars.values_mut() {
+                vars.remove("k3sup_vip");
+            }
+        } else if findings.iter().any(|finding| finding.stops(force)) {
+            return Err(checks::refusal(&findings.iter().collect::<Vec<_>>()));
+        }
+        for finding in &findings {
+            self.context.warn(finding.line());
+        }
+        Ok(())
+    }
+
+    /// Returns the findings of `preflight` or, if the cluster `should_run`, of `doctor`.
+    pub(crate) async fn virtual_ip_findings(&mut self, should_run: bool) -> Vec<Finding> {
+        let Some(vip) = self.virtual_ip() else { return Vec::new() };
+        let mut findings = virtual_ip::check_settings(&vip);
+        let faults = virtual_ip::check_operation(&vip);
+        if findings.is_empty() {
+            findings.extend(self.probe_virtual_ip().await);
+        }
+        if findings.is_empty() && should_run { faults } else { findings }
+    }
+
+    /// Looks for another machine with a new address. A connection attempt makes the kernel send an
+    /// ARP or NDP request, which even a machine with a firewall answers.
+    async fn probe_virtual_ip(&mut self) -> Option<Finding> {
+        let vip = self.virtual_ip().filter(VirtualIp::is_new)?;
+        let server = vip.servers.iter().find(|server| server.facts.is_some())?;
+        let (name, address) = (server.name.to_owned(), vip.address.to_string());
+        let argv = ["sh", "-c", NEIGHBOUR_SCRIPT, "sh", &address].map(str::to_owned).into();
+        let lookup = CommandSpec { argv, timeout_ms: 30_000, ..CommandSpec::default() };
+        let door = ProbeEndpoint { address, port: server.port, udp: false };
+        let probe = MeasureRequest::Probe { door, greeting: None, timeout_ms: 1_500 };
+        let host = self.hosts.iter_mut().find(|host| host.name() == name)?;
+        let user = host.observing_user();
+        let mut results = Vec::new();
+        for read in [Read::Measure(probe), Read::Command(lookup)] {
+            results =
+                host.read_all_uncached(&self.context, user.as_deref(), vec![read]).await.ok()?;
+        }
+        let Some(Ok(ReadResult::Output(output))) = results.first() else { return None };
+        let entries = String::from_utf8_lossy(&output.stdout);
+        let entry = entries.lines().find(|entry| entry.contains("REACHABLE"))?;
+        let mac = entry.split_whitespace().skip_while(|word| *word != "lladdr").nth(1)?;
+        Some(virtual_ip::in_use(&self.virtual_ip()?, &name, mac))
+    }
+
+    /// Returns the server that must be updated before `server` may run keepalived. A restore
+    /// updates all servers, a few at a time.
+    fn postponing_peer<'v>(
+        &self,
+        vip: &VirtualIp<'v>,
+        server: &VirtualIpHost<'_>,
+    ) -> Option<&'v str> {
+        vip.unaware_peer(server).filter(|_| !self.context.options.past_fence)
+    }
+
+    fn virtual_ip(&self) -> Option<VirtualIp<'_>> {
+        self.fleet.hosts.iter().find(|host| host.vars.get("api_vip").is_some())?;
+        let (mut servers, mut others) = (Vec::new(), Vec::new());
+        for host in &self.fleet.hosts {
+            let has_api =
+                host.role == Some(Role::Server) && self.cluster.components(&host.name).api;
+            let list = if has_api { &mut servers } else { &mut others };
+            list.push(self.virtual_ip_host(host));
+        }
+        VirtualIp::new(servers, others)
+    }
+
+    fn virtual_ip_host<'s>(&'s self, entry: &'s FleetHost) -> VirtualIpHost<'s> {
+        let (engine, name, vars) = (&self.context.engine, entry.name.as_str(), &entry.vars);
+        let variable = |expression: &str| eval_host_var(engine, vars, expression);
+        let node_ip = self.cluster.locations.get(name).map(|location| location.node_ip.clone());
+        let node_ip = node_ip.unwrap_or_else(|| configured_address(engine, name, vars));
+        let mut host = VirtualIpHost::default();
+        host.name = name;
+        host.setting = variable("api_vip");
+        host.router_id = variable("api_vip_router_id").and_then(|id| id.parse().ok());
+        host.address = parse_address(&node_ip);
+        for key in ["ansible_host", "loadbalancer_vip"] {
+            host.reserved.extend(variable(key).and_then(|it| Some((key, parse_address(&it)?))));
+        }
+        host.reserved.extend(host.address.map(|address| ("node_ip", address)));
+        host.port = server_port(engine, vars);
+        host.bind_address = variable("(config | default({}))['bind-address']")
+            .filter(|text| text.parse().is_ok_and(|it: IpAddr| !it.is_unspecified()));
+        host.is_ready = self.cluster.is_ready(name)
+            && (self.cluster.has_working_api() || !self.cluster.has_kubernetes());
+        if let Some(run) = self.hosts.iter().find(|it| it.name() == name && !it.is_out) {
+            let text = |path: &str| match run.host_state.peek(&file_read(run, path)) {
+                Some(ReadResult::File(Some(bytes))) => std::str::from_utf8(bytes).ok(),
+                _ => None,
+            };
+            (host.config, host.system_config) = (text(CONFIG_FILE), text(SYSTEM_CONFIG_FILE));
+            (host.facts, host.is_excluded) = (run.facts(), run.observe_only);
+            if let Some(ReadResult::Service(service)) = run.host_state.peek(&service_read()) {
+                host.service = Some(service);
+            }
+        }
+        host
+    }
+}
