@@ -53,6 +53,9 @@ pub struct Args {
     /// Address of the Kubernetes API for clients, and for joining K3s nodes
     #[arg(long, value_name = "HOST[:PORT]")]
     api_endpoint: Option<String>,
+    /// Virtual IP for the API: a free address in the servers' subnet
+    #[arg(long, value_name = "ADDRESS")]
+    api_vip: Option<String>,
     /// SSH user [default: as in ~/.ssh/config]
     #[arg(long, short)]
     user: Option<String>,
@@ -154,6 +157,12 @@ fn ask(mut args: Args) -> Result<Args, Failure> {
     if args.agents.is_empty() {
         args.agents = vec![answer("Addresses of the agents (optional)", true)?];
     }
+    let has_endpoint = args.api_endpoint.is_some() || !args.loadbalancers.is_empty();
+    let has_several_servers = args.servers.iter().any(|text| text.contains([',', ' ']));
+    if has_several_servers && !has_endpoint && args.api_vip.is_none() {
+        let question = "Virtual IP for the API, a free address in the servers' subnet (optional)";
+        args.api_vip = Some(answer(question, true)?).filter(|text| !text.is_empty());
+    }
     let mut optional = vec![
         (&mut args.user, "SSH user (empty: as in ~/.ssh/config)"),
         (&mut args.name, "Name of the cluster (empty: default)"),
@@ -195,6 +204,7 @@ fn outline(args: &Args) -> Result<InventoryOutline, Failure> {
         ("k3s_version", &args.k3s_version),
         ("kubernetes_version", &args.kubernetes_version),
         ("api_endpoint", &args.api_endpoint),
+        ("api_vip", &args.api_vip),
         ("ansible_user", &args.user),
         ("ansible_ssh_private_key_file", &args.ssh_key),
     ];
