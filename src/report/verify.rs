@@ -37,6 +37,10 @@ pub(crate) fn text(verdict: &Verdict) -> String {
     for row in verdict.failures.iter().filter(|row| row.failure == DrillFailureKind::QuorumLost) {
         lines.push(format!("without a quorum: {} writes acknowledged", row.during));
     }
+    if let Some(failover) = &verdict.virtual_ip {
+        let (address, gap) = (failover.address, seconds(failover.outages_ms.iter().copied().max()));
+        lines.push(format!("virtual IP {address}: at most {gap} without a new connection"));
+    }
     lines.push(format!(
         "{} writes acknowledged, {} lost",
         verdict.acknowledged,

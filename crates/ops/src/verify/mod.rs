@@ -5,6 +5,7 @@ mod clients;
 mod endpoints;
 mod timeline;
 mod verdict;
+mod virtual_ip;
 
 use std::sync::Arc;
 
@@ -21,6 +22,8 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use parking_lot::Mutex;
 use timeline::{Recorder, Timeline};
 pub use verdict::{DRILL_FILE, MemberHashes, Verdict};
+pub use virtual_ip::VirtualIpFailover;
+use virtual_ip::VirtualIpProbe;
 
 use crate::distribution::verify::Workload;
 use crate::playbook_run::{PlaybookRun, Purpose};
@@ -91,11 +94,15 @@ pub async fn verify(
     };
 
     let clients = Clients::start(&drill).await?;
+    let probe = VirtualIpProbe::start(&drill, clients.state().clone()).await;
     let (playbook, failures) = drill.inject_failures(request, clients.state()).await;
     let writes = clients.stop().await;
 
     match (verdict::evaluate_drill(&drill, &failures, writes).await, playbook) {
-        (Ok(verdict), playbook) => {
+        (Ok(mut verdict), playbook) => {
+            if let Some(probe) = probe {
+                verdict.virtual_ip = Some(probe.finish(&failures).await);
+            }
             verdict.store().map(|()| Some(VerifyOutcome { verdict, playbook }))
         }
         (Err(failure), Ok(())) => Err(failure),

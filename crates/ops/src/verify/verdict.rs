@@ -10,7 +10,7 @@ use k3sup_rs_core::pki::files;
 use serde::Serialize;
 
 use super::clients::WriteLog;
-use super::{Drill, current_view};
+use super::{Drill, VirtualIpFailover, current_view};
 use crate::distribution::verify::Comparison;
 use crate::{cluster_state, failures, journal};
 
@@ -54,6 +54,9 @@ pub struct Verdict {
     /// The reason why the members could not be compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uncompared: Option<String>,
+    /// The failover of `api_vip`, if it was measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub virtual_ip: Option<VirtualIpFailover>,
 }
 
 /// Looks for every acknowledged write on every replica and compares the members. Deletes the
@@ -78,6 +81,7 @@ pub(super) async fn evaluate_drill(
         lost: Vec::new(),
         members: MemberHashes::default(),
         uncompared: None,
+        virtual_ip: None,
     };
     let read_failure = |failure: Failure| {
         let leftovers = workload.leftovers();
