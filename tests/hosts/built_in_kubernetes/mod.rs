@@ -7,6 +7,7 @@ mod removal;
 mod rotation;
 mod total_loss;
 mod unattended;
+mod virtual_ip;
 
 use serde_json::{Value as Json, json};
 
@@ -24,10 +25,12 @@ const KUBELET_VERSIONS: &str = "get nodes -o jsonpath={..kubeletVersion}";
 fn applications_keep_serving_through_the_life_of_a_cluster() {
     let mut cluster = Cluster::boot(OLDER_VERSION, &HOSTS);
     removal::link_directories(&cluster);
+    virtual_ip::configure(&mut cluster);
     comes_up(&mut cluster);
     cluster.start_clients();
     let cluster = &mut cluster;
     crate::scenarios![
+        virtual_ip::only_clients_use_the_address(cluster),
         labels_change_without_a_restart(cluster),
         unattended::archives_are_imported_pinned_and_released(cluster),
         restart_leaves_the_pods_running(cluster),
@@ -211,6 +214,7 @@ fn doctor_predicts_what_a_power_cut_does(cluster: &Cluster) {
 }
 
 fn services_recover_from_a_power_cut(cluster: &mut Cluster) {
+    virtual_ip::move_to(cluster, "server3");
     cluster.fleet.switch_off("server3");
     assert!(!cluster.is_serving("agent1", SINGLE));
     cluster.wait_for_output(
@@ -255,6 +259,7 @@ fn restores(cluster: &mut Cluster) {
 
 fn reset_ends_the_pods(cluster: &mut Cluster) {
     cluster.ok("reset", &["--yes"]);
+    virtual_ip::assert_removed(cluster);
     for (host, ..) in HOSTS {
         let remains = "ps -eo stat,comm | grep -E '^[^Z]* (httpd|coredns|kube|containerd-shim)'; ip route | grep 10.42; iptables-save | grep KUBE; \
                        ls /usr/local/lib | grep k3sup; true";

@@ -47,7 +47,8 @@ pub(super) fn install_helm(sh: &Shell) -> Result<PathBuf> {
 
 /// Returns the image of hosts that have the packages for pods in their cache, for `up` to install.
 pub(crate) fn install_hosts(sh: &Shell) -> Result<PathBuf> {
-    let image = host_image::install(sh, "kubernetes-hosts", &["busybox-static".to_owned()])?;
+    let packages = ["busybox-static", "curl", "keepalived"].map(str::to_owned);
+    let image = host_image::install(sh, "kubernetes-hosts", &packages)?;
     let marker = image.join("var/cache/apt/pod-packages");
     if !marker.exists() {
         host_image::cache_packages(

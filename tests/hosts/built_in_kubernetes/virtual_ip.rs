@@ -1,0 +1,45 @@
+//! The servers' virtual IP, through which kubectl reaches the cluster in all scenarios.
+
+use super::cluster::Cluster;
+use crate::support::wait_for;
+
+const ADDRESS: &str = "10.77.0.10";
+
+/// Adds the address to the inventory.
+pub fn configure(cluster: &mut Cluster) {
+    cluster.fleet.common = format!("{}    api_vip: {ADDRESS}\n", cluster.fleet.common);
+}
+
+pub fn only_clients_use_the_address(cluster: &mut Cluster) {
+    let url = cluster.kubectl("config view -o jsonpath={..server}");
+    assert_eq!(url, format!("https://{ADDRESS}:6443"));
+    let addresses = cluster.kubectl("get nodes,endpointslices -o jsonpath={..addresses}");
+    assert!(addresses.contains("10.77.0.11") && !addresses.contains(ADDRESS), "{addresses}");
+    // The first is the control node's address.
+    for (address, reason) in [("10.77.0.1", "is in use by"), ("10.77.1.10", "is outside")] {
+        let (code, output) = cluster.run("up", &["--yes", "-e", &format!("api_vip={address}")]);
+        assert!(code != Some(0) && output.contains(reason), "{output}");
+    }
+}
+
+/// Makes `holder` the server with the address.
+pub fn move_to(cluster: &Cluster, holder: &str) {
+    let fleet = &cluster.fleet;
+    let on_others = |command: &str| {
+        for server in fleet.groups["servers"].iter().filter(|server| *server != holder) {
+            fleet.on(server, command);
+        }
+    };
+    on_others("systemctl stop k3sup-vip");
+    wait_for("the virtual IP to move", || {
+        fleet.on(holder, "ip addr").contains(ADDRESS).then_some(())
+    });
+    on_others("systemctl start k3sup-vip");
+}
+
+pub fn assert_removed(cluster: &Cluster) {
+    for server in &cluster.fleet.groups["servers"] {
+        let remains = format!("find /etc -name 'k3sup-vip*'; ip -o addr show to {ADDRESS}");
+        assert_eq!(cluster.fleet.on(server, &remains), "", "{server}");
+    }
+}
