@@ -6,6 +6,7 @@ use std::sync::Arc;
 use k3sup_rs_core::yaml::{Entry, Node, SourcePosition};
 use serde_json::{Map, Value as Json, json};
 
+use super::arguments::with_literal_documentation;
 use super::handlers::RoleHandlers;
 use super::inherited::Inherited;
 use super::keys;
@@ -15,7 +16,6 @@ use super::role_reference::{RoleReference, RoleUse};
 use super::task::TaskParser;
 use super::types::{Block, Task, TaskItem};
 use super::value::is_variable_name;
-use crate::template::tagged_unsafe;
 
 impl TaskParser<'_> {
     /// Parses the `roles` of a play.
@@ -279,8 +279,8 @@ impl TaskParser<'_> {
         mark: &SourcePosition,
     ) -> Option<TaskItem> {
         let entry = reference.tasks.as_deref().unwrap_or("main");
-        let entry = entry.trim_end_matches(".yml").trim_end_matches(".yaml");
         let spec = specs?.get(entry)?.to_json();
+        let spec = spec.as_object().filter(|spec| !spec.is_empty())?;
         let options = spec.get("options").cloned().unwrap_or_else(|| json!({}));
         let description = spec.get("short_description").and_then(Json::as_str);
         let description = description.map(|text| format!(" - {text}")).unwrap_or_default();
@@ -290,7 +290,7 @@ impl TaskParser<'_> {
         let context =
             json!({ "type": "role", "name": role.name, "argument_spec_name": entry, "path": path });
         let args = Map::from_iter([
-            ("argument_spec".to_owned(), tagged_unsafe(options)),
+            ("argument_spec".to_owned(), with_literal_documentation(options)),
             ("provided_arguments".to_owned(), Json::Object(reference.params.clone())),
             ("validate_args_context".to_owned(), context),
         ]);
