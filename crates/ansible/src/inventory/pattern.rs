@@ -60,9 +60,9 @@ pub fn select_among<'a>(
     may_miss: &dyn Fn(&str) -> bool,
 ) -> Result<Vec<&'a str>, PatternError> {
     let matcher = HostPatternMatcher { hosts, groups, may_miss };
-    let parts = split(pattern);
+    let parts = split(pattern, &|name| groups.contains_key(name) || hosts.contains(&name));
     let unions = parts.iter().filter(|part| !part.starts_with(['!', '&']));
-    let unions = unions.map(|part| matcher.match_part(part)).collect::<Result<Vec<_>, _>>()?;
+    let unions = unions.map(|part| matcher.match_union(part)).collect::<Result<Vec<_>, _>>()?;
     let mut selected =
         if unions.is_empty() && !parts.is_empty() { hosts.to_vec() } else { concat_unique(unions) };
     for (sign, must_match) in [('&', true), ('!', false)] {
@@ -93,6 +93,16 @@ struct HostPatternMatcher<'a, 'b> {
 }
 
 impl<'a> HostPatternMatcher<'a, '_> {
+    /// As in Ansible, a host hides a group of its name here, but not after `!` or `&`. The groups
+    /// that define a cluster are never hidden.
+    fn match_union(&self, part: &str) -> Result<Vec<&'a str>, PatternError> {
+        let is_reserved = matches!(part, "all" | "servers" | "agents" | "loadbalancers");
+        match self.hosts.iter().find(|host| **host == part) {
+            Some(host) if !is_reserved => Ok(vec![*host]),
+            _ => self.match_part(part),
+        }
+    }
+
     fn match_part(&self, part: &str) -> Result<Vec<&'a str>, PatternError> {
         let syntax_error =
             |reason: &str| PatternError::Syntax { part: part.to_owned(), why: reason.to_owned() };
@@ -114,7 +124,10 @@ impl<'a> HostPatternMatcher<'a, '_> {
             let regex = glob_to_regex(part).ok_or_else(|| syntax_error("unclosed bracket"))?;
             return self.match_names(part, |name| regex.is_match(name));
         }
-        self.match_names(part, |name| name == part)
+        match self.groups.get(part) {
+            Some(members) if part != "all" => Ok(members.iter().map(String::as_str).collect()),
+            _ => self.match_names(part, |name| name == part),
+        }
     }
 
     /// Returns the members of all matching groups, and the matching hosts. `all` is always a group,
@@ -142,12 +155,21 @@ impl<'a> HostPatternMatcher<'a, '_> {
     }
 }
 
-/// Splits a pattern at commas if it has any, otherwise at colons outside brackets.
-fn split(pattern: &str) -> Vec<&str> {
-    if pattern.parse::<std::net::Ipv6Addr>().is_ok() {
-        return vec![pattern];
-    }
-    let separator = if pattern.contains(',') { ',' } else { ':' };
+/// Splits a pattern at commas, and then each part that is not a name (`is_name`) or an address.
+fn split<'p>(pattern: &'p str, is_name: &dyn Fn(&str) -> bool) -> Vec<&'p str> {
+    let has_commas = pattern.contains(',');
+    let parts = pattern.split(',').map(str::trim).flat_map(|part| {
+        let name = part.trim_start_matches(['!', '&']);
+        let is_whole = is_name(name)
+            || name.parse::<std::net::Ipv6Addr>().is_ok()
+            || (has_commas && name.starts_with('~'));
+        if is_whole { vec![part] } else { split_at_colons(part) }
+    });
+    parts.collect()
+}
+
+/// Splits a pattern at the colons and spaces outside brackets.
+fn split_at_colons(pattern: &str) -> Vec<&str> {
     let mut depth = 0_u32;
     pattern
         .split(|c: char| {
@@ -156,9 +178,8 @@ fn split(pattern: &str) -> Vec<&str> {
                 ']' => depth = depth.saturating_sub(1),
                 _ => {}
             }
-            c == separator && (depth == 0 || separator == ',')
+            depth == 0 && (c == ':' || c.is_whitespace())
         })
-        .map(str::trim)
         .filter(|part| !part.is_empty())
         .collect()
 }
@@ -184,8 +205,10 @@ fn subscript(part: &str) -> Option<(&str, Subscript)> {
     Some((group, subscript))
 }
 
+/// Returns `None` if there are hosts, but none at a single index.
 fn apply_subscript<'a>(hosts: &[&'a str], subscript: Subscript) -> Option<Vec<&'a str>> {
     match subscript {
+        _ if hosts.is_empty() => Some(Vec::new()),
         Subscript::One(index) => {
             let index = if index < 0 {
                 hosts.len().checked_sub(index.unsigned_abs())?
@@ -196,7 +219,7 @@ fn apply_subscript<'a>(hosts: &[&'a str], subscript: Subscript) -> Option<Vec<&'
         }
         Subscript::Span(first, last) => {
             let last = last.unwrap_or(usize::MAX).min(hosts.len().checked_sub(1)?);
-            hosts.get(first..=last).map(<[_]>::to_vec)
+            Some(hosts.get(first..=last).unwrap_or_default().to_vec())
         }
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn select<'a>(
     let is_in_inventory = |name: &str| fleet.hosts.iter().any(|host| host.name == name);
     let is_local = |part: &str| LOCAL_HOST_NAMES.contains(&part) && !is_in_inventory(part);
     if is_user_defined
-        && (pattern == "::1" || pattern.split([',', ':']).map(str::trim).any(is_local))
+        && (pattern == "::1" || pattern.split([',', ':', ' ']).map(str::trim).any(is_local))
     {
         hosts.push(LOCALHOST);
     }
