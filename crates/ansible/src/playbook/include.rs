@@ -139,6 +139,7 @@ impl TaskParser<'_> {
     ) {
         let apply = node(&task.args.remove("apply").unwrap_or_default(), &task.mark);
         self.within(&apply, |parser| {
+            parser.scope.in_include = true;
             let known_keys = [keys::INHERITED, &["name", "notify"]].concat();
             let mut keywords = Inherited::default();
             for entry in parser.diagnostics.map(&apply, "`apply`") {

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde_json::{Value as Json, json};
+use sha2::{Digest as _, Sha256};
+
 use crate::template::Var;
 
 /// A set of variables from one source.
@@ -78,6 +81,39 @@ impl TaskLocation {
         unique(roles.chain(file_directories))
     }
 
+    /// Returns the variables that describe this location, such as `role_name`.
+    pub fn variables(&self) -> VarLayer {
+        let mut names = VarLayer::new();
+        let mut set = |name: &str, value: Json| names.insert(name.to_owned(), Var::Plain(value));
+        let search = self.search_paths();
+        let absolute = |path: &String| json!(absolute(path));
+        if !search.is_empty() {
+            set("ansible_search_path", search.iter().map(absolute).collect());
+        }
+        // A role that includes itself occurs once per inclusion.
+        let mut roles: Vec<_> = self.chain().filter_map(|it| it.role.as_ref()).collect();
+        roles.dedup_by(|one, other| Arc::ptr_eq(one, other));
+        if let Some(role) = roles.first() {
+            set("role_name", role.name.as_str().into());
+            set("ansible_role_name", role.full_name.as_str().into());
+            set("ansible_collection_name", json!(role.collection));
+            set("role_path", absolute(&role.path));
+            set("role_uuid", uuid(&role.key).into());
+        }
+        // The parents are the roles that import or include, not those that have dependencies.
+        let pairs = roles.iter().zip(roles.iter().skip(1));
+        let parents: Vec<_> =
+            pairs.filter(|(role, _)| !role.is_dependency).map(|(_, it)| it).collect();
+        if !parents.is_empty() {
+            set(
+                "ansible_parent_role_names",
+                parents.iter().map(|it| json!(it.full_name)).collect(),
+            );
+            set("ansible_parent_role_paths", parents.iter().map(|it| absolute(&it.path)).collect());
+        }
+        names
+    }
+
     /// Returns the search directories for task files.
     pub fn task_search_paths(&self) -> Vec<String> {
         let role_directories =
@@ -115,4 +151,10 @@ pub(super) fn absolute(path: &str) -> std::path::PathBuf {
 /// Returns the directory of the file `path`.
 pub(super) fn directory(path: &str) -> String {
     path.rsplit_once('/').map_or(".", |(directory, _)| directory).to_owned()
+}
+
+/// Returns a hash of `key` in the format of a UUID.
+fn uuid(key: &str) -> String {
+    let hash = hex::encode(Sha256::digest(key));
+    [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| hash.get(part).unwrap_or_default()).join("-")
 }

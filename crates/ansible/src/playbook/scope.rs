@@ -53,6 +53,8 @@ pub(super) struct ParseScope {
     pub(super) vars: Vec<Arc<VarLayer>>,
     /// Whether the tasks are handlers.
     pub(super) in_handlers: bool,
+    /// Whether the tasks belong to a dynamic include.
+    pub(super) in_include: bool,
     /// Whether the tasks may run on the control node.
     pub(super) may_be_local: bool,
 }
@@ -101,12 +103,9 @@ impl TaskParser<'_> {
         for layer in layers {
             vars.push(Arc::clone(layer));
         }
-        let playbook = self.location.chain().last().map(|location| &location.directory);
-        let role = self.location.role.as_ref().map(|role| &role.path);
-        for (name, path) in [("playbook_dir", playbook), ("role_path", role)] {
-            if let Some(path) = path {
-                vars.set(name, Var::Plain(json!(absolute(path))));
-            }
+        vars.push(self.location.variables());
+        if let Some(playbook) = self.location.chain().last() {
+            vars.set("playbook_dir", Var::Plain(json!(absolute(&playbook.directory))));
         }
         let evaluated = Engine::new().evaluate(value, &vars);
         evaluated.map(|evaluated| evaluated.value).map_err(|error| error.to_string())
@@ -120,9 +119,10 @@ impl TaskParser<'_> {
         self.evaluate_statically(&text.into()).map(|value| plain_text(&value))
     }
 
-    /// Parses `tags`, which select tasks before any host variable is known.
+    /// Parses `tags`, which select tasks before any host variable is known. A template that needs the
+    /// loop variables of an include is kept until a host reaches that include.
     pub(super) fn tags(&mut self, entry: &Entry) -> Vec<String> {
-        let mut tags = Vec::new();
+        let (mut tags, mut deferred) = (Vec::new(), Vec::new());
         for tag in self.diagnostics.texts(entry) {
             if !has_template(&tag.text) {
                 tags.push(tag.text);
@@ -131,14 +131,15 @@ impl TaskParser<'_> {
             match self.evaluate_statically(&tag.text.as_str().into()) {
                 Ok(Json::Array(items)) => tags.extend(items.iter().map(plain_text)),
                 Ok(value) => tags.push(plain_text(&value)),
+                Err(_) if self.scope.in_include => deferred.push(tag.text),
                 Err(reason) => self.warnings.push(
-                    tag.mark
-                        .finding(format!("this tag is ignored: {reason}"))
-                        .hint("tags cannot use the variables of a host or of a loop"),
+                    tag.mark.finding(format!("this tag is ignored: {reason}")).hint(
+                        "tags cannot use the variables of a host or of their own task's loop",
+                    ),
                 ),
             }
         }
         let names = tags.iter().flat_map(|tag| tag.split(',')).map(str::trim);
-        names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+        names.filter(|name| !name.is_empty()).map(str::to_owned).chain(deferred).collect()
     }
 }

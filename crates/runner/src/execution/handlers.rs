@@ -215,10 +215,14 @@ impl Run<'_> {
     ) -> BTreeSet<usize> {
         let steps = play_state.handlers.by_precedence();
         let is_named = |step: &TaskStep| {
+            let roles = step.role().into_iter().flat_map(|role| [&role.name, &role.full_name]);
+            let unprefixed =
+                roles.filter_map(|role| name.strip_prefix(role.as_str())?.strip_prefix(" : "));
             step.is_called(name)
-                || (step.task.name.contains("{{")
-                    && self.display_name(step, &play_state.vars, &[host_index])
-                        == step.full_name(name))
+                || (step.task.name.contains("{{") && {
+                    let rendered = self.display_name(step, &play_state.vars, &[host_index]);
+                    unprefixed.chain([name]).any(|name| step.full_name(name) == rendered)
+                })
         };
         let named_handler = steps.iter().find(|(_, step)| is_named(step)).map(|(index, _)| *index);
         let mut handler_indices: BTreeSet<usize> = named_handler.into_iter().collect();

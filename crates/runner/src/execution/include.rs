@@ -4,10 +4,12 @@
 //! A task is a dynamic include if its `later` field is set. `wave` holds the indices of the hosts
 //! that run in lockstep.
 
+use std::sync::Arc;
+
 use k3sup_rs_ansible::modules::ModuleInput;
-use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
+use k3sup_rs_ansible::playbook::program::{PlayProgram, ProgramStep, TaskStep};
 use k3sup_rs_ansible::playbook::{IncludeSource, IncludedTasks, VarLayer, expand_include};
-use k3sup_rs_ansible::template::Trust;
+use k3sup_rs_ansible::template::{Trust, plain_text};
 use k3sup_rs_core::yaml::report;
 use serde_json::{Map, Value as Json};
 
@@ -59,7 +61,13 @@ impl Run<'_> {
             self.add_to_play(play_state, step, &included, &group);
             let length = program.steps.len();
             let block = program.include(index, step, &included, group.loop_vars);
-            index += program.steps.len() - length;
+            let count = program.steps.len() - length;
+            for added in program.steps.iter_mut().skip(index).take(count) {
+                if let ProgramStep::Task(added) = added {
+                    self.evaluate_tags(play_state, added);
+                }
+            }
+            index += count;
             self.update_hosts(&group.hosts, |host| {
                 host.flow.enter(block);
                 if is_written_as_include(step) {
@@ -68,6 +76,27 @@ impl Run<'_> {
                 }
             });
         }
+    }
+
+    /// Evaluates those tags of the included `step` that the parser could not.
+    fn evaluate_tags(&self, play_state: &mut PlayState<'_>, step: &mut Arc<TaskStep>) {
+        if !step.inherited.tags.iter().any(|tag| tag.contains('{')) {
+            return;
+        }
+        let vars = self.scope(&play_state.vars).step_without_host(step);
+        let mut tags = Vec::new();
+        for tag in &step.inherited.tags {
+            match self.context.engine.evaluate(&tag.as_str().into(), &vars).map(|it| it.value) {
+                Ok(Json::Array(items)) => tags.extend(items.iter().map(plain_text)),
+                Ok(value) => tags.push(plain_text(&value)),
+                Err(error) => {
+                    let warning = step.task.mark.finding(format!("a tag is ignored: {error}"));
+                    let warning = warning.hint("tags cannot use the variables of a host");
+                    self.warn_once(play_state, report(&[warning]));
+                }
+            }
+        }
+        Arc::make_mut(step).inherited.tags = tags;
     }
 
     /// Evaluates the include `step` on the hosts of `wave`, records its result, and returns what

@@ -7,7 +7,6 @@ use k3sup_rs_ansible::playbook::program::{TaskStep, TaskVarLayers};
 use k3sup_rs_ansible::playbook::{PlaybookRole, VarLayer};
 use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
 use serde_json::{Value as Json, json};
-use sha2::{Digest as _, Sha256};
 
 use crate::hosts::host::HostRun;
 
@@ -136,6 +135,11 @@ impl VarScope<'_> {
         self.layered(None, &TaskVarLayers::default(), &VarLayer::new())
     }
 
+    /// Returns the variables of `step` that do not depend on a host.
+    pub(crate) fn step_without_host(&self, step: &TaskStep) -> Vars {
+        self.layered(None, &step.layers, &VarLayer::new()).with(step.task.place.variables())
+    }
+
     /// Returns the variables of `step` on `host`. `item_facts` holds the facts that earlier loop
     /// items set, and `item` the current item's variables.
     pub(crate) fn step(
@@ -153,31 +157,7 @@ impl VarScope<'_> {
 
 /// Returns the variables that describe where a task is defined and where it runs.
 fn task_location_vars(step: &TaskStep) -> VarLayer {
-    let location = &step.task.place;
-    let mut names = VarLayer::new();
-    let mut set = |name: &str, value: Json| names.insert(name.to_owned(), Var::Plain(value));
-    let search = location.search_paths();
-    let absolute = |path: &String| json!(std::path::absolute(path).unwrap_or_else(|_| path.into()));
-    if !search.is_empty() {
-        set("ansible_search_path", search.iter().map(absolute).collect());
-    }
-    // A role that includes itself occurs once per inclusion.
-    let mut roles: Vec<_> = location.chain().filter_map(|it| it.role.as_ref()).collect();
-    roles.dedup_by(|one, other| Arc::ptr_eq(one, other));
-    if let Some(role) = roles.first() {
-        set("role_name", role.name.as_str().into());
-        set("ansible_role_name", role.full_name.as_str().into());
-        set("ansible_collection_name", json!(role.collection));
-        set("role_path", absolute(&role.path));
-        set("role_uuid", uuid(&role.key).into());
-    }
-    // The parents are the roles that import or include, not those that have dependencies.
-    let pairs = roles.iter().zip(roles.iter().skip(1));
-    let parents: Vec<_> = pairs.filter(|(role, _)| !role.is_dependency).map(|(_, it)| it).collect();
-    if !parents.is_empty() {
-        set("ansible_parent_role_names", parents.iter().map(|it| json!(it.full_name)).collect());
-        set("ansible_parent_role_paths", parents.iter().map(|it| absolute(&it.path)).collect());
-    }
+    let mut names = step.task.place.variables();
     if let Some(delegate) = &step.inherited.delegate_to {
         let name = "_ansible_delegate_to";
         let vars = format!("{{{{ {{{name}: hostvars[{name}] | default({{}})}} }}}}");
@@ -185,10 +165,4 @@ fn task_location_vars(step: &TaskStep) -> VarLayer {
         names.insert("ansible_delegated_vars".to_owned(), Var::Template(vars.into()));
     }
     names
-}
-
-/// Returns a hash of `key` in the format of a UUID.
-fn uuid(key: &str) -> String {
-    let hash = hex::encode(Sha256::digest(key));
-    [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| hash.get(part).unwrap_or_default()).join("-")
 }

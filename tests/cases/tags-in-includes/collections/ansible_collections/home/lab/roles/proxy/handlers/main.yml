@@ -1,0 +1,2 @@
+- name: Reload {{ 'proxy' | upper }}
+  copy: {dest: "{{ out }}/reloaded", content: "proxy\n"}
