@@ -17,6 +17,7 @@ use super::header::{HEADER, Overrides, Syntax};
 use super::json::{from_json, mapping, to_json_with_size};
 use super::lenient::{NeededRewrites, double_backslashes, rewrite_lenient};
 use super::limits::{self, OUTPUT_BYTES_MAX};
+use super::missing_else::is_missing_else;
 use super::python::printed_text;
 use super::scope::TemplateScope;
 
@@ -102,7 +103,12 @@ fn evaluate_text(scope: &TemplateScope, text: &str) -> Result<Value, RenderError
     let Some(value) = evaluate_single_expression(scope, text) else {
         return retry_with_rewrites(scope, text, false, render_value);
     };
-    let value = plain_value(scope, &value?)?;
+    let value = value?;
+    let value = if value.kind() == ValueKind::Seq {
+        plain_list(scope, &value)?
+    } else {
+        plain_value(scope, &value)?
+    };
     Ok(match value.as_str() {
         // As in Ansible, a string keeps its trailing newline. Other types drop it.
         Some(plain) if text.ends_with('\n') && !plain.ends_with('\n') => {
@@ -112,9 +118,22 @@ fn evaluate_text(scope: &TemplateScope, text: &str) -> Result<Value, RenderError
     })
 }
 
+/// Like [`plain_value`], for a list whose items may come from an `if` without `else`.
+fn plain_list(scope: &TemplateScope, list: &Value) -> Result<Value, RenderError> {
+    let items = || list.try_iter().into_iter().flatten();
+    match plain_value(scope, list) {
+        Err(error)
+            if error.kind == ErrorKind::Undefined && items().any(|it| is_missing_else(&it)) =>
+        {
+            items().map(|item| plain_value(scope, &item)).collect()
+        }
+        result => result,
+    }
+}
+
 /// Copies the result of a template into plain data, and counts it towards the render's total.
 fn plain_value(scope: &TemplateScope, value: &Value) -> Result<Value, RenderError> {
-    if is_time(value) {
+    if is_time(value) || is_missing_else(value) {
         return Ok(value.clone());
     }
     let copy = to_json_with_size(value).and_then(|(json, size)| {
@@ -139,7 +158,7 @@ pub(super) fn evaluate_single_expression(
     }
 }
 
-/// Evaluates `expression`. An undefined result is an error.
+/// Evaluates `expression`. An undefined result is an error, except that of an `if` without `else`.
 pub(super) fn evaluate_expression(
     scope: &TemplateScope,
     expression: &str,
@@ -147,7 +166,10 @@ pub(super) fn evaluate_expression(
     let value = retry_with_rewrites(scope, expression, true, |scope, text| {
         evaluate_once(scope, text, Value::from_object(scope.clone()))
     })?;
-    if value.kind() == ValueKind::Undefined {
+    if is_missing_else(&value) {
+        let reason = format!("`{expression}` is undefined: an inline `if` has no `else`");
+        scope.state.add_undefined_cause(RenderError::undefined(Some(expression), reason));
+    } else if value.is_undefined() {
         // Printing the value makes the engine report which part of the expression is undefined.
         render_text(scope, &format!("{{{{ {expression} }}}}"))?;
         return Err(RenderError::undefined(

@@ -31,6 +31,7 @@ mod lookup_context;
 mod lookups;
 mod macros;
 mod methods;
+mod missing_else;
 mod mutable;
 mod mutation_rewrite;
 mod operators;

@@ -48,6 +48,7 @@ use super::json::{from_json, to_json};
 use super::lenient::{ATTEMPT, TO_MUTABLE};
 use super::limits;
 use super::lookup_context::PluginKind;
+use super::missing_else::is_missing_else;
 use super::mutable::to_mutable;
 use super::python::repr;
 use super::scope::{TemplateScope, current_scope, with_current_state};
@@ -145,6 +146,8 @@ fn call_checked<T>(
     input: &Value,
     mut args: FilterArgs,
 ) -> Result<T, Error> {
+    let empty = is_missing_else(input).then(|| Value::from(""));
+    let input = empty.as_ref().unwrap_or(input);
     limits::Size::default().add(defined(input)?.as_str().map_or(0, str::len))?;
     let result = function(input, &mut args)?;
     args.finish()?;
@@ -214,6 +217,9 @@ pub(super) fn string_of(value: &Value) -> Result<&str, Error> {
 
 /// Returns a string's content, or the printed form of any other value.
 pub(super) fn text_of(value: &Value) -> Result<String, Error> {
+    if is_missing_else(value) {
+        return Ok(String::new());
+    }
     value.as_str().map_or_else(|| repr(value), |text| Ok(text.to_owned()))
 }
 

@@ -9,6 +9,7 @@ use super::{
     text_of,
 };
 use crate::template::limits::{self, Size};
+use crate::template::missing_else::is_missing_else;
 use crate::template::operators::add;
 
 pub(super) fn register(env: &mut Environment<'static>) {
@@ -102,7 +103,7 @@ fn size_and_filler(args: &mut FilterArgs, name: &str) -> Result<(usize, Option<V
 
 /// Returns the items to map or select. As in Jinja, a false value such as `none` has none.
 fn items_or_empty(list: &Value) -> Result<Vec<Value>, Error> {
-    if defined(list)?.is_true() { items_of(list) } else { Ok(Vec::new()) }
+    if !is_missing_else(list) && defined(list)?.is_true() { items_of(list) } else { Ok(Vec::new()) }
 }
 
 /// Names the filter or test in the engine's error for an unknown one, as it does elsewhere.
