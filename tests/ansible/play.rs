@@ -121,7 +121,7 @@ fn hosts_outside_the_limit_are_in_hostvars() {
     fs::write(lab.dir.path().join("hosts.ini"), hosts).unwrap();
     fs::write(lab.dir.path().join("play.yml"), play).unwrap();
     let printed = lab.ok(["play", "play.yml", "-i", "hosts.ini", "--limit", "here"]);
-    assert!(printed.contains("db2:5432 db db1,db2,db3,here"), "{printed}");
+    assert!(printed.contains("db2:5432 db here,db1,db2,db3"), "{printed}");
     assert!(printed.contains("then added False"), "{printed}");
 }
 
@@ -132,8 +132,9 @@ fn check_mode_treats_a_fact_from_an_unknown_result_as_unknown() {
 - hosts: localhost
   gather_facts: false
   tasks:
-    - {command: {cmd: "echo made", creates: /nowhere/made}, register: said}
-    - set_fact: {word: "{{ said.stdout }}"}
+    - copy: {dest: "{{ playbook_dir }}/made", content: made}
+    - {slurp: {src: "{{ playbook_dir }}/made"}, register: said}
+    - set_fact: {word: "{{ said.content }}"}
     - debug: {msg: "{{ word }}"}
 "#;
     fs::write(lab.dir.path().join("play.yml"), play).unwrap();

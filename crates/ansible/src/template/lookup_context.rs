@@ -204,6 +204,12 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
 
     /// Like [`Self::plugin`], for a lookup that may read variables. `variable` evaluates one of
     /// `variable_names`, and may call other plugins.
+    ///
+    /// Instead of a name, it also takes a path into `hostvars` as a JSON array:
+    /// - `[]` gives the names of the hosts.
+    /// - `["host"]` maps each variable of that host to whether it is a constant that is not secret.
+    ///   It gives null if there is no such host.
+    /// - `["host", "name"]` evaluates one of these variables.
     fn lookup_plugin(
         &self,
         name: &str,

@@ -145,10 +145,15 @@ impl Vars {
         Some(Self { hosts, others, outside, is_speculative: self.is_speculative, ..vars })
     }
 
-    /// Returns the sorted host names in `hostvars`.
-    pub(super) fn host_names(&self) -> BTreeSet<&str> {
-        let prebuilt = self.hosts.iter().flat_map(|hosts| hosts.keys()).map(AsRef::as_ref);
-        prebuilt.chain(self.others.iter().flat_map(|others| others.names())).collect()
+    /// Returns the names that `hostvars` lists: those of the inventory in its order, followed by
+    /// any other host except the implicit `localhost`.
+    pub(super) fn host_names(&self) -> Vec<&str> {
+        let mut names = self.others.as_ref().map(|others| others.names()).unwrap_or_default();
+        let mut seen: BTreeSet<&str> = names.iter().copied().collect();
+        seen.extend(self.others.is_some().then_some("localhost"));
+        let prebuilt = self.hosts.iter().flat_map(|hosts| hosts.keys()).map(|name| &**name);
+        names.extend(prebuilt.filter(|name| !seen.contains(name)));
+        names
     }
 
     /// Gives templates access to the control node.

@@ -10,6 +10,7 @@ import functools
 import importlib.util
 import json
 import os
+import re
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
@@ -26,11 +27,21 @@ def send(**message: Any) -> None:
     print(json.dumps(message), file=MESSAGES, flush=True)
 
 
-class Variables(Mapping):
-    """The task's variables. Each is evaluated only when a lookup reads it."""
+def read(variable: str) -> Any:
+    """Asks for a variable, or for a path into `hostvars` as a JSON array."""
+    send(variable=variable)
+    result = json.loads(sys.stdin.readline())
+    if "Err" in result:
+        raise ValueError(result["Err"])
+    return result["Ok"]
 
-    def __init__(self, names: list[str]) -> None:
+
+class Variables(Mapping):
+    """The variables of the task, or of `host`. Each is evaluated only when a lookup reads it."""
+
+    def __init__(self, names: Iterable[str], host: str | None = None) -> None:
         self.names = dict.fromkeys(names)
+        self.host = host
 
     def __contains__(self, name: object) -> bool:
         return name in self.names
@@ -44,11 +55,39 @@ class Variables(Mapping):
     def __getitem__(self, name: str) -> Any:
         if name not in self.names:
             raise KeyError(name)
-        send(variable=name)
-        result = json.loads(sys.stdin.readline())
-        if "Err" in result:
-            raise ValueError(result["Err"])
-        return result["Ok"]
+        if self.host is not None:
+            return read(json.dumps([self.host, name]))
+        return HostVariables() if name == "hostvars" else read(name)
+
+
+class HostVariables(Mapping):
+    """`hostvars`."""
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(read("[]"))
+
+    def __len__(self) -> int:
+        return len(read("[]"))
+
+    def __getitem__(self, host: str) -> Variables:
+        names = read(json.dumps([host]))
+        if names is None:
+            raise KeyError(host)
+        return Variables(names, host)
+
+    def raw_get(self, host: str) -> dict[str, Any]:
+        """Returns a host's variables unevaluated: each that is not a constant is a template that reads it."""
+        from ansible import template
+
+        variables = self[host]
+
+        def raw(name: str, is_constant: bool) -> Any:
+            # A name may come from a host, so only a plain one is written into a template.
+            if is_constant or not hasattr(template, "trust_as_template") or re.search(r"[^\w.:-]", host + name):
+                return variables[name]
+            return template.trust_as_template(f"{{{{ hostvars['{host}']['{name}'] }}}}")
+
+        return {name: raw(name, is_constant) for name, is_constant in read(json.dumps([host])).items()}
 
 
 def describe(error: Exception) -> str:

@@ -209,6 +209,9 @@ impl SharedHostInputs {
             add_variable_aliases(&mut cluster_vars, &host.vars, &self.fleet.extra);
             vars.push(cluster_vars);
         }
+        if self.is_user_defined && fact_vars.is_none() {
+            vars.set("ansible_facts", Var::Plain(json!({})));
+        }
         vars = vars.with(fact_vars.cloned().unwrap_or_default());
         // Inventory variables override the facts that no play has asked for.
         vars.push_all(&host.vars);

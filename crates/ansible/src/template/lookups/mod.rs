@@ -8,6 +8,7 @@ mod ini;
 mod lists;
 mod options;
 mod password;
+mod plugin_variables;
 mod url;
 
 pub(super) use files::{search_path, text as text_of_file};
@@ -231,10 +232,7 @@ fn run_plugin(
     let terms: Vec<Json> = terms.iter().map(to_json).collect::<Result<_, _>>()?;
     let named = named.into_iter().map(|(name, value)| Ok((name, to_json(&value)?)));
     let named: Map<String, Json> = named.collect::<Result<_, Error>>()?;
-    let variable = |name: &str| {
-        let value = scope.look_up(name).unwrap_or_default();
-        defined(&value).and_then(to_json).map_err(|error| scope.state.explain(&error).to_string())
-    };
+    let variable = |request: &str| plugin_variables::read(scope, request);
     let names = [scope.vars.names(), vec!["hostvars"]].concat();
     let results = context.lookup_plugin(name, &terms, &named, &names, &variable).map_err(invalid);
     Ok(results.and_then(|results| items_of(&from_json(&results))))
