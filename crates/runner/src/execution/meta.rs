@@ -8,6 +8,7 @@ use serde_json::Value as Json;
 
 use super::job::ItemOutcome;
 use super::play::PlayState;
+use super::task_result::fail_unknown_in_real_run;
 use crate::Run;
 use crate::event::Status;
 use crate::hosts::host::HostRun;
@@ -102,7 +103,8 @@ impl Run<'_> {
                 Ok(None) => selected.push(host_index),
                 Ok(Some(_)) => {}
                 Err(error) => {
-                    let outcome = ItemOutcome::from_template_error(&error, &step.task.mark);
+                    let mut outcome = ItemOutcome::from_template_error(&error, &step.task.mark);
+                    fail_unknown_in_real_run(&self.context, &mut outcome);
                     if outcome.status == Status::Failed {
                         let name = step.full_name(&step.task.name);
                         self.fail_hosts(program, step, &name, &[host_index], &outcome);

@@ -307,7 +307,22 @@ fn finish_item(context: &RunContext<'_>, step: &TaskStep, mut item: JobItem) -> 
             Err(error) => outcome.fail(format!("Failed to template loop_control.label: {error}")),
         }
     }
+    fail_unknown_in_real_run(context, &mut outcome);
     FinishedItem { item, outcome }
+}
+
+/// Fails an `outcome` that is unknown, unless the run is a preview: a real run would otherwise leave
+/// out a task and still succeed.
+pub(super) fn fail_unknown_in_real_run(context: &RunContext<'_>, outcome: &mut ItemOutcome) {
+    if context.options.check || outcome.status != Status::Unknown {
+        return;
+    }
+    let detail = outcome.message.take().map(|text| format!(" ({text})")).unwrap_or_default();
+    outcome.fail(format!("the task needs a value that this run has not observed{detail}"));
+    outcome.hint = Some(
+        "make sure that the hosts whose variables it reads are reachable and within --limit".into(),
+    );
+    outcome.unknown = false;
 }
 
 /// Returns a task's overall status from the statuses of its items.

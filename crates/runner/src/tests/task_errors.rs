@@ -95,3 +95,24 @@ fn connection_keywords_become_variables_unless_the_inventory_sets_them() {
     let expected = expected.map(|(name, value)| (name.to_owned(), Var::Plain(value.into())));
     assert_eq!(scope.login(true).unwrap(), BTreeMap::from(expected));
 }
+
+#[test]
+fn a_value_that_was_not_observed_fails_a_real_run() {
+    for task in [
+        "{set_fact: {seen: '{{ hostvars.agent1.ansible_facts }}'}}",
+        "{ping: , changed_when: hostvars.agent1.ansible_facts}",
+        "{meta: end_host, when: hostvars.agent1.ansible_facts}",
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let playbooks = directory.path().join("playbooks");
+        std::fs::create_dir(&playbooks).unwrap();
+        std::fs::write(playbooks.join("play.yml"), format!("- {{hosts: all, tasks: [{task}]}}"))
+            .unwrap();
+        let mut cluster = TestCluster::new(1, 1);
+        cluster.options.limit = Some("server1".to_owned());
+        let summary = block_on(cluster.play("play.yml", Some(directory.path()))).unwrap();
+        assert_eq!(summary.failed.len(), 1, "{task}");
+        let shown = format!("{:?}", cluster.events);
+        assert!(shown.contains("this run has not observed"), "{shown}");
+    }
+}

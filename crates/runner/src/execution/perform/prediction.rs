@@ -21,26 +21,36 @@ impl ItemRunner<'_, '_> {
             return outcome;
         }
         let task = &self.step.task;
+        if input.ones_own && task.module.name == "wait_for" {
+            return ItemOutcome::new(Status::Skipped, "`wait_for` does not support check mode");
+        }
         let changes = &planned.plan.changes;
         // If only this task is in check mode, later tasks really run and may use its result.
         let is_dry_run = self.context.options.check;
+        // A user's playbook gets the results that Ansible registers in check mode.
+        let may_be_unknown = is_dry_run && !input.ones_own;
         if planned.changes() {
             outcome.message = Some(format!("would {}", planned.actions.join(", ")));
-            outcome.unknown = is_dry_run && changes.iter().any(|it| matches!(it, Change::Run(_)));
+            let runs_command = changes.iter().any(|it| matches!(it, Change::Run(_)));
+            outcome.unknown = may_be_unknown && runs_command;
             let has_conditions = task.changed_when.is_some() || task.failed_when.is_some();
             let is_plain_command =
                 matches!(task.module.name, "command" | "shell" | "raw" | "script")
                     && !["creates", "removes"].iter().any(|key| input.args.contains_key(*key));
-            if is_plain_command && (input.ones_own || !is_dry_run) {
+            if is_plain_command && !may_be_unknown {
                 skip_command(&mut outcome);
-            } else if outcome.unknown && has_conditions && !input.ones_own {
+            } else if outcome.unknown && has_conditions {
                 outcome.status = Status::Unknown;
             }
-            if is_dry_run && !(outcome.unknown && has_conditions) {
+            if is_dry_run && !(runs_command && has_conditions) {
                 self.host.predicted.extend(changes.iter().cloned());
             }
         } else if let Some(wait) = &planned.wait {
-            outcome.status = Status::Unknown;
+            outcome.status = match task.module.name {
+                _ if may_be_unknown => Status::Unknown,
+                "pause" => Status::Ok,
+                _ => Status::Skipped,
+            };
             outcome.message = Some(format!("would wait for {}", wait.what));
         }
         outcome.result.insert("changed".to_owned(), (outcome.status == Status::Changed).into());
