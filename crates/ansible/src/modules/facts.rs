@@ -223,7 +223,7 @@ fn v4(address: Ipv4Addr, prefix: u8, broadcast: Option<IpAddr>) -> Json {
         "netmask": Ipv4Addr::from(mask),
         "network": Ipv4Addr::from(u32::from(address) & mask),
         "prefix": prefix.to_string(),
-        "broadcast": broadcast.map(|address| address.to_string()).unwrap_or_default(),
+        "broadcast": broadcast.filter(|it| *it != address).map(|it| it.to_string()).unwrap_or_default(),
     })
 }
 
@@ -282,6 +282,8 @@ fn default_v4(facts: &Facts) -> Json {
         ("address".to_owned(), json!(default)),
         ("interface".to_owned(), json!(interface)),
     ]);
+    // Roles test whether these are defined.
+    value.retain(|_, field| !field.is_null());
     if let Some((nic, entry)) = default.and_then(|default| find_address(&facts.machine, default)) {
         let name = sanitize_word(&nic.name);
         let nic_fields = json!({
@@ -354,9 +356,13 @@ fn distribution(id: &str) -> String {
         "amzn" => "Amazon",
         "arch" => "Archlinux",
         "centos" => "CentOS",
+        "linuxmint" => "Linux Mint",
         "ol" => "OracleLinux",
         "opensuse-leap" => "openSUSE Leap",
+        "opensuse-microos" => "openSUSE MicroOS",
         "opensuse-tumbleweed" => "openSUSE Tumbleweed",
+        "pop" => "Pop!_OS",
+        "raspbian" => "Debian",
         "rhel" => "RedHat",
         "sles" => "SLES",
         _ => {
@@ -373,8 +379,8 @@ fn major_version(version: &str) -> &str {
     version.split('.').next().unwrap_or_default()
 }
 
-/// Returns Ansible's OS family name for families with a supported package manager, otherwise the OS
-/// ID.
+/// Returns Ansible's OS family name for families with a supported package manager, otherwise the
+/// distribution.
 fn os_family(facts: &Facts) -> String {
     let is_any_of = |names: &[&str]| {
         let os_ids = std::iter::once(facts.os_id.as_str()).chain(facts.os_like.split(' '));
@@ -386,7 +392,7 @@ fn os_family(facts: &Facts) -> String {
         () if is_any_of(&["alpine"]) => "Alpine".to_owned(),
         () if is_any_of(&["arch"]) => "Archlinux".to_owned(),
         () if is_any_of(&["suse", "opensuse"]) => "Suse".to_owned(),
-        () => file_name_word(&facts.os_id),
+        () => distribution(&facts.os_id),
     }
 }
 
@@ -457,10 +463,16 @@ mod tests {
     }
 
     #[test]
+    fn a_host_without_a_default_route_has_no_default_address() {
+        assert_eq!(facts(&Facts::default())["ansible_default_ipv4"], json!({}));
+    }
+
+    #[test]
     fn distribution_names_match_ansible() {
         for (id, name) in [
             ("debian", "Debian"),
             ("ubuntu", "Ubuntu"),
+            ("raspbian", "Debian"),
             ("rocky", "Rocky"),
             ("alpine", "Alpine"),
             ("rhel", "RedHat"),

@@ -293,7 +293,7 @@ fn os_family_names_match_ansible() {
         ("rocky", "rhel centos fedora", "RedHat"),
         ("fedora", "", "RedHat"),
         ("alpine", "", "Alpine"),
-        ("nixos", "", "nixos"),
+        ("flatcar", "coreos", "Flatcar"),
     ] {
         let (os_id, os_like) = (id.to_owned(), like.to_owned());
         let facts =
