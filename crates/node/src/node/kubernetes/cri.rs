@@ -74,6 +74,11 @@ pub(super) async fn stop_pods(socket: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns the IDs of all sandboxes, including stopped ones.
+pub(super) async fn sandbox_ids(socket: &Path) -> io::Result<Vec<String>> {
+    Ok(list(socket, "ListPodSandbox").await?.into_iter().map(|it| it.id).collect())
+}
+
 async fn list(socket: &Path, method: &str) -> io::Result<Vec<ListItem>> {
     Ok(ListResponse::decode(call(socket, method, &[], CALL_TIMEOUT).await?)?.items)
 }

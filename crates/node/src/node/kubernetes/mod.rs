@@ -22,6 +22,7 @@ mod key_set;
 mod liveness;
 mod packet_filter;
 mod pause_image;
+mod pod_addresses;
 mod pod_network;
 mod process;
 mod resolver;

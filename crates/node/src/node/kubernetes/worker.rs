@@ -19,7 +19,9 @@ use super::health::Health;
 use super::pod_network::{self, PodNetwork};
 use super::process::{CHECK_TIMEOUT, Component, HealthCheck};
 use super::resolver::PodResolver;
-use super::{Kubernetes, WorkerCertificates, WorkerRequest, cri, images, packet_filter};
+use super::{
+    Kubernetes, WorkerCertificates, WorkerRequest, cri, images, packet_filter, pod_addresses,
+};
 use crate::node::config::{KubernetesConfig, NodeConfig, ServerConfig};
 use crate::node::context::ServerContext;
 use crate::node::host;
@@ -123,6 +125,7 @@ pub(super) async fn run(
             reason = network.maintain(&client, health) => Some(reason),
             () = resolver.maintain(health) => None,
             () = packet_filter::watch_service_rules(health) => None,
+            () = pod_addresses::maintain(Path::new(runtime_socket(config))) => None,
             () = stop.cancelled() => None,
         };
         stop.cancel();
