@@ -64,7 +64,8 @@ impl SshConfig {
         }
         let tokens = TokenValues::new(&self.local_user, name, &host, options);
         let (port, user) = (tokens.port, tokens.user.to_owned());
-        let endpoint = (host.clone(), port, user.clone());
+        // Different hosts may have the same address, each as seen from its own jump host.
+        let endpoint = (name.to_owned(), port, user.clone());
         if visited.contains(&endpoint) || visited.len() > HOPS_MAX {
             return Err(format!("the ProxyJump hosts form a circle at {user}@{host}:{port}"));
         }
