@@ -19,8 +19,9 @@ use crate::support::{BINARY, prerequisites, shown, wait_for};
 const RELAY: &str =
     "printf '<%s>' \"$@\" >> DIR/calls\nexec ssh -F DIR/plain -W 127.0.0.1:PORT gate";
 
-/// Records its arguments, and prints the server's key.
-const KEYS: &str = "printf '<%s>' \"$@\" >> DIR/calls\ncat DIR/known";
+/// Records its arguments, and prints the server's key. OpenSSH's releases differ in the `%H` of the
+/// first call.
+const KEYS: &str = "[ $1 = ORDER ] && shift 2\nprintf '<%s>' \"$@\" >> DIR/calls\ncat DIR/known";
 
 const PASS_SOCKET: &str = "import socket\nserver = socket.create_connection(('127.0.0.1', PORT))\n\
     socket.send_fds(socket.socket(fileno=1), [b'0'], [server.fileno()])";
@@ -142,35 +143,61 @@ fn play(dir: &Path, inventory: &str, playbook: &str) -> Command {
     command
 }
 
+const SCRIPT_INVENTORY: &str = "all: {hosts: {web: {ansible_ssh_timeout: 600, \
+    ansible_ssh_extra_args: -F none -o 'ProxyCommand sh proxy'}}}";
+
+/// Returns whether the process `id` is gone or a zombie, which has no working directory.
+fn has_ended(id: &str) -> bool {
+    !Path::new(&format!("/proc/{id}/cwd")).exists()
+}
+
 #[test]
 fn no_proxy_process_outlives_a_failed_or_killed_run() {
-    let inventory = "all: {hosts: {web: {ansible_ssh_timeout: 600, \
-                     ansible_ssh_extra_args: -F none -o 'ProxyCommand sh proxy'}}}";
     for (last_step, is_killed) in [("wait", true), ("exec >&-; wait", false)] {
         let dir = tempfile::tempdir().unwrap();
         let script = "trap '' HUP TERM; sleep 600 >/dev/null & echo $$ $! > new; mv new ids";
         std::fs::write(dir.path().join("proxy"), format!("{script}; {last_step}")).unwrap();
-        let mut command = play(dir.path(), inventory, "[{hosts: web, tasks: [ping: {}]}]");
+        let mut command = play(dir.path(), SCRIPT_INVENTORY, "[{hosts: web, tasks: [ping: {}]}]");
         let mut run = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         let ids = wait_for("the proxy", || std::fs::read_to_string(dir.path().join("ids")).ok());
         if is_killed {
             run.kill().unwrap();
         }
         assert!(!run.wait().unwrap().success());
-        // A zombie has no working directory.
-        let has_ended = |id: &str| !Path::new(&format!("/proc/{id}/cwd")).exists();
         wait_for("the end of the proxy", || ids.split_whitespace().all(has_ended).then_some(()));
     }
+}
+
+#[test]
+#[ignore = "needs Python: run `cargo xtask test`"]
+fn a_proxy_can_prompt_on_the_terminal_and_leaves_no_orphan() {
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join(name);
+    let script = "trap '' HUP; sleep 600 >/dev/null 2>&1 & echo $! > id; head -n 1 /dev/tty >&2";
+    std::fs::write(at("proxy"), script).unwrap();
+    std::fs::write(at("typed"), "123456\n").unwrap();
+    let run = play(dir.path(), SCRIPT_INVENTORY, "[{hosts: web, tasks: [ping: {}]}]");
+    let mut terminal = Command::new(prerequisites::program("python3"));
+    terminal.args(["-c", "import pty, sys; pty.spawn(sys.argv[1:])", BINARY]).args(run.get_args());
+    terminal.env_clear().envs(run.get_envs().map(|(name, value)| (name, value.unwrap())));
+    terminal.current_dir(&dir).stdin(std::fs::File::open(at("typed")).unwrap());
+    let printed = shown(&terminal.output().unwrap());
+    assert!(printed.contains("printed: 123456"), "{printed}");
+    let id = std::fs::read_to_string(at("id")).unwrap();
+    wait_for("the end of the orphan", || has_ended(id.trim()).then_some(()));
 }
 
 const TRUST_INVENTORY: &str = r"
 all:
   hosts:
-    listed: {ansible_ssh_common_args: -o 'ProxyCommand touch ran/{{ inventory_hostname }}'}
+    listed:
+      ansible_ssh_common_args: -o 'ProxyCommand touch ran/{{ inventory_hostname }}'
     fact:
     play:
   children:
-    templated: {vars: {ansible_ssh_common_args: -o 'ProxyCommand {{ program }} ran/%h'}}
+    templated:
+      vars:
+        ansible_ssh_common_args: -o 'ProxyCommand {{ program }} ran/%h'
 ";
 
 const TRUST_PLAYBOOK: &str = r#"

@@ -29,12 +29,18 @@ const LAUNCHER: &str = r#"trap '' INT; exec "$0" -c "exec $1""#;
 /// process `$1` with its group and descendants: with SIGHUP like OpenSSH, and after 2 s by force.
 ///
 /// Its output keeps the proxy's input open, so that a wrapper script does not exit before its
-/// children have been listed.
+/// children have been listed. If the proxy shares our process group `$2`, its orphans are the
+/// members that inherited the mark `$3`.
 const WATCHDOG: &str = r#"
 read -r line
 tree() {
   echo "$1"
   for child in $(cat /proc/"$1"/task/*/children || pgrep -P "$1"); do tree "$child"; done
+}
+orphans() {
+  cd /proc && for stat in $(grep -l ") . [0-9]* $1 " [0-9]*/stat); do
+    grep -q "$2" "${stat%/*}/environ" && echo "${stat%/*}"
+  done
 }
 signal() {
   alive=
@@ -42,7 +48,7 @@ signal() {
   ids=$alive
   [ "$ids" ] || exit 0
 }
-ids="-$1 $(tree "$1")"
+ids="-$1 $(tree "$1") ${2:+$(orphans "$2" "$3")}"
 signal HUP
 exec >/dev/null
 for pause in 0.01 0.04 0.15 0.3 0.5 1; do sleep $pause; signal 0; done
@@ -107,13 +113,19 @@ impl ProxyCommand {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", LAUNCHER]).arg(user_shell()).arg(&self.line);
         // Only the foreground process group can prompt on a terminal.
-        if std::fs::File::open("/dev/tty").is_err() {
+        let shared_group = if std::fs::File::open("/dev/tty").is_ok() {
+            let mark = format!("{:032x}", rand::random::<u128>());
+            command.env("K3SUP_PROXY_ID", &mark);
+            vec![rustix::process::getpgrp().as_raw_nonzero().to_string(), mark]
+        } else {
             command.process_group(0);
-        }
+            Vec::new()
+        };
         let mut child = command.stdin(stdin).stdout(stdout).stderr(Stdio::piped()).spawn()?;
         let (id, errors) = child.id().zip(child.stderr.take()).ok_or(io::ErrorKind::BrokenPipe)?;
         let watchdog = Command::new("/bin/sh")
             .args(["-c", WATCHDOG, "watchdog", &id.to_string()])
+            .args(shared_group)
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(writer)
