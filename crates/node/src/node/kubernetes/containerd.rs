@@ -48,6 +48,8 @@ impl Containerd {
             r#"version = 2
 root = {root}
 state = "{STATE_DIR}"
+# Otherwise containerd only warns if these fail, and keeps running without its services.
+required_plugins = ["io.containerd.metadata.v1.bolt", "io.containerd.grpc.v1.cri"]
 [grpc]
 address = "{SOCKET}"
 [plugins."io.containerd.internal.v1.opt"]
