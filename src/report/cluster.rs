@@ -242,7 +242,7 @@ fn warnings(overview: &Overview, now_unix_s: u64) -> Vec<String> {
     warnings.extend(view.snapshots.iter().flat_map(ServerSnapshotStatus::warnings));
     for member in view.members.iter().filter(|member| !member.healthy) {
         let name = if member.name.is_empty() { &member.id } else { &member.name };
-        warnings.push(format!("member {name} does not answer"));
+        warnings.push(format!("member {name} does not answer, or has no contact with the leader"));
     }
     for node in view.nodes.iter().filter(|node| !node.ready) {
         warnings.push(format!("node {} is not ready", node.name));

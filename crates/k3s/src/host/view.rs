@@ -194,7 +194,7 @@ pub(super) fn view(node: &K3sNode, responses: &K3sResponses) -> ClusterView {
             peer_urls: member.peer_urls.clone(),
             client_urls: member.client_urls.clone(),
             voter: !member.is_learner,
-            healthy: health.responds,
+            healthy: health.responds && !is_cut_off(&health, responses),
             lag: (health.index > 0).then(|| highest_index.saturating_sub(health.applied)),
             db_bytes: health.db_bytes,
             version: health.version,
@@ -219,6 +219,12 @@ pub(super) fn view(node: &K3sNode, responses: &K3sResponses) -> ClusterView {
         alarms: alarms(responses),
         ..ClusterView::default()
     }
+}
+
+/// Returns whether a member reports that it has no leader, although most members have one.
+fn is_cut_off(member: &MemberStatus, responses: &K3sResponses) -> bool {
+    let with_leader = responses.health.values().filter(|it| it.leader != 0).count();
+    member.id != 0 && member.leader == 0 && with_leader > responses.health.len() / 2
 }
 
 /// Returns why the local member of an etcd-only server is not serving, or `None` if it is.
@@ -497,6 +503,18 @@ mod tests {
         );
         assert_eq!(node.taints, ["CriticalAddonsOnly=true:NoExecute"]);
         assert_eq!(node.heartbeat_unix_s - node.created_unix_s, 10);
+    }
+
+    #[test]
+    fn a_member_is_unhealthy_if_only_it_lacks_the_leader() {
+        let mut seen = responses(vec![node("s1", "True", None)], None);
+        for (leader, is_healthy) in [(0, true), (2, false)] {
+            for (id, leader) in [(1, 0), (2, leader), (3, leader)] {
+                let status = MemberStatus { id, leader, ..MemberStatus::reachable(true) };
+                seen.health.insert(format!("s{id}-0123abcd"), status);
+            }
+            assert_eq!(view(&local_node(), &seen).members[0].healthy, is_healthy);
+        }
     }
 
     #[test]

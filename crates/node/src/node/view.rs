@@ -1,5 +1,7 @@
 //! Builds this server's view of the cluster for `/v1-k3sup/status`.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_cluster::view::{ClusterView, MemberView};
@@ -7,6 +9,8 @@ use k3sup_rs_core::pki::token::ca_hash;
 use k3sup_rs_store::raft::api::RaftStatus;
 use k3sup_rs_store::rpc::disk::Disk;
 use k3sup_rs_store::store::types::{AlarmKind, MemberRecord};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use super::context::ServerContext;
 use super::host::version;
@@ -14,6 +18,33 @@ use super::records::unix_now;
 use super::wire::MemberStatusReport;
 #[doc(hidden)]
 pub use crate::compat::node_view::*;
+
+/// The time that a member gets to learn of a new leader.
+const LEADER_GRACE: Duration = Duration::from_secs(1);
+
+/// The response to `/v1-k3sup/self`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MemberReply {
+    #[serde(flatten)]
+    report: MemberStatusReport,
+    /// Absent from older versions.
+    #[serde(default)]
+    lacks_leader: bool,
+}
+
+impl MemberReply {
+    pub(crate) fn own(context: &ServerContext) -> Self {
+        let lacks_leader = context.consensus.status().borrow().leader.is_none();
+        Self { report: own_status(context), lacks_leader }
+    }
+
+    /// Returns whether this is a voter that the leader, which `status` knows, does not reach.
+    fn is_cut_off(&self, status: &RaftStatus) -> bool {
+        self.lacks_leader
+            && status.leader.is_some()
+            && status.voters.contains(&self.report.member_id)
+    }
+}
 
 /// Builds the view, querying the supervisors of all other members concurrently with a short
 /// timeout.
@@ -75,35 +106,56 @@ async fn collect_statuses(context: &ServerContext) -> (Vec<MemberView>, Vec<Serv
     let status = context.consensus.status().borrow().clone();
     let records = context.state.members();
     let statuses =
-        join_all(records.iter().map(|record| fetch_member_status(context, record))).await;
-    let max_applied_index = statuses.iter().flatten().map(|member| member.applied_index).max();
+        join_all(records.iter().map(|record| fetch_settled_status(context, record))).await;
+    let max_applied_index = statuses.iter().flatten().map(|it| it.report.applied_index).max();
     let snapshots =
-        statuses.iter().flatten().filter_map(|report| report.snapshots.clone()).collect();
-    let view = |(record, answer): (MemberRecord, Option<MemberStatusReport>)| {
+        statuses.iter().flatten().filter_map(|it| it.report.snapshots.clone()).collect();
+    let view = |(record, answer): (MemberRecord, Option<MemberReply>)| {
         member(&status, &record, answer, max_applied_index)
     };
     (records.into_iter().zip(statuses).map(view).collect(), snapshots)
 }
 
+/// Asks again while the member seems cut off, as each does for a moment after an election.
+async fn fetch_settled_status(
+    context: &ServerContext,
+    record: &MemberRecord,
+) -> Option<MemberReply> {
+    let deadline = Instant::now() + LEADER_GRACE;
+    loop {
+        let reply = fetch_member_status(context, record).await?;
+        if !reply.is_cut_off(&context.consensus.status().borrow()) {
+            // This server may have lost its leader too in the meantime.
+            return Some(MemberReply { lacks_leader: false, ..reply });
+        }
+        if Instant::now() > deadline {
+            return Some(reply);
+        }
+        sleep(LEADER_GRACE / 10).await;
+    }
+}
+
 async fn fetch_member_status(
     context: &ServerContext,
     record: &MemberRecord,
-) -> Option<MemberStatusReport> {
+) -> Option<MemberReply> {
     if record.id == context.identity.member_id {
-        return Some(own_status(context));
+        return Some(MemberReply::own(context));
     }
     let authority = context.supervisor_of(record)?;
     let report = context.peers.ask(&authority, "GET", "/v1-k3sup/self", None, b"").await.ok()?;
-    let report: MemberStatusReport = report.json().ok()?;
-    (report.member_id == record.id).then_some(report)
+    let reply: MemberReply = report.json().ok()?;
+    (reply.report.member_id == record.id).then_some(reply)
 }
 
 fn member(
     status: &RaftStatus,
     record: &MemberRecord,
-    answer: Option<MemberStatusReport>,
+    answer: Option<MemberReply>,
     max_applied_index: Option<u64>,
 ) -> MemberView {
+    let healthy = answer.as_ref().is_some_and(|reply| !reply.is_cut_off(status));
+    let answer = answer.map(|reply| reply.report);
     // Prefer the leader's match index. Otherwise compare the member's reported index with the most
     // advanced one.
     let lag_by_report = answer
@@ -117,10 +169,28 @@ fn member(
         peer_urls: record.peer_urls.clone(),
         client_urls: record.client_urls.clone(),
         voter: status.voters.contains(&record.id),
-        healthy: answer.is_some(),
+        healthy,
         lag,
         db_bytes: answer.as_ref().map(|report| report.db_bytes),
         version: answer.map(|report| report.version),
         etcd_id: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_is_unhealthy_if_only_it_lacks_the_leader() {
+        let (name, peer_urls, client_urls) = Default::default();
+        let record = MemberRecord { id: 2, name, peer_urls, client_urls };
+        let is_healthy = |leader, reply| {
+            let status = RaftStatus { leader, voters: vec![1, 2, 3], ..RaftStatus::default() };
+            member(&status, &record, serde_json::from_str(reply).ok(), None).healthy
+        };
+        let leaderless = r#"{"member_id": "2", "lacks_leader": true}"#;
+        assert!(!is_healthy(Some(1), leaderless) && is_healthy(None, leaderless));
+        assert!(is_healthy(Some(1), r#"{"member_id": "2"}"#));
     }
 }

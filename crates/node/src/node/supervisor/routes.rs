@@ -195,9 +195,9 @@ async fn node_list(
 async fn member_self(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> JsonResult<super::super::wire::MemberStatusReport> {
+) -> JsonResult<view::MemberReply> {
     authorize(caller.can_read())?;
-    Ok(Json(view::own_status(&context)))
+    Ok(Json(view::MemberReply::own(&context)))
 }
 
 async fn join_server(
