@@ -152,7 +152,8 @@ pub struct MemberView {
     pub client_urls: Vec<String>,
     /// Whether the member is a voter.
     pub voter: bool,
-    /// Whether the member responds to the node that produced this view.
+    /// Whether the member responds to the node that produced this view, and is not cut off from
+    /// the leader.
     pub healthy: bool,
     /// The number of log entries that the member is behind the leader, if known.
     pub lag: Option<u64>,

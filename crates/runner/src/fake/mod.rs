@@ -45,6 +45,8 @@ pub(super) struct FakeWorld {
     pub(super) started: Vec<String>,
     /// The servers whose API server fails until their node is started.
     pub(super) broken_apis: Vec<String>,
+    /// The addresses that drop new connections.
+    pub(super) blocked_addresses: Vec<String>,
     /// The number of readiness checks that the API servers of started nodes have yet to fail.
     pub(super) unready_replies: Arc<Mutex<u32>>,
     pub(super) hosts: BTreeMap<String, FakeHost>,
@@ -241,7 +243,9 @@ impl FakeWorld {
             Read::StoreHash { .. } | Read::K3sStoreHash { .. } => ReadResult::StoreHash(1, 0),
             Read::Snapshot { .. } => ReadResult::Snapshot(None),
             Read::Snapshots { .. } => ReadResult::Snapshots(Vec::new()),
-            Read::Measure(what) => ReadResult::Measured(node::measured(what)),
+            Read::Measure(what) => {
+                ReadResult::Measured(node::measured(what, &self.blocked_addresses))
+            }
             // A pattern without wildcards is a path.
             Read::Glob { pattern } => {
                 let names = host.files.keys().filter(|path| *path == pattern).cloned();

@@ -41,7 +41,7 @@ fn ca_hash(cluster: &str) -> String {
 }
 
 /// Returns ideal measurements: everything is fast and every port is open.
-pub(super) fn measured(what: &MeasureRequest) -> MeasureResult {
+pub(super) fn measured(what: &MeasureRequest, blocked: &[String]) -> MeasureResult {
     match what {
         MeasureRequest::Vitals => MeasureResult::Vitals(Vitals::default()),
         MeasureRequest::DiskSpeed { writes_max, .. } => {
@@ -51,6 +51,9 @@ pub(super) fn measured(what: &MeasureRequest) -> MeasureResult {
             MeasureResult::Listening(vec![ListenOutcome::Open; endpoints.len()])
         }
         MeasureRequest::StopListening => MeasureResult::Stopped,
+        MeasureRequest::Probe { door, .. } if blocked.contains(&door.address) => {
+            MeasureResult::Probe(ProbeOutcome::TimedOut)
+        }
         MeasureRequest::Probe { .. } => MeasureResult::Probe(ProbeOutcome::Yes { rtt_us: 100 }),
         MeasureRequest::Certificates { .. } => MeasureResult::Certificates(Vec::new()),
         MeasureRequest::Metrics(_) => MeasureResult::Metrics(None),
@@ -124,6 +127,9 @@ impl FakeWorld {
             name: format!("{node}-0123abcd"),
             voter: true,
             healthy: healthy(id),
+            peer_urls: Vec::from_iter(
+                self.hosts.get(node).map(|it| format!("https://{}:2380", it.address)),
+            ),
             ..MemberView::default()
         });
         let nodes = self.hosts.iter().filter(|(_, host)| match self.distribution {

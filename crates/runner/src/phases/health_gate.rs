@@ -90,7 +90,7 @@ impl Run<'_> {
         servers.map(HostRun::name).filter(should_serve).collect()
     }
 
-    /// Checks the API servers for the `member` states `spare` and `api_spare`, which precede a drain.
+    /// Checks the other servers for the `member` states `spare` and `api_spare`, which precede a drain.
     /// The module itself sees only one host.
     pub(crate) async fn check_spare(
         &mut self,
@@ -107,7 +107,11 @@ impl Run<'_> {
                     continue;
                 }
                 let is_first = self.health_gate.spare.insert(job.owner);
-                match self.check_api_remains(&[job.owner]).await {
+                let mut finding = self.check_api_remains(&[job.owner]).await;
+                if finding.is_none() && state == Some("spare") {
+                    finding = self.check_peer_ports(&[job.owner]).await;
+                }
+                match finding {
                     None if self.record_baseline(job.owner).await && state == Some("api_spare") => {
                         self.health_gate.restarted.insert(job.owner);
                     }

@@ -1,14 +1,41 @@
 //! Checks that the planned changes of a task leave the cluster its quorum and an API server.
 
+use std::net::SocketAddr;
+
 use k3sup_rs_ansible::plan;
 use k3sup_rs_ansible::plan::QuorumHazard;
-use k3sup_rs_cluster::protocol::Change;
-use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_cluster::protocol::{
+    Change, MeasureRequest, MeasureResult, ProbeEndpoint, ProbeOutcome, Read, ReadResult,
+};
+use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, node_of};
 use k3sup_rs_core::error::Failure;
 
 use super::CLUSTER_STATE;
 use crate::Run;
 use crate::execution::job::Job;
+use crate::hosts::host::HostRun;
+
+/// The timeouts of the successive probes of a port, since one slow reply is no fault.
+const PROBE_TIMEOUTS_MS: [u64; 2] = [3_000, 15_000];
+
+fn probe_read(peer: SocketAddr, timeout_ms: u64) -> Read {
+    let door = ProbeEndpoint { address: peer.ip().to_string(), port: peer.port(), udp: false };
+    Read::Measure(MeasureRequest::Probe { door, greeting: None, timeout_ms })
+}
+
+fn probe_outcome<'h>(host: &'h HostRun, read: &Read) -> Option<&'h ProbeOutcome> {
+    match host.host_state.peek(read)? {
+        ReadResult::Measured(MeasureResult::Probe(outcome)) => Some(outcome),
+        _ => None,
+    }
+}
+
+/// Judges a port from the probes of another host and of its own. If nothing listens, a restart
+/// may be the repair.
+fn is_blocked(remote: &ProbeOutcome, local: &ProbeOutcome) -> bool {
+    !matches!(remote, ProbeOutcome::Yes { .. })
+        && matches!(local, ProbeOutcome::Yes { .. } | ProbeOutcome::TimedOut)
+}
 
 impl Run<'_> {
     /// Acquires the lock and returns the safety findings for the combined plan, before anything is
@@ -67,6 +94,71 @@ impl Run<'_> {
         if findings.is_empty() {
             findings.extend(self.check_api_remains(&stopping).await);
         }
+        // A server that stops for good needs no new connections.
+        if findings.is_empty() && hazards.iter().any(|it| it.1 == QuorumHazard::Restarts) {
+            findings.extend(self.check_peer_ports(&stopping).await);
+        }
         Ok(Some(findings))
+    }
+
+    /// Returns the peer address of `host`, if it is a healthy voter.
+    fn voter_address(&self, host: &HostRun) -> Option<SocketAddr> {
+        if !host.is_server() || host.is_out {
+            return None;
+        }
+        let mut voters = self.best_view()?.members.iter().filter(|it| it.voter && it.healthy);
+        let member = voters.find(|it| node_of(&it.name) == self.cluster.node_name(host.name()))?;
+        member.peer_urls.first()?.strip_prefix("https://")?.parse().ok()
+    }
+
+    /// Returns the finding if a voter among the hosts at `indices` must not restart, because the
+    /// voters cannot open new connections to each other. A new firewall rule spares the old ones.
+    pub(super) async fn check_peer_ports(&mut self, indices: &[usize]) -> Option<SafetyFinding> {
+        let peers: Vec<_> = self.hosts.iter().map(|host| self.voter_address(host)).collect();
+        let restarts_voter = indices.iter().any(|index| matches!(peers.get(*index), Some(Some(_))));
+        if !restarts_voter || peers.iter().flatten().count() < 2 || self.context.options.past_fence
+        {
+            return None;
+        }
+        let mut blocked = Vec::new();
+        for timeout_ms in PROBE_TIMEOUTS_MS {
+            let reads: Vec<_> =
+                peers.iter().flatten().map(|it| probe_read(*it, timeout_ms)).collect();
+            for host in &mut self.hosts {
+                host.invalidate_reads(&reads);
+            }
+            let by_host =
+                peers.iter().map(|it| if it.is_some() { reads.clone() } else { Vec::new() });
+            self.read_all(by_host.collect()).await;
+            let voters = self.hosts.iter().zip(&peers);
+            blocked = voters
+                .filter_map(|(to, peer)| self.describe_block(to, (*peer)?, timeout_ms))
+                .collect();
+            if blocked.is_empty() {
+                return None;
+            }
+        }
+        let (names, blocked) = (self.host_names(indices).join(", "), blocked.join("; "));
+        let message =
+            format!("restarting {names} needs new connections between the servers, but {blocked}");
+        let hint = "open the port between all servers; `k3sup-rs doctor` checks it";
+        Some(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(hint))
+    }
+
+    /// Names the hosts whose probe did not reach `target` at `peer`, if there are any.
+    fn describe_block(
+        &self,
+        target: &HostRun,
+        peer: SocketAddr,
+        timeout_ms: u64,
+    ) -> Option<String> {
+        let (read, name) = (probe_read(peer, timeout_ms), target.name());
+        let local = probe_outcome(target, &read)?;
+        let fails =
+            |host: &&HostRun| probe_outcome(host, &read).is_some_and(|it| is_blocked(it, local));
+        let sources = self.hosts.iter().filter(fails).map(HostRun::name);
+        let sources = sources.filter(|it| *it != name).collect::<Vec<_>>().join(", ");
+        (!sources.is_empty())
+            .then(|| format!("port {} is blocked from {sources} to {name}", peer.port()))
     }
 }

@@ -174,3 +174,15 @@ fn one_crash_fails_neither_a_join_nor_a_restart() {
         assert!(format!("{:?}", stage.events).contains("agent1: the node started at the second"));
     }
 }
+
+#[test]
+fn no_server_restarts_while_a_peer_port_is_blocked() {
+    let mut stage = running(3, 0);
+    stage.world.lock().blocked_addresses.push("10.0.0.2".to_owned());
+    label(&mut stage, "", "new");
+    for playbook in ["restart.yml", "site.yml"] {
+        let message = block_on(stage.play(playbook, None)).unwrap_err().message;
+        assert!(message.contains("2380 is blocked from server1, server3 to server2"), "{message}");
+    }
+    assert!(stage.world.lock().started.is_empty());
+}
