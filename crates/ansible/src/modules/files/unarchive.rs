@@ -27,7 +27,7 @@ trap '[ -n "$trial" ] && rm -rf "$trial"; [ "$gone" = 1 ] && rm -f "$archive"' E
 
 /// The part that extracts a tar archive unless its contents are already in place. Its arguments are
 /// the `tar --diff` pattern that marks a difference, the additional pattern for root, and further
-/// tar options.
+/// tar options. tar reports a directory that `--strip-components` leaves without a name as missing.
 const TAR_SCRIPT: &str = r#"
 differs=$1 owners=$2
 shift 2
@@ -35,7 +35,7 @@ case $(tar --version 2>&1) in *GNU*) ;; *) echo "GNU tar is needed on the host" 
 files=$(tar --list -C "$dest" --show-transformed-names --quoting-style=literal "$@" -f "$archive") || exit 1
 [ -n "$files" ] || { echo "the archive has no files to extract" >&2; exit 1; }
 [ "$(id -u)" = 0 ] && differs="$differs$owners"
-if tar --diff -C "$dest" "$@" -f "$archive" 2>&1 | grep -Eq "$differs"; then
+if tar --diff -C "$dest" "$@" -f "$archive" 2>&1 | grep -av '^tar: : ' | grep -Eq "$differs"; then
   tar --extract -C "$dest" "$@" -f "$archive" || exit 1
   said=changed
 fi
