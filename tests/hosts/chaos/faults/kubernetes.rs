@@ -85,9 +85,11 @@ pub const KUBERNETES: &[Fault] = &[
     .slow(),
 ];
 
-/// Stops a program that the node has started.
-fn freeze(testbed: &Testbed, host: &str, program: &str) {
-    testbed.shell(host, &format!("kill -STOP $(pgrep -x {program} -P $(pgrep -d, -x k3sup-rs))"));
+/// Stops a program that the node has started. On an overloaded machine, it may be between two runs.
+fn freeze(testbed: &mut Testbed, host: &str, program: &str) {
+    let script = format!("kill -STOP $(pgrep -x {program} -P $(pgrep -d, -x k3sup-rs))");
+    let error = || format!("{program} does not run on {host}");
+    testbed.eventually(|it| it.succeeds(host, &script).then_some(()).ok_or_else(error));
 }
 
 fn has_no_frozen_process(testbed: &Testbed, host: &str) -> bool {
