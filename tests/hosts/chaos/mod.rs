@@ -107,7 +107,7 @@ fn lab_cluster_survives_a_fixed_sequence() {
     let steps = "up new-control-node, token-rotate killed@2, stopped@server2 restart-one@server1, \
         stopped@server1 token-rotate, \
         edit-setting@server3 stale-control-node, mistake-unknown-key@agent1, \
-        power-cut@server1 replace@server1, restore killed@5";
+        power-cut@server1 replace@server1, restore killed@5, edit-agent-token, token-wrong@agent1";
     run_sequence(&Settings::new(Platform::Lab), "fixed", Step::parse_list(steps));
 }
 

@@ -204,9 +204,24 @@ impl Run<'_> {
                         Finding { host: Some(name), ..finding(Severity::Bad, message, action) }
                     }
                 });
+            } else if purpose == SurveyPurpose::Doctor && self.lacks_separate_agent_token(host) {
+                // Only a warning, because the inventory may be ahead of the cluster.
+                let message = format!("the token on {name} is not the inventory's `agent_token`");
+                let action = Some("run `k3sup-rs up`".to_owned());
+                let warning = finding(Severity::Warning, message, action);
+                findings.push(Finding { host: Some(name), ..warning });
             }
         }
         findings
+    }
+
+    /// Returns whether `host` is an agent whose token differs from the inventory's `agent_token`.
+    fn lacks_separate_agent_token(&self, host: &HostRun) -> bool {
+        let rendered = self.context.engine.render("{{ agent_token }}", &host.fleet.vars).ok();
+        let wanted = rendered.and_then(|rendered| Token::parse(&rendered.text).ok());
+        let tokens = wanted.zip(self.configured_token(host));
+        host.fleet.role == Some(Role::Agent)
+            && tokens.is_some_and(|(wanted, own)| wanted.password != own.password)
     }
 
     /// Returns whether `host` is an agent whose token is neither the servers' nor derived from it.
