@@ -66,7 +66,11 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             )
         }
     };
-    output::line(&format!("\n{}\n{next}", success_message(&inventory)))?;
+    let success = match &args.run.limit {
+        Some(limit) => format!("The hosts that match `{limit}` are up."),
+        None => success_message(&inventory),
+    };
+    output::line(&format!("\n{success}\n{next}"))?;
     let is_lab =
         inventory.servers().any(|host| matches!(host.connection(), Connection::Lab { .. }));
     if is_lab

@@ -134,7 +134,8 @@ fn snapshot_revision(file: &Path) -> i64 {
 #[test]
 fn one_server_becomes_three_and_a_lost_quorum_is_recovered() {
     let lab = Lab::new(3, 0);
-    lab.up(&["--limit", "server1", "--skip-preflight"]);
+    let printed = lab.up(&["--limit", "server1", "--skip-preflight"]);
+    assert!(printed.contains("The hosts that match `server1` are up."), "{printed}");
     let writer = Writer::start(&lab, &[1], "one");
     writer.wait_for_more(10);
     let written = writer.stop();
