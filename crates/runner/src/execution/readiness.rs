@@ -18,6 +18,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// One crash may be an accident, such as a port that the previous process still holds.
 const CRASHES_MAX: u32 = 2;
 
+/// The number of consecutive samples that span more than two delays before a restart.
+const SAMPLES_WITHOUT_PROCESS_MAX: u32 = 8;
+
 /// Counts the crashes of a service from samples of its state.
 #[derive(Default)]
 struct CrashCounter {
@@ -27,6 +30,9 @@ struct CrashCounter {
     /// The service manager's first count of restarts, which includes processes too brief to be seen.
     first_restarts: Option<u32>,
     was_stopped: bool,
+    /// A lab host counts no restarts, but its starting services lack a process only after a crash.
+    is_lab: bool,
+    samples_without_process: u32,
 }
 
 impl CrashCounter {
@@ -41,7 +47,11 @@ impl CrashCounter {
         if std::mem::replace(&mut self.was_stopped, is_stopped) && is_stopped {
             return Some("is not running");
         }
-        (self.exits.max(restarts) >= CRASHES_MAX).then_some("keeps crashing")
+        self.samples_without_process =
+            if self.is_lab && service.pid.is_none() { self.samples_without_process + 1 } else { 0 };
+        (self.exits.max(restarts) >= CRASHES_MAX
+            || self.samples_without_process >= SAMPLES_WITHOUT_PROCESS_MAX)
+            .then_some("keeps crashing")
     }
 }
 
@@ -59,7 +69,9 @@ impl NodeWait<'_, '_> {
     /// Returns `Ok`, or the reason that the node is not ready.
     pub(super) async fn run(mut self, limit: Duration) -> Result<Result<(), String>, RemoteError> {
         let (started_at, mut remaining) = (Instant::now(), limit);
-        let (mut progress, mut crashes) = (WaitProgress::start(), CrashCounter::default());
+        let mut progress = WaitProgress::start();
+        let is_lab = self.host.facts().is_some_and(|facts| facts.lab_root.is_some());
+        let mut crashes = CrashCounter { is_lab, ..CrashCounter::default() };
         loop {
             let asked_at = Instant::now();
             if let Read::Ready { timeout_ms, .. } | Read::K3sReady { timeout_ms, .. } =
@@ -139,6 +151,15 @@ mod tests {
         let pids = [Some(1), None, None, Some(2), Some(2), None];
         assert_eq!(end_of(&pids.map(|pid| (pid, None))), Some(5));
         assert_eq!(end_of(&[7, 8, 8, 9].map(|restarts| (None, Some(restarts)))), Some(3));
+    }
+
+    #[test]
+    fn processes_too_brief_to_be_seen_end_the_wait_on_a_lab_host() {
+        let service = ServiceFacts { starting: true, ..ServiceFacts::default() };
+        for is_lab in [true, false] {
+            let mut crashes = CrashCounter { is_lab, ..CrashCounter::default() };
+            assert_eq!((0..10).any(|_| crashes.add(&service, None).is_some()), is_lab);
+        }
     }
 
     #[test]
