@@ -94,7 +94,7 @@ impl Remedy {
     }
 
     /// Adds the sentence "If `alternative`".
-    pub(super) fn or_if(mut self, alternative: impl Into<String>) -> Self {
+    pub(crate) fn or_if(mut self, alternative: impl Into<String>) -> Self {
         self.alternatives.push(alternative.into());
         self
     }

@@ -254,4 +254,12 @@ pub enum StartFailureCause {
     Network,
     /// The container runtime fails.
     Runtime,
+    /// All addresses of the node's pod network are reserved.
+    Addresses,
+    /// The pods' bridge has an address of another network.
+    StaleBridge,
+    /// A limit on open files, inotify watches or processes is reached.
+    KernelLimit,
+    /// The host's resolver configuration is missing.
+    ResolverFile,
 }

@@ -149,13 +149,14 @@ fn pods(objects: &ClusterObjects, host: &HostHealthFacts) -> Option<Assessment> 
         let pods = names(&pods);
         Assessment::bad(Aspect::Pods, format!("{cause}, so it cannot start {pods}: {message}"))
     };
+    let reboot = Remedy::run(&format!("reboot --all --limit {name}"));
     Some(match cause {
         StartFailureCause::MemoryCgroup => fault("its kernel has no memory cgroup")
             .advise(format!(
                 "on the kernel command line of {name}, remove cgroup_disable=memory and add \
                  cgroup_enable=memory"
             ))
-            .then(Remedy::run(&format!("reboot --all --limit {name}"))),
+            .then(reboot),
         StartFailureCause::DiskSpace => {
             fault("its disk is full").advise(format!("free disk space on {name}"))
         }
@@ -168,6 +169,20 @@ fn pods(objects: &ClusterObjects, host: &HostHealthFacts) -> Option<Assessment> 
             .then_restart(name),
         StartFailureCause::Network => fault("its CNI plugin fails")
             .advise(format!("repair or reinstall the CNI plugins on {name}"))
+            .then_restart(name),
+        // After a reboot, no pod has an address whose reservation was deleted.
+        StartFailureCause::Addresses => fault("all its pod addresses are reserved").then(
+            Remedy::manual(format!("delete the directories in /var/lib/cni/networks on {name}"))
+                .then(reboot)
+                .or_if("it really runs that many pods, lower its kubelet's `maxPods` instead"),
+        ),
+        StartFailureCause::StaleBridge => fault("its bridge has the address of an earlier pod network").then(reboot),
+        StartFailureCause::KernelLimit => fault("it has reached a limit on files or processes").advise(format!(
+            "on {name}, end the process that uses them up, or raise fs.inotify.max_user_instances, \
+             fs.inotify.max_user_watches, fs.file-max or kernel.pid_max"
+        )),
+        StartFailureCause::ResolverFile => fault("its resolv.conf is missing")
+            .advise(format!("make sure that /etc/resolv.conf on {name} exists and names a server"))
             .then_restart(name),
         StartFailureCause::Runtime => fault("its container runtime fails")
             .advise(format!("repair or reinstall the runtime (containerd and runc) on {name}"))

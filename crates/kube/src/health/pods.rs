@@ -117,6 +117,17 @@ fn node_cause(message: &str) -> Option<StartFailureCause> {
         ["failed to start shim", "unable to retrieve OCI runtime error", "input/output error"];
     if has("cgroup") && has("/memory.") && has("no such file") {
         Some(StartFailureCause::MemoryCgroup)
+    } else if has("inotify")
+        || has("too many open files")
+        || (has("fork/exec") && has("temporarily unavailable"))
+    {
+        Some(StartFailureCause::KernelLimit)
+    } else if has("no IP addresses available") {
+        Some(StartFailureCause::Addresses)
+    } else if has("already has an IP address different from") {
+        Some(StartFailureCause::StaleBridge)
+    } else if has("pod sandbox: open ") && has("resolv.conf: no such file") {
+        Some(StartFailureCause::ResolverFile)
     } else if has("no space left on device") {
         Some(StartFailureCause::DiskSpace)
     } else if has("sandbox image") {
@@ -158,6 +169,20 @@ mod tests {
         assert_eq!(cause(&creating, &[failure, ("Pulling", "")]), None);
         assert_eq!(cause(&json!({ "state": { "running": {} } }), &[failure]), None);
         assert_eq!(cause(&creating, &[(failure.0, "container init was OOM-killed")]), None);
+    }
+
+    #[test]
+    fn the_state_of_a_host_is_not_blamed_on_its_programs() {
+        use StartFailureCause::{Addresses, KernelLimit, ResolverFile, StaleBridge};
+        for (message, expected) in [
+            ("network for sandbox: no IP addresses available in range set", Addresses),
+            ("network for sandbox: cni0 already has an IP address different from x", StaleBridge),
+            ("failed to start shim: too many open files", KernelLimit),
+            ("inotify_add_watch /sys/fs/cgroup: no space left on device", KernelLimit),
+            ("Failed to create pod sandbox: open /etc/resolv.conf: no such file", ResolverFile),
+        ] {
+            assert_eq!(node_cause(message), Some(expected));
+        }
     }
 
     #[test]
