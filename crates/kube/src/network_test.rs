@@ -15,6 +15,8 @@ use crate::client::POLL_INTERVAL;
 use crate::{Client, escape};
 
 const PODS: &str = "/api/v1/namespaces/kube-system/pods";
+const SANDBOX_FAILURES: &str =
+    "/api/v1/namespaces/kube-system/events?fieldSelector=reason%3DFailedCreatePodSandBox";
 const LABEL: &str = "k3sup-rs/network-test";
 
 /// The time that each of the two kinds of pods gets.
@@ -88,7 +90,8 @@ async fn test(
     Ok(nodes.iter().map(result).collect())
 }
 
-/// Creates `pods`, and returns them once each is ready, has ended or cannot get its image.
+/// Creates `pods`, and returns them once each is ready, has ended, or cannot get its image or
+/// its sandbox.
 async fn run_pods(
     client: &Client,
     role: &str,
@@ -100,8 +103,13 @@ async fn run_pods(
     }
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let pods: Vec<Json> =
+        let mut pods: Vec<Json> =
             client.list(&format!("{PODS}?labelSelector={}%3D{role}", escape(LABEL))).await?;
+        // Without the events, the wait is only longer.
+        let failures: Vec<Json> = client.list(SANDBOX_FAILURES).await.unwrap_or_default();
+        for pod in &mut pods {
+            record_sandbox_failure(pod, &failures);
+        }
         let is_settled = |pod: &Json| {
             is_ready(pod)
                 || matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
@@ -111,6 +119,21 @@ async fn run_pods(
             return Ok(pods);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Marks a waiting pod as failed once its sandbox has failed twice, which only `events` show.
+fn record_sandbox_failure(pod: &mut Json, events: &[Json]) {
+    let is_own = |it: &&Json| text(it, "/involvedObject/uid") == text(pod, "/metadata/uid");
+    let own: Vec<&Json> = events.iter().filter(is_own).collect();
+    let count: u64 = own.iter().map(|it| it.get("count").and_then(Json::as_u64).unwrap_or(1)).sum();
+    if let Some(event) = own.last()
+        && count > 1
+        && let Some(status) = pod.get_mut("status")
+        && text(status, "/phase") == "Pending"
+    {
+        let state = json!({ "waiting": { "message": text(event, "/message") } });
+        *status = json!({ "phase": "Failed", "containerStatuses": [{ "state": state }] });
     }
 }
 
@@ -169,4 +192,20 @@ fn pod(role: &str, node: &str, image: &str, script: &str, arguments: &[String]) 
 
 fn text<'a>(object: &'a Json, path: &str) -> &'a str {
     object.pointer(path).and_then(Json::as_str).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sandbox_that_keeps_failing_ends_the_wait_with_its_error() {
+        let mut pod = json!({ "metadata": { "uid": "1" }, "status": { "phase": "Pending" } });
+        let event = |uid| json!({ "involvedObject": { "uid": uid }, "message": "no address" });
+        record_sandbox_failure(&mut pod, &[event("1"), event("2")]);
+        assert_eq!(text(&pod, "/status/phase"), "Pending");
+        record_sandbox_failure(&mut pod, &[event("1"), event("1")]);
+        assert_eq!(text(&pod, "/status/phase"), "Failed");
+        assert_eq!(read_result("a", &pod).problem.as_deref(), Some("no address"));
+    }
 }
