@@ -125,7 +125,7 @@ pub(super) fn cluster_repair(cluster: &ClusterFacts, inspections: &Inspections) 
         return Some(advice);
     }
     let (mut intact, mut lost) = (0, 0);
-    // `recover` compares the logs of all servers, and stops at one that it cannot read.
+    // `recover` judges a store by its log alone, so it could choose one that is damaged elsewhere.
     let mut preparations = Remedy::default();
     for host in cluster.servers() {
         match inspections.get(&host.name).map(|it| data_fault(cluster, host, it)) {
