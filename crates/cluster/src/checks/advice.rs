@@ -32,7 +32,16 @@ pub(super) fn arrange(
     instead_of_up: Option<&Remedy>,
 ) -> Vec<Finding> {
     causes.sort_by_key(|cause| {
-        CAUSES.iter().position(|check| *check == cause.check).unwrap_or(CAUSES.len())
+        let position = CAUSES.iter().position(|check| *check == cause.check);
+        let position = position.unwrap_or(CAUSES.len());
+        // `up` stops at a server that it cannot repair, and `restart` needs the others to run.
+        let stage = match cause.check {
+            _ if instead_of_up.is_some() => 0,
+            _ if cause.host.as_ref().is_some_and(|it| cause.remedy == Remedy::restart(it)) => 2,
+            Check::Data | Check::Certificates | Check::Node if cause.remedy.is_only_up() => 1,
+            _ => u8::from(position == CAUSES.len()),
+        };
+        (stage, position)
     });
     for cause in causes.iter_mut().filter(|cause| cause.severity == Severity::Bad) {
         cause.remedy.end_with_up();

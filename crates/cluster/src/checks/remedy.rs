@@ -99,6 +99,10 @@ impl Remedy {
         self
     }
 
+    pub(super) fn is_only_up(&self) -> bool {
+        self.steps == [Step::Up]
+    }
+
     /// Adds `up` to a manual repair, because the node may have stopped or missed changes meanwhile.
     pub(super) fn end_with_up(&mut self) {
         if !self.steps.is_empty() && self.steps.iter().all(|it| matches!(it, Step::Manual(_))) {
