@@ -12,6 +12,17 @@ use super::store::best_view;
 use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
 use crate::k3s::log::failure_message;
 use crate::layout::{Distribution, Role};
+use crate::logs::{CONTAINERD, component_named_in};
+
+/// The errors and panics of bbolt for a damaged file.
+const BOLT_ERRORS: [&str; 6] = [
+    "invalid database",
+    "checksum error",
+    "file size too small",
+    "invalid freelist page",
+    "invalid page type",
+    "freepages: ",
+];
 
 /// The errors with which K3s exits when its store has no leader.
 const LEADER_LOSS_ERRORS: [&str; 3] =
@@ -40,6 +51,16 @@ fn check_components(host: &HostObservation) -> Option<Diagnostic> {
     let kubernetes = host.view.as_ref()?.kubernetes.as_ref()?;
     Some(match &kubernetes.problem {
         None => Finding::passed(Check::Kubernetes, &kubernetes.version).into(),
+        Some(problem) if is_runtime_database_error(problem) => {
+            let step = format!(
+                "on {}, run `k3sup-killall.sh` and move {}/agent/containerd aside, which holds only \
+                 images and containers",
+                host.name, host.data_dir
+            );
+            let message = format!("containerd's database is damaged: {problem}");
+            Finding::failure(Check::Kubernetes, "unhealthy", message)
+                .with_remedy(Remedy::manual(step).then(Remedy::up()))
+        }
         Some(problem) => {
             let mut remedy = Remedy::up();
             if is_overloaded(host) {
@@ -51,6 +72,10 @@ fn check_components(host: &HostObservation) -> Option<Diagnostic> {
             Finding::failure(Check::Kubernetes, "unhealthy", problem).with_remedy(remedy)
         }
     })
+}
+
+fn is_runtime_database_error(problem: &str) -> bool {
+    component_named_in(problem) == CONTAINERD && BOLT_ERRORS.iter().any(|it| problem.contains(it))
 }
 
 fn check_node(
@@ -282,6 +307,15 @@ mod tests {
         assert_eq!(check_components(&host).unwrap().remedy, Remedy::up());
         host.vitals.get_or_insert_default().load_milli = 80_000;
         assert!(check_components(&host).unwrap().remedy.to_string().contains("load on s1"));
+    }
+
+    #[test]
+    fn a_damaged_database_of_containerd_is_moved_aside() {
+        let mut view = ClusterView::default();
+        view.kubernetes.get_or_insert_default().problem =
+            Some("containerd is not healthy: invalid database".to_owned());
+        let found = check_components(&HostObservation { view: Some(view), ..host() }).unwrap();
+        assert!(found.remedy.to_string().contains("/agent/containerd aside"), "{found:?}");
     }
 
     #[test]
