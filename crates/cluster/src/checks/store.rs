@@ -52,7 +52,11 @@ fn no_response_finding(cluster: &ClusterFacts) -> Diagnostic {
         let reason = "no server has data: there is no cluster yet";
         return Finding::unknown(Check::Quorum, reason).with_remedy(Remedy::up());
     }
-    let message = "no server responds: nothing can be read or written";
+    let message = if cluster.servers().all(|host| host.lost.is_some()) {
+        "no server responds to this control node, so the state of the cluster is not known"
+    } else {
+        "no server responds: nothing can be read or written"
+    };
     Finding::failure(Check::Quorum, "none", message).with_remedy(Remedy::up())
 }
 

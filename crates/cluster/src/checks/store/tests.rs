@@ -72,6 +72,8 @@ fn no_response_means_a_lost_or_missing_cluster() {
     assert_eq!(found(&cluster_facts, Check::Quorum)[0].severity, Severity::Unknown);
     cluster_facts.hosts[1].lost = Some("down".to_owned());
     assert_eq!(found(&cluster_facts, Check::Quorum)[0].severity, Severity::Bad);
+    cluster_facts.hosts.iter_mut().for_each(|host| host.lost = Some("wrong key".to_owned()));
+    assert!(found(&cluster_facts, Check::Quorum)[0].message.ends_with("is not known"));
     // An external datastore has no members to count.
     cluster_facts.hosts[0].view = Some(view(Vec::new()));
     assert!(found(&cluster_facts, Check::Quorum).is_empty());
