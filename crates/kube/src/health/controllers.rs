@@ -13,8 +13,8 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases
 /// The time that another server gets to take over an expired Lease.
 const TAKEOVER_TIME: Duration = Duration::from_secs(45);
 
-/// A leader renews its Lease every two seconds by default.
-const RENEWAL_TIME: Duration = Duration::from_secs(5);
+/// A component that has just started watches even an old Lease for 15 seconds before it takes it.
+const RENEWAL_TIME_S: u32 = 20;
 
 /// Returns the components that have no active leader.
 pub(super) async fn idle(client: &Client) -> Result<Vec<String>, ApiError> {
@@ -31,6 +31,11 @@ async fn check(client: &Client, name: &str) -> Result<Option<String>, ApiError> 
         return Ok(None);
     }
     // The leader's clock may just be behind this host's.
-    tokio::time::sleep(RENEWAL_TIME).await;
-    Ok((client.find(&path).await? == Some(lease)).then(|| name.to_owned()))
+    for _ in 0..RENEWAL_TIME_S / 2 {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        if client.find::<Json>(&path).await?.as_ref() != Some(&lease) {
+            return Ok(None);
+        }
+    }
+    Ok(Some(name.to_owned()))
 }
