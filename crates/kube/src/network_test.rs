@@ -22,6 +22,9 @@ const LABEL: &str = "k3sup-rs/network-test";
 /// The time that each of the two kinds of pods gets.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The time after which a kubelet that has not seen its pod is checked.
+const PICKUP_TIME: Duration = Duration::from_secs(15);
+
 /// The number of other nodes that each node tries, which bounds the cost on a large cluster.
 const PEERS_MAX: usize = 8;
 
@@ -101,7 +104,7 @@ async fn run_pods(
     for pod in &pods {
         client.write(ApiVerb::Create, PODS, pod).await?;
     }
-    let deadline = Instant::now() + TIMEOUT;
+    let started = Instant::now();
     loop {
         let mut pods: Vec<Json> =
             client.list(&format!("{PODS}?labelSelector={}%3D{role}", escape(LABEL))).await?;
@@ -109,13 +112,16 @@ async fn run_pods(
         let failures: Vec<Json> = client.list(SANDBOX_FAILURES).await.unwrap_or_default();
         for pod in &mut pods {
             record_sandbox_failure(pod, &failures);
+            if started.elapsed() > PICKUP_TIME && lacks_kubelet(client, pod).await {
+                give_up(pod, "the kubelet does not respond");
+            }
         }
         let is_settled = |pod: &Json| {
             is_ready(pod)
                 || matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
                 || text(pod, "/status/containerStatuses/0/state/waiting/reason").contains("Image")
         };
-        if pods.iter().all(is_settled) || Instant::now() >= deadline {
+        if pods.iter().all(is_settled) || started.elapsed() >= TIMEOUT {
             return Ok(pods);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -129,10 +135,23 @@ fn record_sandbox_failure(pod: &mut Json, events: &[Json]) {
     let count: u64 = own.iter().map(|it| it.get("count").and_then(Json::as_u64).unwrap_or(1)).sum();
     if let Some(event) = own.last()
         && count > 1
-        && let Some(status) = pod.get_mut("status")
+    {
+        give_up(pod, text(event, "/message"));
+    }
+}
+
+/// A Node stays Ready for a while after its kubelet has stopped.
+async fn lacks_kubelet(client: &Client, pod: &Json) -> bool {
+    let path = format!("/api/v1/nodes/{}/proxy/healthz", escape(text(pod, "/spec/nodeName")));
+    text(pod, "/status/startTime").is_empty() && client.text(&path).await.is_err()
+}
+
+/// Marks the local copy of a pod that still waits as failed.
+fn give_up(pod: &mut Json, reason: &str) {
+    if let Some(status) = pod.get_mut("status")
         && text(status, "/phase") == "Pending"
     {
-        let state = json!({ "waiting": { "message": text(event, "/message") } });
+        let state = json!({ "waiting": { "message": reason } });
         *status = json!({ "phase": "Failed", "containerStatuses": [{ "state": state }] });
     }
 }
