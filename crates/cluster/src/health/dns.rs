@@ -32,7 +32,9 @@ pub(super) fn assess(
         .collect();
     if all.is_empty() {
         for host in facts.working_hosts() {
-            all.extend(service(facts, objects, host, lower).map(|it| it.on(&host.name)));
+            let found =
+                kubelet_settings(facts, host).or_else(|| service(facts, objects, host, lower));
+            all.extend(found.map(|it| it.on(&host.name)));
         }
         all.push(redundancy(dns, objects.nodes.len()));
     }
@@ -127,6 +129,23 @@ fn broken_pod(
         fault(&format!("serves stale DNS data: it does not know the Service {service}"))
             .advise(replace)
     })
+}
+
+/// Only a server that can use the DNS Service can tell that other settings do not work.
+fn kubelet_settings(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment> {
+    let (probe, service) = (facts.kubelet_dns_probe(host)?, facts.dns_service_probe()?);
+    let mut servers = facts.hosts.iter().filter(|server| server.has_passed(&service));
+    let reason = servers.find_map(|server| server.failure(&probe))?;
+    let step = format!(
+        "correct `cluster-dns` or `cluster-domain` in the inventory's kubelet settings for {}",
+        host.name
+    );
+    let fault = Assessment::bad(Aspect::Dns, format!("its new pods resolve no Service: {reason}"));
+    Some(
+        fault
+            .advise(step)
+            .then(Remedy::up().or_if("pods have started there meanwhile, recreate them")),
+    )
 }
 
 /// Checks that queries from `host` reach the pods through their Service.

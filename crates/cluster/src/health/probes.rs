@@ -33,6 +33,17 @@ pub enum HealthProbe {
         /// The correct answer.
         address: IpAddr,
     },
+    /// The DNS settings that a kubelet gives its pods are the cluster's, or work as well.
+    KubeletDns {
+        /// The kubelet's Node.
+        node: String,
+        /// The address of the DNS Service.
+        service: IpAddr,
+        /// The DNS domain of the Services.
+        domain: String,
+        /// The address of the Service `default/kubernetes`.
+        api: IpAddr,
+    },
 }
 
 /// The result of a [`HealthProbe`].
@@ -83,7 +94,20 @@ impl HealthFacts {
             probes.extend(self.newest_name_probe(server));
         }
         probes.extend(self.dns_service_probe().filter(|_| self.dns_pods().next().is_some()));
+        if host.serves_api() {
+            probes.extend(self.working_hosts().filter_map(|it| self.kubelet_dns_probe(it)));
+        }
         probes
+    }
+
+    pub(super) fn kubelet_dns_probe(&self, host: &HostHealthFacts) -> Option<HealthProbe> {
+        let objects = self.objects.as_ref()?;
+        Some(HealthProbe::KubeletDns {
+            node: host.node_name.clone(),
+            service: objects.dns.as_ref()?.service?.ip(),
+            domain: self.settings.domain.clone(),
+            api: objects.api_service?.ip(),
+        })
     }
 
     /// Returns the ready DNS pods on working hosts, with those hosts.

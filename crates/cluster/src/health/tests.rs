@@ -250,3 +250,12 @@ fn a_rejecting_firewall_shows_in_the_queries_to_a_dns_pod() {
         timing_out(cluster(), |host, probe| host != "s2" && asks(probe, (pod_on(1), 53).into()));
     assert_one_problem(&facts, "bad s2: its pods cannot be reached from s1, a1", "FORWARD");
 }
+
+#[test]
+fn the_dns_settings_of_each_kubelet_must_work() {
+    let facts = timing_out(
+        cluster(),
+        |_, probe| matches!(probe, HealthProbe::KubeletDns { node, .. } if node == "a1"),
+    );
+    assert_one_problem(&facts, "bad a1: its new pods resolve no Service", "`cluster-dns`");
+}

@@ -10,9 +10,11 @@ use k3sup_rs_cluster::health::HealthProbeResult::{
     Failed, Inconclusive, NoRoute, Passed, WrongAnswer,
 };
 use k3sup_rs_cluster::health::{HealthProbe, HealthProbeResult};
+use serde_json::Value as Json;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::text;
 use crate::{Client, escape};
 
 /// The time after which a probe has failed.
@@ -44,6 +46,10 @@ pub(crate) async fn run_probes(
 /// Gives a failed probe more time on an overloaded host, and does not blame a kubelet for an API
 /// server that is itself too slow.
 async fn run(client: &Client, probe: HealthProbe) -> HealthProbeResult {
+    if let HealthProbe::KubeletDns { node, service, domain, api } = &probe {
+        let result = kubelet_dns(client, node, *service, domain, *api).await;
+        return result.unwrap_or_else(|| Inconclusive("its settings cannot be tested".to_owned()));
+    }
     let mut result = run_attempts(client, &probe).await;
     if matches!(result, Failed(_)) && is_overloaded() {
         result = run_attempts(client, &probe).await;
@@ -55,6 +61,35 @@ async fn run(client: &Client, probe: HealthProbe) -> HealthProbeResult {
         }
     }
     result
+}
+
+async fn kubelet_dns(
+    client: &Client,
+    node: &str,
+    service: IpAddr,
+    domain: &str,
+    api: IpAddr,
+) -> Option<HealthProbeResult> {
+    let path = format!("/api/v1/nodes/{}/proxy/configz", escape(node));
+    let config: Json = timeout(TIMEOUT, client.get(&path)).await.ok()?.ok()?;
+    let server: IpAddr = text(&config, "/kubeletconfig/clusterDNS/0").parse().ok()?;
+    let own_domain = text(&config, "/kubeletconfig/clusterDomain");
+    if (server, own_domain) == (service, domain) {
+        return Some(Passed);
+    }
+    // A cache on each node has such an address, which says nothing on another host.
+    if matches!(server, IpAddr::V4(address) if address.is_link_local()) {
+        return None;
+    }
+    let name = format!("kubernetes.default.svc.{own_domain}");
+    let probe = HealthProbe::Resolve { server: (server, 53).into(), name, address: api };
+    Some(match run_attempts(client, &probe).await {
+        Passed => Passed,
+        _ => Failed(format!(
+            "its kubelet gives them the DNS server {server} and the domain {own_domain}, but the \
+             cluster has {service} and {domain}"
+        )),
+    })
 }
 
 fn is_overloaded() -> bool {
