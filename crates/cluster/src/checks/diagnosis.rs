@@ -32,8 +32,12 @@ pub fn diagnose(
     effects.extend(leader::check(cluster, &known));
     effects.extend(health.diagnostics());
     effects.extend(snapshots::check(cluster).into_iter().map(Diagnostic::from));
-    let (further_causes, effects): (Vec<_>, Vec<_>) =
+    let (mut further_causes, effects): (Vec<_>, Vec<_>) =
         effects.into_iter().partition(|effect| is_cause(cluster, inspections, effect, &causes));
+    // A frozen node is certainly at fault, and may have silenced others.
+    further_causes.sort_by_key(|cause| {
+        cause.host.as_ref().and_then(|host| inspections.get(host)?.frozen_pid).is_none()
+    });
     causes.extend(further_causes);
     let is_full = cluster.servers().any(HostObservation::logs_full_store);
     let repair = member_data::cluster_repair(cluster, inspections);

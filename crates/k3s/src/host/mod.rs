@@ -40,14 +40,20 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The path of the Leases that kubelets renew.
 const NODE_LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
+/// When the leader hangs or loses power, the election takes up to 10 s, and etcd 3.4 may block reads
+/// for another 15 s. Each request waits for 10 s.
+const ELECTION_RETRIES: usize = 2;
+
 /// The number of nodes per page. With its image list, a node is up to 30 KiB.
 const PAGE_SIZE: usize = 20;
 
 /// Returns the cluster as the host's node sees it, or `None` if the node does not respond.
 pub async fn view(node: &K3sNode) -> HostResult<Option<Box<ClusterView>>> {
     let mut view = fetch_view(node).await;
-    // When the leader hangs or loses power, reads on all servers fail until the next is elected.
-    if view.is_err() && node.is_server && store::has_leader(&node.data_dir).await {
+    for _ in 0..ELECTION_RETRIES {
+        if view.is_ok() || !node.is_server || !store::has_leader(&node.data_dir).await {
+            break;
+        }
         view = fetch_view(node).await;
     }
     Ok(view.ok().map(Box::new))

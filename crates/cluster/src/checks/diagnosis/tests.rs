@@ -137,6 +137,10 @@ fn a_fault_of_the_service_or_its_files_comes_first() {
         it.s3().file_faults = vec![FileFault::Missing("/b".to_owned(), FileKind::Binary)];
     });
     assert_diagnosis("s3: its node is frozen", "up", |it| it.s3().frozen_pid = Some(7));
+    assert_diagnosis("s3: its node is frozen", "up", |it| {
+        it.crash(0, "").service = Some(running());
+        it.s3().frozen_pid = Some(7);
+    });
     assert_diagnosis("s3: the disk under", "up", |it| it.s3().inodes = Some((1000, 0)));
     assert_diagnosis("s3: a certificate or key", "restart --limit s3", |it| {
         it.s3().credentials = Some(vec![("server/tls/client-admin.key".to_owned(), false)]);
