@@ -12,6 +12,10 @@ const TAIL_LINES: usize = 150;
 /// The first line of each start (`pkg/cli/server/server.go`, `pkg/cli/agent/agent.go`).
 const START: &str = "Starting k3s ";
 
+/// The lines with which the built-in node ends a successful start.
+const BUILT_IN_READY: [&str; 2] =
+    ["k3sup-rs is up and running", "k3sup-rs agent is up and running"];
+
 /// etcd's error for a write that exceeds its quota.
 const STORE_FULL: &str = "mvcc: database space exceeded";
 
@@ -51,6 +55,9 @@ pub fn is_store_full(log: &str) -> bool {
 pub fn failure_message(log: &str) -> Option<&str> {
     let lines = relevant_lines(log);
     let last = lines.iter().rposition(|line| is_fatal(line))?;
+    if lines.iter().skip(last).any(|line| BUILT_IN_READY.iter().any(|it| line.contains(it))) {
+        return None;
+    }
     // The first fatal line of a start is the cause; later ones follow from it.
     let start = lines.iter().take(last).rposition(|line| line.contains(START)).unwrap_or(last);
     lines.into_iter().skip(start).find(|line| is_fatal(line)).map(strip_journal_prefix)
@@ -177,6 +184,7 @@ mod tests {
     fn a_failure_that_is_over_is_not_reported() {
         let restarted = journal(&[crash_loop(), vec![STARTING]].concat());
         assert_eq!((failure_message(&restarted), is_store_full(&restarted)), (None, false));
+        assert_eq!(failure_message("error: no\nINFO k3sup-rs agent is up and running"), None);
         let disarmed = "{\"level\":\"warn\",\"msg\":\"alarm disarmed\",\"alarm\":\"NOSPACE\"}";
         assert!(!is_store_full(&journal(&[STARTING, PANIC, STARTING, disarmed])));
         assert!(is_store_full(&journal(&[STARTING, disarmed, PANIC])));
