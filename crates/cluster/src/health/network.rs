@@ -6,6 +6,7 @@ use super::{
     HostHealthFacts,
 };
 use crate::checks::workloads::names;
+use crate::checks::{Remedy, Severity};
 
 /// The outcome of one host's probes of the pods on another, or on itself.
 struct PodPath<'a> {
@@ -22,6 +23,10 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
     let mut all = Vec::new();
     for host in hosts {
         let network = kernel_settings(host).or_else(|| pod_network(facts, objects, host, &paths));
+        let network = match network {
+            Some(fault) if fault.severity == Severity::Bad => Some(fault),
+            other => api_from_pods(facts, objects, host).or(other),
+        };
         let found = service_rules(facts, objects, host).into_iter().chain(network);
         all.extend(found.map(|it| it.on(&host.name)));
     }
@@ -63,6 +68,32 @@ fn service_rules(
     let message = format!("kube-proxy's Service rules are missing or blocked: {problem}");
     let step = format!("allow the Service network in any firewall on {name}");
     Some(Assessment::bad(Aspect::ServiceRules, message).advise(step).then_restart(name))
+}
+
+/// Finds an address of the API that the host reaches, but none of its pods.
+fn api_from_pods(
+    facts: &HealthFacts,
+    objects: &ClusterObjects,
+    host: &HostHealthFacts,
+) -> Option<Assessment> {
+    let target = objects.api_endpoints.iter().chain(&objects.api_service).find(|target| {
+        let probes = facts.pod_probes(host, **target);
+        host.has_passed(&HealthProbe::Connect(**target))
+            && probes.iter().any(|probe| host.failure(probe).is_some())
+            && !probes.iter().any(|probe| host.has_passed(probe))
+    })?;
+    let message = format!("its pods cannot reach the API at {target}, although the host can");
+    // A policy for the whole cluster may intend that.
+    let severity = if objects.has_policy_controller { Severity::Warning } else { Severity::Bad };
+    let step = format!(
+        "in the firewalls of {} and the servers, allow traffic from the pod network (INPUT and FORWARD)",
+        host.name
+    );
+    let restart = format!("none blocks it, run `k3sup-rs restart --limit {}`", host.name);
+    Some(
+        Assessment::new(Aspect::PodNetwork, severity, message)
+            .then(Remedy::manual(step).or_if(restart)),
+    )
 }
 
 fn kernel_settings(host: &HostHealthFacts) -> Option<Assessment> {

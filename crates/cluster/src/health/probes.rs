@@ -33,6 +33,8 @@ pub enum HealthProbe {
         /// The correct answer.
         address: IpAddr,
     },
+    /// The second address accepts a TCP connection from the local pod that has the first.
+    ConnectFromPod(IpAddr, SocketAddr),
     /// The DNS settings that a kubelet gives its pods are the cluster's, or work as well.
     KubeletDns {
         /// The kubelet's Node.
@@ -81,6 +83,9 @@ impl HealthFacts {
         }
         probes.push(HealthProbe::Connect(api_service));
         probes.extend(objects.api_endpoints.iter().copied().map(HealthProbe::Connect));
+        for target in objects.api_endpoints.iter().chain([&api_service]) {
+            probes.extend(self.pod_probes(host, *target));
+        }
         // Each host starts with itself, so that together they cover all nodes.
         let is_other = |it: &&HostHealthFacts| it.name != host.name;
         let following = self.hosts.iter().skip_while(is_other);
@@ -98,6 +103,24 @@ impl HealthFacts {
             probes.extend(self.working_hosts().filter_map(|it| self.kubelet_dns_probe(it)));
         }
         probes
+    }
+
+    /// Returns the connections to `target` from a few pods on `host` that no policy isolates.
+    pub(super) fn pod_probes(
+        &self,
+        host: &HostHealthFacts,
+        target: SocketAddr,
+    ) -> Vec<HealthProbe> {
+        let Some(objects) = &self.objects else { return Vec::new() };
+        let mut pods = objects.pod_addresses.get(&host.node_name).cloned().unwrap_or_default();
+        // A DNS pod that cannot reach the API never becomes ready, and may be the only pod.
+        if pods.is_empty() && objects.network_policies.is_empty() {
+            let dns = objects.dns.iter().flat_map(|dns| &dns.pods);
+            let local = dns.filter(|pod| pod.node == host.node_name);
+            pods.extend(local.filter_map(|pod| Some(pod.address?.ip())));
+        }
+        pods.retain(|pod| pod.is_ipv4() == target.is_ipv4());
+        pods.into_iter().map(|pod| HealthProbe::ConnectFromPod(pod, target)).collect()
     }
 
     pub(super) fn kubelet_dns_probe(&self, host: &HostHealthFacts) -> Option<HealthProbe> {

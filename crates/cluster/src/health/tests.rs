@@ -259,3 +259,13 @@ fn the_dns_settings_of_each_kubelet_must_work() {
     );
     assert_one_problem(&facts, "bad a1: its new pods resolve no Service", "`cluster-dns`");
 }
+
+#[test]
+fn pods_must_reach_the_api_that_their_host_reaches() {
+    let mut facts = timing_out(cluster(), |host, probe| {
+        host == "s1" && matches!(probe, HealthProbe::ConnectFromPod(..))
+    });
+    assert_one_problem(&facts, "bad s1: its pods cannot reach the API", "INPUT");
+    objects(&mut facts).has_policy_controller = true;
+    assert_eq!(assess(&facts).faults().count(), 0);
+}

@@ -5,6 +5,7 @@
 mod controllers;
 mod dns;
 mod extensions;
+mod pod_socket;
 mod pods;
 mod probes;
 mod unimplemented;

@@ -44,7 +44,10 @@ pub(super) fn sample_addresses(pods: &[Pod], policies: &[Json]) -> BTreeMap<Stri
         policies.iter().map(|policy| text(policy, "/metadata/namespace")).collect();
     let mut addresses: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
     for pod in pods.iter().filter(|pod| pod.is_ready() && !pod.spec.host_network) {
-        if !isolated.contains(pod.metadata.namespace.as_str()) {
+        // Another runtime may keep the network of its pods in a virtual machine.
+        if pod.spec.runtime_class_name.is_none()
+            && !isolated.contains(pod.metadata.namespace.as_str())
+        {
             let sample = addresses.entry(pod.spec.node_name.clone()).or_default();
             sample.extend(pod.status.pod_ip.parse::<IpAddr>());
             sample.truncate(SAMPLE_SIZE);

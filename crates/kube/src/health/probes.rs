@@ -14,7 +14,7 @@ use serde_json::Value as Json;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::text;
+use super::{pod_socket, text};
 use crate::{Client, escape};
 
 /// The time after which a probe has failed.
@@ -148,6 +148,10 @@ async fn attempt(client: &Client, probe: &HealthProbe) -> io::Result<HealthProbe
             }
         }
         HealthProbe::Connect(address) => TcpStream::connect(address).await.map(|_| Passed)?,
+        HealthProbe::ConnectFromPod(pod, target) => match pod_socket::open(*pod).await {
+            Some(socket) => socket.connect(*target).await.map(|_| Passed)?,
+            None => Inconclusive("the pod's network namespace cannot be entered".to_owned()),
+        },
         HealthProbe::Pod(address) => match TcpStream::connect((*address, CLOSED_PORT)).await {
             Err(error) if error.kind() != ErrorKind::ConnectionRefused => return Err(error),
             _ => Passed,
