@@ -19,4 +19,4 @@
       service:
         name: k3sup-vip
         state: reloaded
-      when: k3sup_vip is defined and k3sup_vip_installed is defined and not k3sup_vip.must_restart
+      when: k3sup_vip is defined and k3sup_vip_installed is defined and not k3sup_vip_restarts | default(false) | bool

@@ -41,13 +41,33 @@
           start_post() { rc-service --nodeps k3sup-vip start || true; }
         create: true
       when: has_openrc
+# The start of the run may have coincided with a takeover.
+- name: Look again for the holders of the virtual IP
+  command: &find_holders
+    argv:
+      - sh
+      - -c
+      - PATH=$PATH:/usr/sbin:/sbin; sleep 3; for _ in 1 2 3; do ip -o addr | grep -qF " $0/" || exit 0; sleep 1; done; echo held
+      - "{{ k3sup_vip.address }}"
+    expand_argument_vars: false
+  changed_when: false
+  check_mode: false
+  register: vip_holding
+  when: k3sup_vip.must_restart and k3sup_vip_installed is defined
+- name: Record whether the virtual IP needs a restart
+  set_fact:
+    k3sup_vip_restarts: "{{ k3sup_vip.must_restart and vip_holders | length != 1 }}"
+  vars: &holders
+    vip_holders: >-
+      {{ ansible_play_hosts | map('extract', hostvars) | selectattr('vip_holding', 'defined')
+      | selectattr('vip_holding.stdout', 'defined') | selectattr('vip_holding.stdout') | map(attribute='inventory_hostname') | list }}
 # The holder must know a new server before that starts, or both would hold the address.
 - name: Reload if something changed
   meta: flush_handlers
 - name: Start and enable the virtual IP's service
   service:
     name: k3sup-vip
-    state: "{{ 'restarted' if k3sup_vip.must_restart or vip_unit is changed else 'started' }}"
+    state: "{{ 'restarted' if k3sup_vip_restarts | bool or vip_unit is changed else 'started' }}"
     enabled: true
   register: vip_service
 # A restore must finish, if necessary without the address.
@@ -66,13 +86,7 @@
           the network lets a machine use a second address
     # A server that hears no advertisement takes the address within two seconds.
     - name: Find the holders of the virtual IP
-      command:
-        argv:
-          - sh
-          - -c
-          - PATH=$PATH:/usr/sbin:/sbin; sleep 3; for _ in 1 2 3; do ip -o addr | grep -qF " $0/" || exit 0; sleep 1; done; echo held
-          - "{{ k3sup_vip.address }}"
-        expand_argument_vars: false
+      command: *find_holders
       changed_when: false
       register: vip_holding
       when: ansible_play_hosts | map('extract', hostvars) | selectattr('vip_service', 'defined') | selectattr('vip_service.changed') | list | length > 0
@@ -81,8 +95,5 @@
         msg: >-
           {{ vip_holders | join(' and ') }} hold the virtual IP {{ k3sup_vip.address }} at once. Allow VRRP (IP protocol
           112) between the servers, or set `firewall: true` for ufw and firewalld; then run `k3sup-rs up` again
-      vars:
-        vip_holders: >-
-          {{ ansible_play_hosts | map('extract', hostvars) | selectattr('vip_holding', 'defined')
-          | selectattr('vip_holding.stdout', 'defined') | selectattr('vip_holding.stdout') | map(attribute='inventory_hostname') | list }}
+      vars: *holders
       when: vip_holders | length > 1 and inventory_hostname == vip_holders | last
