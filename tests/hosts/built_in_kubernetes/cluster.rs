@@ -108,6 +108,10 @@ impl Cluster {
         let mut kubectl = self.fleet.network.command(kubernetes::programs(VERSION).join("kubectl"));
         kubectl.arg("--kubeconfig").arg(self.fleet.bundle().join("kubeconfig"));
         kubectl.arg("--cache-dir").arg(self.file("kubectl")).current_dir(self.file(""));
+        // An overload can move the virtual IP, which would break a call that is not retried.
+        if self.fleet.common.contains("api_vip") && !line.contains("--server") {
+            kubectl.arg("--server=https://10.77.0.11:6443");
+        }
         kubectl.args(shell_words::split(line).unwrap()).output().unwrap()
     }
 

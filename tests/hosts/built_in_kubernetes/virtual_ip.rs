@@ -1,4 +1,4 @@
-//! The servers' virtual IP, through which kubectl reaches the cluster in all scenarios.
+//! The servers' virtual IP.
 
 use super::cluster::Cluster;
 use crate::support::wait_for;
@@ -10,9 +10,15 @@ pub fn configure(cluster: &mut Cluster) {
     cluster.fleet.common = format!("{}    api_vip: {ADDRESS}\n", cluster.fleet.common);
 }
 
+pub fn serves_kubectl(cluster: &Cluster) {
+    let line = format!("--server=https://{ADDRESS}:6443 get namespace default -o name");
+    cluster.wait_for_output(&line, "namespace/default\n");
+}
+
 pub fn only_clients_use_the_address(cluster: &mut Cluster) {
-    let url = cluster.kubectl("config view -o jsonpath={..server}");
-    assert_eq!(url, format!("https://{ADDRESS}:6443"));
+    let kubeconfig = std::fs::read_to_string(cluster.fleet.bundle().join("kubeconfig")).unwrap();
+    assert!(kubeconfig.contains(&format!("https://{ADDRESS}:6443")));
+    serves_kubectl(cluster);
     let addresses = cluster.kubectl("get nodes,endpointslices -o jsonpath={..addresses}");
     assert!(addresses.contains("10.77.0.11") && !addresses.contains(ADDRESS), "{addresses}");
     // The first is the control node's address.
