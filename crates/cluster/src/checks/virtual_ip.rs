@@ -32,8 +32,8 @@ pub fn check_settings(vip: &VirtualIp<'_>) -> Vec<Finding> {
 pub fn in_use(vip: &VirtualIp<'_>, host: &str, mac: &str) -> Finding {
     let problem =
         format!("is in use by the machine {mac}; choose a free one outside the DHCP range");
-    // A router with proxy ARP answers for free addresses too.
-    unusable(vip, host, &problem).forceable()
+    // Not forceable: people pass --force for a slow disk, and this could be their router's address.
+    unusable(vip, host, &problem)
 }
 
 fn unusable(vip: &VirtualIp<'_>, host: &str, problem: &str) -> Finding {
