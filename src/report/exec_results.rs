@@ -77,10 +77,10 @@ impl ExecHostResult {
         let is_set = |key: &str| self.result.get(key) == Some(&Json::Bool(true));
         match self.result.get("rc").and_then(Json::as_i64) {
             _ if self.unreachable => "UNREACHABLE".to_owned(),
+            _ if is_set("skipped") => "skipped".to_owned(),
             Some(0) => String::new(),
             Some(code) => format!("exit code {code}"),
             None if is_set("failed") => "FAILED".to_owned(),
-            None if is_set("skipped") => "skipped".to_owned(),
             None if is_set("changed") => "changed".to_owned(),
             None => "ok".to_owned(),
         }
