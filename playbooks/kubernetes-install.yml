@@ -45,6 +45,9 @@
   loop_control:
     label: "{{ item.name }}"
   when: not (ansible_facts.lab_root and item.is_executable)
+- name: Install kubectl
+  import_tasks: kubernetes-kubectl.yml
+  when: kubernetes_source.kubectl | default(none) is not none
 - name: Link the Kubernetes programs of a lab host
   file:
     src: "{{ item.path }}"

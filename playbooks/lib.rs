@@ -25,6 +25,7 @@ pub static BUILT_IN: &[(&str, &str)] = embed![
     "kubernetes-configure.yml",
     "kubernetes-images.yml",
     "kubernetes-install.yml",
+    "kubernetes-kubectl.yml",
     "remove-node.yml",
     "remove.yml",
     "removed-nodes.yml",

@@ -41,7 +41,7 @@
     - path: "{{ layout.data_dir }}"
       entries: [server, agent, agent-removed-*, kubernetes, node-password, k3sup-pod-check, k3sup-after-hook]
     - path: "{{ layout.config_dir }}"
-      entries: [config.yaml, config.yaml.d, token, agent-token, k3sup.yaml]
+      entries: [config.yaml, config.yaml.d, token, agent-token, k3sup.yaml, registries.yaml]
     - path: "{{ layout.bin_dir | dirname }}/lib/k3sup"
       entries: [kubernetes]
   loop_control:
@@ -55,6 +55,16 @@
       {{ ([kubelet_removal] + removal.results) | selectattr('stdout_lines', 'defined') | map(attribute='stdout_lines')
       | flatten | select('match', 'removed |kept ') | unique | sort }}
   when: k3sup_report | length > 0
+- name: Look for kubectl
+  stat:
+    path: "{{ layout.bin_dir }}/kubectl"
+    get_checksum: false
+  register: k3sup_kubectl
+- name: Remove the link to the node's kubectl
+  file:
+    path: "{{ layout.bin_dir }}/kubectl"
+    state: absent
+  when: k3sup_kubectl.stat.lnk_target | default('') == layout.bin_dir | dirname ~ '/lib/k3sup/kubernetes/kubectl'
 - name: Remove the node's files
   file:
     path: "{{ item }}"

@@ -168,6 +168,9 @@ pub(crate) async fn prepare(
             vars,
         });
     }
+    if let Some(error) = &releases.kubectl_error {
+        run.warn(format!("kubectl is not installed on the servers: {}", error.message));
+    }
     if releases.would_download() {
         run.warn("without --check, a run would download Kubernetes first".to_owned());
     }

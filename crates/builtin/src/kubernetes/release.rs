@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_distribution::release::{
@@ -75,11 +76,13 @@ pub(super) struct ReleaseResolver {
     is_check_mode: bool,
     /// The file for each path or URL. A check does not download, and so may have none.
     programs: BTreeMap<String, Option<PathBuf>>,
+    /// Why the servers get no kubectl.
+    pub(super) kubectl_error: Option<Failure>,
 }
 
 impl ReleaseResolver {
     pub(super) fn new(is_check_mode: bool) -> Self {
-        Self { is_check_mode, programs: BTreeMap::new() }
+        Self { is_check_mode, programs: BTreeMap::new(), kubectl_error: None }
     }
 
     pub(super) fn would_download(&self) -> bool {
@@ -114,9 +117,25 @@ impl ReleaseResolver {
             images.push(path);
         }
         check_image_archives(&images, "kubernetes_images")?;
-        Ok(
-            json!({ "version": choice.target, "current": choice.current, "programs": programs, "images": images }),
-        )
+        let kubectl = if choice.is_kept { None } else { self.kubectl(node).await };
+        Ok(json!({
+            "version": choice.target,
+            "current": choice.current,
+            "programs": programs,
+            "kubectl": kubectl,
+            "images": images,
+        }))
+    }
+
+    /// Returns the kubectl for a server. A node runs without one, so a mirror may lack it.
+    async fn kubectl(&mut self, node: &NodeSettings) -> Option<PathBuf> {
+        if node.role != Role::Server || node.is_lab || self.kubectl_error.is_some() {
+            return None;
+        }
+        self.program(node, "kubectl").await.unwrap_or_else(|error| {
+            self.kubectl_error = Some(error);
+            None
+        })
     }
 
     async fn program(
