@@ -25,4 +25,24 @@
   loop: "{{ kubernetes_source.programs | map(attribute='name') | list }}"
   changed_when: false
   check_mode: false
-  when: item ~ '-arg' in config and k3sup_paths | length > 0
+  when: item ~ '-arg' in config | default({}) and k3sup_paths | length > 0
+# Without one of these files, containerd would fail every pull from that registry.
+- name: Check the files that the registries name
+  command:
+    argv:
+      - /bin/sh
+      - -c
+      - |
+        [ -e "$0" ] && exit
+        echo "k3s_registries names $0, which is not on this host; correct the path or add the file to the variable files" >&2
+        exit 1
+      - "{{ item }}"
+    expand_argument_vars: false
+  vars:
+    k3sup_registries: "{{ (k3s_registries | default({}) | from_yaml or {}).configs | default({}, true) }}"
+  loop: >-
+    {{ k3sup_registries.values() | select | map(attribute='tls', default={}) | select | map('dict2items') | flatten
+    | map(attribute='value') | select('string') | difference(k3sup_files | default([]) | map(attribute='dest') | list) }}
+  changed_when: false
+  check_mode: false
+  when: kubernetes_node.runs_pods

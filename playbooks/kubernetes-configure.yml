@@ -10,6 +10,30 @@
   notify: restart the node
 - name: Copy the images
   import_tasks: kubernetes-images.yml
+- name: Write the registry configuration
+  copy:
+    content: "{{ k3s_registries if k3s_registries is string else k3s_registries | to_config_yaml }}\n# Written by k3sup-rs.\n"
+    dest: "{{ (config | default({}))['private-registry'] | default(layout.config_dir ~ '/registries.yaml') }}"
+    mode: "0600"
+  when: k3s_registries is defined
+  notify: restart the node
+- name: Read the registry configuration
+  slurp:
+    src: "{{ layout.config_dir }}/registries.yaml"
+  failed_when: false
+  no_log: true
+  register: k3sup_registries_file
+  when: k3s_registries is not defined
+- name: Remove the unused registry configuration
+  file:
+    path: "{{ layout.config_dir }}/registries.yaml"
+    state: absent
+  when:
+    - k3s_registries is not defined and 'private-registry' not in config | default({})
+    - k3sup_registries_file.content | default('') | b64decode is search('Written by k3sup-rs')
+  notify: restart the node
+- name: Configure the kubelet, as on K3s
+  import_tasks: k3s/kubelet.yml
 # The kubelet uses these only to register, so a change needs no restart. workloads.yml applies it through the API.
 - name: Write the initial labels and taints
   template:

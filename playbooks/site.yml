@@ -28,7 +28,7 @@
 #   k3sup_api_host      the server through which to reach the API while this host is maintained
 #   kubernetes_node     releases_dir, runs_pods, nodes_without_pods, start_timeout, cluster_cidr, dns_address and domain
 #   kubernetes_source   the release: version, current (the installed version), programs (name, path on the control
-#                       node and is_executable) and images
+#                       node and is_executable), images, and on servers the path of kubectl
 
 - name: Check the inventory against the cluster
   hosts: servers:agents
@@ -38,7 +38,7 @@
       import_tasks: manifests-check.yml
     - name: Validate the paths in the arguments
       include_tasks: kubernetes-check-files.yml
-      when: kubernetes_source is defined and config is defined
+      when: kubernetes_source is defined and (config is defined or k3s_registries is defined)
 
 - name: Prepare the virtual IP
   hosts: servers

@@ -11,10 +11,12 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::limits::API_SERVER_PORT;
 use k3sup_rs_core::pki::token::derive_agent_password;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::yaml::SourceDiagnostic;
 use k3sup_rs_distribution::{
     Files, FirewallNeeds, KubernetesNode, NodeInputs, Preparation, Provisioner, RunState,
     SettingLookup,
 };
+use k3sup_rs_node::node::config::Registries;
 use k3sup_rs_node::node::config::etcd::critical_mismatches;
 use serde_json::Value as Json;
 
@@ -108,6 +110,10 @@ impl Provisioner for BuiltInProvisioner {
 
     fn check_config(&self, role: Role, files: &[(&str, &str)]) -> Result<(), String> {
         config_check::check(role, files)
+    }
+
+    fn check_registries(&self, path: &str, text: &str) -> Result<(), Vec<SourceDiagnostic>> {
+        Registries::parse(path, text).map(drop)
     }
 
     fn binds_node_address(&self) -> bool {

@@ -8,6 +8,7 @@ use k3sup_rs_cluster::checks::RequiredPort;
 use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::yaml::{self, SourceDiagnostic};
 
 use crate::{Files, KubernetesNode, NodeInputs, RunState};
 
@@ -119,6 +120,11 @@ pub trait Provisioner: Sync {
     /// Parses a node's configuration file and its drop-ins, given as path and content, as the node
     /// would. Returns the reasons that it would not start.
     fn check_config(&self, role: Role, files: &[(&str, &str)]) -> Result<(), String>;
+
+    /// Parses the `text` of a node's `registries.yaml`, as the node would.
+    fn check_registries(&self, path: &str, text: &str) -> Result<(), Vec<SourceDiagnostic>> {
+        yaml::parse(path, text).map(drop)
+    }
 
     /// Returns whether a server's `bind-address` is also its node's address, unless that is set.
     fn binds_node_address(&self) -> bool;

@@ -8,7 +8,7 @@ use super::{CommandLineFlag, repeated_flag};
 
 /// Each flag's name, the name of its value, and its help.
 #[rustfmt::skip]
-const HELP: [(&str, &str, &str); 18] = [
+const HELP: [(&str, &str, &str); 19] = [
     ("kubernetes-dir", "DIR", "Run Kubernetes, with the programs of a release in this directory"),
     ("cluster-cidr", "CIDR", "Network of the pods [default: 10.42.0.0/16]"),
     ("service-cidr", "CIDR", "Network of the Services [default: 10.43.0.0/16]"),
@@ -20,6 +20,7 @@ const HELP: [(&str, &str, &str); 18] = [
     ("cni", "bridge|none", "Pod network: a bridge with host routes, or your own plugin [default: bridge]"),
     ("container-runtime-endpoint", "SOCKET", "Use this container runtime instead of running containerd"),
     ("pause-image", "IMAGE", "Image of the pod sandboxes [default: containerd's at the first start]"),
+    ("private-registry", "FILE", "Mirrors and credentials of registries, in the format of K3s's registries.yaml"),
     ("snapshotter", "NAME", "Snapshotter of containerd [default: overlayfs]"),
     ("resolv-conf", "FILE", "Upstream name servers of the pods [default: the host's]"),
     ("kube-apiserver-arg", "NAME=VALUE", "Extra argument of kube-apiserver; may be repeated"),

@@ -5,6 +5,7 @@ pub mod cluster;
 mod health;
 mod removal;
 mod rotation;
+mod settings;
 mod total_loss;
 mod unattended;
 mod virtual_ip;
@@ -60,10 +61,12 @@ fn a_manifest_provides_the_network_with_cni_none() {
     let mut cluster = Cluster::boot(VERSION, &HOSTS[..1]);
     std::fs::write(cluster.file("network.json"), network_plugin().to_string()).unwrap();
     let common = cluster.fleet.common.replace("[web.yaml]", "[web.yaml, network.json]");
-    cluster.fleet.common = common + "    cni: none\n";
+    cluster.fleet.common = common + "    cni: none\n" + &settings::variables();
     cluster.ok("up", &["--yes"]);
     wait_for("the Service", || cluster.is_serving("server1", WEB).then_some(()));
     assert_eq!(cluster.fleet.on("server1", "ls /var/lib/cni/networks").trim(), "pods");
+    settings::kubectl_on_the_server_shows_the_kubelets_setting(&cluster);
+    settings::an_image_comes_from_a_mirror_with_a_password(&cluster);
     health::doctor_finds_stale_dns_and_dead_extensions(&cluster);
     assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
     rotation::pods_and_dns_outlive_a_ca_rotation(&mut cluster);
@@ -265,7 +268,7 @@ fn reset_ends_the_pods(cluster: &mut Cluster) {
     virtual_ip::assert_removed(cluster);
     for (host, ..) in HOSTS {
         let remains = "ps -eo stat,comm | grep -E '^[^Z]* (httpd|coredns|kube|containerd-shim)'; ip route | grep 10.42; iptables-save | grep KUBE; \
-                       ls /usr/local/lib | grep k3sup; true";
+                       ls /usr/local/lib | grep k3sup; ls /usr/local/bin | grep kubectl; true";
         assert_eq!(cluster.fleet.on(host, remains), "", "{host}");
     }
 }

@@ -50,13 +50,10 @@ pub(crate) fn install_hosts(sh: &Shell) -> Result<PathBuf> {
     let packages = ["busybox-static", "curl", "keepalived"].map(str::to_owned);
     let image = host_image::install(sh, "kubernetes-hosts", &packages)?;
     let marker = image.join("var/cache/apt/pod-packages");
-    if !marker.exists() {
-        host_image::cache_packages(
-            sh,
-            &image,
-            &["containerd", "runc", "containernetworking-plugins"],
-        )?;
-        sh.write_file(marker, "")?;
+    let cached = ["containerd", "runc", "containernetworking-plugins", "docker-registry"];
+    if sh.read_file(&marker).ok() != Some(cached.join(" ")) {
+        host_image::cache_packages(sh, &image, &cached)?;
+        sh.write_file(marker, cached.join(" "))?;
     }
     Ok(image)
 }

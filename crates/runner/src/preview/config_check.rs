@@ -67,7 +67,10 @@ impl Run<'_> {
         if let Some((path, text)) =
             files.get_key_value(&format!("{}/registries.yaml", layout.config_dir))
         {
-            yaml::parse(path, text).map_err(|errors| refusal(yaml::report(&errors)))?;
+            self.provisioner().check_registries(path, text).map_err(|errors| {
+                let reason = format!("`k3s_registries` is invalid:\n{}", yaml::report(&errors));
+                self.refusal(host.name(), &reason)
+            })?;
         }
         let settings = files.iter().filter(|(path, _)| path.starts_with(&layout.config_file));
         let settings: Vec<(&str, &str)> =

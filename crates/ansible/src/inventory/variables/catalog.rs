@@ -107,6 +107,10 @@ const KUBERNETES: &[Variable] = &[
         .kubernetes().example("{zone: a}"),
     variable("node_taints", Pairs(&Joined(Syntax::Taint)),
         "Taints that `up` sets on the node, and removes when they leave the inventory").kubernetes(),
+    variable("kubelet_config", KubeletConfig,
+        "Fields of the kubelet's configuration; K3s needs 1.32 or later").kubernetes(),
+    variable("k3s_registries", Registries,
+        "Mirrors and credentials of registries: the contents of `registries.yaml`").kubernetes(),
     variable("dedicated_control_plane", Boolean, "Keep ordinary pods off the servers")
         .default_value("false").kubernetes().on(SERVERS).example("true"),
     variable("manifests", List(&Entry(MANIFEST_KEYS)),
@@ -144,9 +148,6 @@ const K3S: &[Variable] = &[
         .k3s().on(SERVERS).lenient(),
     variable("server_role", Choice(&["all", "etcd", "control-plane"]),
         "The components that a server runs").default_value("all").k3s().on(SERVERS),
-    variable("kubelet_config", KubeletConfig,
-        "Fields of the kubelet's configuration; needs K3s 1.32 or later").k3s(),
-    variable("k3s_registries", Registries, "The contents of `registries.yaml`").k3s(),
     variable("k3s_env", Mapping(Syntax::EnvironmentName),
         "Environment variables of the service, such as proxy settings").k3s(),
     variable("extra_manifests", List(&LINE), "Manifests on the control node for K3s to apply")

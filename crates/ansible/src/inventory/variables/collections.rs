@@ -5,6 +5,7 @@ use serde_json::{Map, Value as Json};
 
 use super::description::{Form, Variable, alternatives};
 use super::input::{Input, as_list, contains_template};
+use super::kubelet_fields::KUBELET_FIELDS;
 use super::labels::conflicting_taint_key;
 use super::normalize::Normalizer;
 use super::syntax::Syntax;
@@ -187,10 +188,18 @@ impl Normalizer<'_> {
 
     pub(super) fn kubelet_config(&mut self, input: &Input<'_>) -> Json {
         for (key, mark, _) in input.entries() {
-            if key.contains(['-', '_']) {
+            if !KUBELET_FIELDS.split(' ').any(|field| field == key) {
                 let warning =
                     mark.finding(format!("`{}`: the kubelet ignores `{key}`", input.path));
-                self.problems.warnings.push(warning.hint("fields are in camel case: `maxPods`"));
+                let hint = match did_you_mean(key, KUBELET_FIELDS.split(' ')) {
+                    Some(field) => format!("did you mean `{field}`?"),
+                    None if key.contains(['-', '_']) => {
+                        "fields are in camel case: `maxPods`".to_owned()
+                    }
+                    None => "this does not apply if Kubernetes has added the field since 1.37"
+                        .to_owned(),
+                };
+                self.problems.warnings.push(warning.hint(hint));
             }
         }
         input.value.clone()

@@ -16,6 +16,7 @@ mod description;
 mod foreign;
 mod host;
 mod input;
+mod kubelet_fields;
 mod labels;
 mod node_settings;
 mod normalize;

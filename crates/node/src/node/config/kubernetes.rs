@@ -33,6 +33,8 @@ pub struct KubernetesConfig {
     /// The socket of the user's own container runtime. Without one, the node runs containerd.
     pub runtime_endpoint: Option<String>,
     pub(crate) pause_image: Option<String>,
+    /// The path of `registries.yaml`.
+    pub(crate) registries: Option<PathBuf>,
     pub(crate) snapshotter: Option<String>,
     pub(crate) resolv_conf: Option<String>,
     /// The user's `name=value` arguments of each component.
@@ -70,7 +72,7 @@ impl KubernetesConfig {
         }
         let runtime_endpoint = reader.string("container-runtime-endpoint");
         if runtime_endpoint.is_some() {
-            for flag in ["pause-image", "snapshotter"] {
+            for flag in ["pause-image", "private-registry", "snapshotter"] {
                 reader.refuse(
                     flag,
                     "has no effect with --container-runtime-endpoint: set it in that runtime",
@@ -90,6 +92,7 @@ impl KubernetesConfig {
             has_bridge: cni.is_none_or(|cni| cni == "bridge"),
             runtime_endpoint,
             pause_image: reader.string("pause-image"),
+            registries: reader.path("private-registry"),
             snapshotter: reader.string("snapshotter"),
             resolv_conf: reader.string("resolv-conf"),
         })

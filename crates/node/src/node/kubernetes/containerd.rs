@@ -10,6 +10,7 @@ use super::images::ImageImporter;
 use super::pause_image::PauseImage;
 use super::pod_network::PodNetwork;
 use super::process::{Component, HealthCheck};
+use super::registry_hosts;
 use crate::node::config::{KubernetesConfig, NodeConfig};
 
 pub(super) const NAME: &str = "containerd";
@@ -43,6 +44,8 @@ impl Containerd {
         // A JSON string is also a TOML string.
         let quoted = |path: &Path| json!(path.to_string_lossy());
         let pause = PauseImage::choose(config.pause_image.as_deref(), &agent).await?;
+        let (registry_dir, credentials) =
+            registry_hosts::prepare(config.registries.as_deref(), files.path("certs.d"))?;
         // Version 2 of the format is the one that containerd 1.6 to 2.x all read.
         let text = format!(
             r#"version = 2
@@ -66,8 +69,10 @@ SystemdCgroup = {systemd}
 bin_dir = {plugins}
 conf_dir = {networks}
 [plugins."io.containerd.grpc.v1.cri".registry]
-config_path = "/etc/containerd/certs.d"
-"#,
+config_path = {registry_dir}
+{credentials}"#,
+            registry_dir = quoted(&registry_dir),
+            credentials = credentials.expose(),
             root = quoted(&root),
             pause_image = Json::from(pause.name.as_str()),
             snapshotter = Json::from(snapshotter),

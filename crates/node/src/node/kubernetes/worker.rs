@@ -20,7 +20,8 @@ use super::pod_network::{self, PodNetwork};
 use super::process::{CHECK_TIMEOUT, Component, HealthCheck};
 use super::resolver::PodResolver;
 use super::{
-    Kubernetes, WorkerCertificates, WorkerRequest, cri, images, packet_filter, pod_addresses,
+    Kubernetes, WorkerCertificates, WorkerRequest, cri, images, kubelet_drop_ins, packet_filter,
+    pod_addresses,
 };
 use crate::node::config::{KubernetesConfig, NodeConfig, ServerConfig};
 use crate::node::context::ServerContext;
@@ -206,11 +207,23 @@ fn kubelet(
             arguments = arguments.with(name, values.join(","));
         }
     }
+    let drop_ins = node.data_dir.join(kubelet_drop_ins::DIRECTORY);
+    if drop_ins.is_dir() {
+        arguments = arguments.with_path("config-dir", drop_ins);
+    }
     let arguments = arguments.customized(config, KUBELET);
+    let setting = |flag: &str, field: &str, default: &str| {
+        let in_file = || kubelet_drop_ins::setting(Path::new(arguments.get("config-dir")?), field);
+        arguments
+            .get(flag)
+            .map(str::to_owned)
+            .or_else(in_file)
+            .unwrap_or_else(|| default.to_owned())
+    };
     // The kubelet warns about these two as flags, so their defaults are only added for the check.
     let listener = Arguments::default()
-        .with("address", arguments.get("healthz-bind-address").unwrap_or("127.0.0.1"))
-        .with("port", arguments.get("healthz-port").unwrap_or("10248"));
+        .with("address", setting("healthz-bind-address", "healthzBindAddress", "127.0.0.1"))
+        .with("port", setting("healthz-port", "healthzPort", "10248"));
     Ok(Component {
         name: KUBELET,
         program: config.dir.join(KUBELET),
