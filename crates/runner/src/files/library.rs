@@ -158,7 +158,7 @@ impl Library {
             {
                 name.to_owned()
             }
-            _ if !Self::is_built_in(name) => format!("play {name}"),
+            _ if self.is_user_defined || !Self::is_built_in(name) => format!("play {name}"),
             Some("site") => "up".to_owned(),
             Some("verify-quorum") => "verify --quorum-loss".to_owned(),
             Some("verify-restore") => "verify".to_owned(),
@@ -373,6 +373,7 @@ mod tests {
         let library = Library::new(None, directory.path());
         assert_eq!(library.playbook("site.yml").unwrap().origin, "built in");
         assert_eq!(library.command_name("site.yml"), "up");
+        assert_eq!(library.clone().user_defined().command_name("site.yml"), "play site.yml");
         assert_eq!(library.command_name("mine.yml"), "play mine.yml");
         let command = library.command_name("secrets-encrypt-rotate-keys.yml");
         assert_eq!(command, "secrets-encrypt rotate-keys");
