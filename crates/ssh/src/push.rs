@@ -87,7 +87,8 @@ printf \"k3sup-rs %s push %s %s %s %s\\n\" \"$n\" \"$(uname -m)\" $z \"${l:--}\"
 
 /// The script that receives the executor. `$1` is the hash, `$2` its prefix, `$3` the nonce and
 /// `$4` either `gzip` or `raw`. Prints `k3sup-rs NONCE ready` when it starts reading, followed by
-/// `… pushed` or `… failed WHY`. Directories that do not allow execution are skipped.
+/// `… pushed` or `… failed WHY`. Directories that do not allow execution are skipped. A copy
+/// that a concurrent run has installed stays, because its executor locks and copies that file.
 const RECEIVE: &str = concat!(
     functions!(),
     "\
@@ -108,7 +109,8 @@ say ready; if [ $z = gzip ]; then gzip -dc > \"$t\"; else cat > \"$t\"; fi || { 
 h=$(sum < \"$t\"); \
 if [ \"${h%% *}\" != \"$s\" ]; then say \"failed hash\"; exit 1; fi; \
 f=$o/k3sup-rs-$k; \
-chmod 700 \"$t\" && mv -f \"$t\" \"$f\" || { say \"failed write\"; exit 1; }; \
+if ln \"$t\" \"$f\" 2>/dev/null || { [ -x \"$f\" ] && [ -O \"$f\" ] && cmp -s \"$t\" \"$f\"; }; \
+then rm -f \"$t\"; else mv -f \"$t\" \"$f\"; fi || { say \"failed write\"; exit 1; }; \
 t=; note; say pushed"
 );
 

@@ -122,6 +122,20 @@ fn truncated_or_corrupt_upload_leaves_no_file() {
 }
 
 #[test]
+fn a_second_upload_replaces_only_a_damaged_executor() {
+    use std::os::unix::fs::MetadataExt as _;
+    let home = tempfile::tempdir().unwrap();
+    let upload = || run("/bin/sh", &receive_command(&sha256(), "n", "raw"), home.path(), PROGRAM);
+    upload();
+    let running = std::fs::File::open(cached(home.path())).unwrap();
+    assert!(stdout(&upload()).ends_with("pushed\n"));
+    assert_eq!(running.metadata().unwrap().nlink(), 1);
+    std::fs::write(cached(home.path()), "damaged").unwrap();
+    upload();
+    assert_eq!(std::fs::read(cached(home.path())).unwrap(), PROGRAM);
+}
+
+#[test]
 fn gzip_upload_is_decompressed() {
     use std::io::Write as _;
     let home = tempfile::tempdir().unwrap();
