@@ -44,6 +44,14 @@ impl TestHost {
         self.try_plan(module, args).unwrap()
     }
 
+    /// Plans `module` as a task with `register`.
+    #[track_caller]
+    pub(super) fn plan_registered(&self, module: &str, args: &Json) -> ModulePlan {
+        let mut input = task_input(args);
+        input.is_registered = true;
+        plan_with(module, &input, |read| self.answer(read)).unwrap()
+    }
+
     /// Asserts, for each task's arguments, that the [`outline`] of the plan or the error contains
     /// the text. An empty text means that there is nothing to do or to report.
     #[track_caller]

@@ -134,7 +134,9 @@ fn plan_service(input: &ModuleInput, host_state: &HostState) -> Result<ModulePla
 fn plan_systemd(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let mut plan = plan(input, host_state)?;
     let args: Args = input.decode()?;
-    if let Some(name) = args.name.filter(|_| args.scope == Scope::System)
+    // Reading all properties again after a change costs a round trip.
+    let is_result_used = input.is_registered || input.verbosity > 0 || !input.is_user_playbook();
+    if let Some(name) = args.name.filter(|_| is_result_used && args.scope == Scope::System)
         && host_state.facts()?.service_manager == "systemd"
     {
         let output = host_state.output(&properties_read(&name))?;

@@ -50,7 +50,9 @@ fn systemd_arguments_and_results() {
         let reload = host.plan(module, &json!({"daemon_reload": true, "daemon_reexec": true}));
         assert_eq!(reload.changed, Some(false));
     }
-    assert_eq!(host.result("systemd", &json!({"name": "a"}), &[])["status"]["SubState"], "running");
+    let args = json!({"name": "a"});
+    assert_eq!(host.plan_registered("systemd", &args).result["status"]["SubState"], "running");
+    assert!(host.plan("systemd", &args).result["status"]["SubState"].is_null());
 }
 
 #[test]
