@@ -72,7 +72,7 @@ impl Run<'_> {
                         handler.task.name
                     ));
                 }
-                self.clear_markers(host_index).await;
+                self.clear_markers(BTreeSet::from([host_index])).await;
             }
         }
         Ok(())
@@ -94,12 +94,12 @@ impl Run<'_> {
         let failed = failed?;
         // The failures have been handled as those of the handlers, not of the flush.
         self.begin_step(wave);
-        for host_index in selected.iter().filter(|host_index| !failed.contains(host_index)) {
-            let is_done = |host: &HostRun| !host.is_out && !host.has_notifications();
-            if self.hosts.get(*host_index).is_some_and(is_done) {
-                self.clear_markers(*host_index).await;
-            }
-        }
+        let is_done = |index: &usize| {
+            !failed.contains(index)
+                && self.hosts.get(*index).is_some_and(|it| !it.is_out && !it.has_notifications())
+        };
+        let done = selected.iter().copied().filter(is_done).collect();
+        self.clear_markers(done).await;
         Ok(())
     }
 
@@ -145,11 +145,26 @@ impl Run<'_> {
         }
     }
 
-    async fn clear_markers(&mut self, host_index: usize) {
-        let Some(host) = self.hosts.get_mut(host_index) else { return };
-        if let Err(error) = pending::clear_markers(&self.context, host).await {
-            mark_host_lost(&self.context, host, "handlers", &error);
-        }
+    async fn clear_markers(&mut self, host_indices: BTreeSet<usize>) {
+        let context = &self.context;
+        let hosts = self.hosts.iter_mut().enumerate().filter(|(it, _)| host_indices.contains(it));
+        let tasks = hosts.map(async |(_, host)| {
+            if let Err(error) = pending::clear_markers(context, host).await {
+                mark_host_lost(context, host, "handlers", &error);
+            }
+        });
+        context.for_all_hosts(tasks).await;
+    }
+
+    /// Returns whether [`Self::check_notifications`] will find the handlers for `notified`.
+    pub(super) fn has_handler(
+        &self,
+        play_state: &PlayState<'_>,
+        host_index: usize,
+        notified: &str,
+    ) -> bool {
+        let is_found = |name| !self.matching_handlers(play_state, host_index, name).is_empty();
+        play_state.handlers.names_in(notified).into_iter().all(is_found)
     }
 
     /// Checks that the new notifications of the hosts in `wave` name handlers.

@@ -36,6 +36,8 @@ pub(crate) struct Job {
     pub(crate) items: Vec<JobItem>,
     /// The error, if the target was lost while the job ran.
     pub(crate) connection_error: Option<RemoteError>,
+    /// Whether the connection was lost and restored after the planned changes were sent.
+    pub(crate) was_in_flight: bool,
 }
 
 impl Job {
@@ -48,6 +50,7 @@ impl Job {
             login: None,
             items: Vec::new(),
             connection_error: None,
+            was_in_flight: false,
         }
     }
 
@@ -60,6 +63,16 @@ impl Job {
         // A job without a login has ended before its login was known.
         other.login.is_none() && self.login.is_some() && other.target == other.owner
             || (self.target, &self.user, &self.login) == (other.target, &other.user, &other.login)
+    }
+
+    /// Returns whether the job needs no session but the one that last observed its own `host`.
+    pub(crate) fn continues_session_of(&self, host: &HostRun) -> bool {
+        let is_current = |login: &VarLayer| {
+            *login == host.fleet.login && host.was_observed_as(self.user.as_deref())
+        };
+        self.target == self.owner
+            && self.connection_error.is_none()
+            && self.login.as_ref().map_or_else(|| self.changes().next().is_none(), is_current)
     }
 
     /// Switches `host`, the job's target, to the job's connection variables.
@@ -225,6 +238,8 @@ pub(crate) struct TaskContext<'a, 'c> {
     pub(crate) cluster: &'a ClusterState,
     pub(crate) scope: &'a VarScope<'a>,
     pub(crate) hosts: &'a [HostRun],
+    /// Whether the task is prepared before its turn, and may never run.
+    pub(crate) is_speculative: bool,
 }
 
 /// Makes the modules that manage the cluster default to the host's own node.

@@ -45,8 +45,7 @@ pub(crate) async fn mark_pending(
     names: &[String],
     recreate: bool,
 ) -> Result<Vec<Change>, RemoteError> {
-    let changes =
-        if host.run_files.has_paths() { marker_changes(host, names, recreate) } else { Vec::new() };
+    let changes = marker_changes(host, names, recreate);
     let writer = host.writing_user();
     if changes.is_empty() || writer.as_deref() == user {
         return Ok(changes);
@@ -61,8 +60,19 @@ pub(crate) async fn mark_pending(
     Ok(Vec::new())
 }
 
-fn marker_changes(host: &mut HostRun, names: &[String], recreate: bool) -> Vec<Change> {
+/// Records that the markers for the handlers `names` have been sent.
+pub(super) fn record_markers(host: &mut HostRun, names: &[String]) {
+    if host.run_files.has_paths() {
+        host.pending_handlers.extend(names.iter().cloned());
+    }
+}
+
+/// Like [`mark_pending`], for a request of the user who writes the markers.
+pub(super) fn marker_changes(host: &mut HostRun, names: &[String], recreate: bool) -> Vec<Change> {
     let mut changes = Vec::new();
+    if !host.run_files.has_paths() {
+        return changes;
+    }
     for name in names {
         if host.pending_handlers.contains(name) && !recreate {
             continue;

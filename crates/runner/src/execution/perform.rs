@@ -4,6 +4,7 @@ mod attempts;
 mod outcome;
 mod prediction;
 mod time_limits;
+mod together;
 
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::modules::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError};
@@ -13,6 +14,7 @@ use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_ssh::RemoteError;
 
 use self::outcome::outcome_from_results;
+pub(crate) use self::together::send_together;
 use super::job::{ItemOutcome, ItemStage, Job, JobItem};
 use super::pending;
 use super::progress::change_with_progress;
@@ -52,7 +54,12 @@ pub(crate) async fn execute_job(
     }
     job.log_in(context, host);
     let mut runner = ItemRunner { context, host, user: job.user.as_deref(), step };
-    if let Err(error) = runner.run_items(&mut job.items).await {
+    let result = if job.was_in_flight {
+        Box::pin(runner.resume(&mut job.items)).await
+    } else {
+        runner.run_items(&mut job.items).await
+    };
+    if let Err(error) = result {
         job.abort(context, error);
     }
 }
@@ -179,6 +186,20 @@ impl ItemRunner<'_, '_> {
         Ok((offset, outcome))
     }
 
+    /// Completes `items`, whose changes were in flight when the connection was lost.
+    async fn resume(&mut self, items: &mut [JobItem]) -> Result<(), RemoteError> {
+        for item in items {
+            let ItemStage::Planned(input, planned) = &item.stage else { continue };
+            let interrupted_plan = planned.changes().then(|| planned.clone());
+            if interrupted_plan.is_some() {
+                pending::record_markers(self.host, &item.task_keywords.notify);
+                item.stage = ItemStage::Ready(input.clone());
+            }
+            self.run_item(item, interrupted_plan).await?;
+        }
+        Ok(())
+    }
+
     /// Sends the changes of `items` in one request.
     async fn run_batch(&mut self, items: &mut [JobItem]) -> Result<(), RemoteError> {
         let user = self.user;
@@ -190,13 +211,7 @@ impl ItemRunner<'_, '_> {
         let changes = items.iter().flat_map(JobItem::changes).cloned().collect();
         let (mut offset, outcome) = self.send(changes, &notify, false).await?;
         let ChangeOutcome::Results(responses) = outcome else {
-            for item in items {
-                let ItemStage::Planned(input, planned) = &item.stage else { continue };
-                let interrupted_plan = planned.clone();
-                item.stage = ItemStage::Ready(input.clone());
-                self.run_item(item, Some(interrupted_plan)).await?;
-            }
-            return Ok(());
+            return self.resume(items).await;
         };
         for item in items {
             let ItemStage::Planned(input, planned) = &item.stage else { continue };

@@ -244,7 +244,7 @@ impl Run<'_> {
         async move {
             let mut next = 0;
             while let Some(step) = program.steps.get(next).cloned() {
-                if self.context.is_interrupted() {
+                if self.context.is_interrupted() && !self.was_sent_ahead(&step) {
                     return Err(self.report_interruption(program, next));
                 }
                 next += 1;

@@ -2,6 +2,7 @@
 //! plan, and then applies it. A wave is one `serial` batch, passed around as host indices.
 
 mod item_by_item;
+mod lookahead;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +13,7 @@ use k3sup_rs_ansible::playbook::{Setting, VarLayer};
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_core::error::Failure;
 
+use self::lookahead::TaskPosition;
 use super::job::{Job, TaskContext};
 use super::perform::{execute_job, plan_job};
 use super::play::PlayState;
@@ -50,7 +52,8 @@ impl Run<'_> {
         let jobs = if self.runs_item_by_item(step, vars, &host_indices) {
             self.run_item_by_item(step, vars, &host_indices).await?
         } else {
-            self.run_all_items(step, vars, &host_indices).await?
+            let position = TaskPosition { play_state, program, wave };
+            self.run_all_items(position, step, &host_indices).await?
         };
         // Record each host's results together, with its items in order.
         let mut by_owner: BTreeMap<usize, Vec<Job>> = BTreeMap::new();
@@ -68,16 +71,24 @@ impl Run<'_> {
     /// Plans all items of `step` at once, applies them, and returns the finished jobs.
     async fn run_all_items(
         &mut self,
+        position: TaskPosition<'_, '_>,
         step: &TaskStep,
-        vars: &PlayVars,
         host_indices: &[usize],
     ) -> Result<Vec<Job>, Failure> {
-        let mut jobs = self.plan_jobs(step, vars, host_indices).await;
+        let vars = &position.play_state.vars;
+        let mut jobs = self.take_jobs_ahead(step, host_indices);
+        let ahead: BTreeSet<usize> = jobs.iter().map(|job| job.owner).collect();
+        let others: Vec<_> =
+            host_indices.iter().copied().filter(|it| !ahead.contains(it)).collect();
+        jobs.extend(self.plan_jobs(step, vars, &others).await);
         self.check_spare(step, &mut jobs).await?;
         let mut findings = self.check_safety(&jobs).await?;
         if findings.is_some() && self.bootstrap_plan_changed(step, vars, host_indices) {
             jobs = self.plan_jobs(step, vars, host_indices).await;
             findings = self.check_safety(&jobs).await?;
+        }
+        if ahead.is_empty() {
+            Box::pin(self.send_ahead(position, step, &mut jobs)).await;
         }
         self.apply_jobs(&mut jobs, &findings.unwrap_or_default(), step, vars, host_indices).await?;
         Ok(jobs)
@@ -249,7 +260,13 @@ impl Run<'_> {
 impl<'c> Run<'c> {
     /// Returns the inputs needed to prepare tasks.
     pub(crate) fn task_context<'a>(&'a self, scope: &'a VarScope<'a>) -> TaskContext<'a, 'c> {
-        TaskContext { context: &self.context, cluster: &self.cluster, scope, hosts: &self.hosts }
+        TaskContext {
+            context: &self.context,
+            cluster: &self.cluster,
+            scope,
+            hosts: &self.hosts,
+            is_speculative: false,
+        }
     }
 }
 

@@ -1,12 +1,12 @@
 //! The per-host state of a run: sessions, observed state and progress.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use k3sup_rs_ansible::modules::{HostState, ModulePlan};
 use k3sup_rs_ansible::plan::{affects, is_cheap, is_volatile, reads_files};
 use k3sup_rs_ansible::playbook::VarLayer;
-use k3sup_rs_ansible::playbook::program::HostFlow;
+use k3sup_rs_ansible::playbook::program::{HostFlow, TaskStep};
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, Facts, HostError, Read, ReadResult};
@@ -18,6 +18,7 @@ use super::reconnect::{ChangeOutcome, LockEffect};
 use super::run_files::HostRunFiles;
 use crate::context::RunContext;
 use crate::event::HostRecap;
+use crate::execution::job::Job;
 use crate::execution::play_setup::LOCALHOST;
 use crate::phases::repair::previous_files::PreviousFiles;
 use crate::variables::host_facts::GatheredFacts;
@@ -106,6 +107,8 @@ pub(crate) struct HostRun {
     pub(crate) predicted: Vec<Change>,
     /// The results of background jobs that finished at once, by their IDs.
     pub(crate) finished_jobs: BTreeMap<String, ModulePlan>,
+    /// The jobs that were sent with an earlier task, and wait for the turn of their own.
+    pub(crate) jobs_ahead: VecDeque<(Arc<TaskStep>, Job)>,
     /// The warnings that have been shown.
     warnings: BTreeSet<String>,
     pub(crate) recap: HostRecap,
@@ -169,6 +172,7 @@ impl HostRun {
             changes: Vec::new(),
             predicted: Vec::new(),
             finished_jobs: BTreeMap::new(),
+            jobs_ahead: VecDeque::new(),
             warnings: BTreeSet::new(),
             recap,
         }

@@ -24,6 +24,11 @@ impl HostRun {
         }
         self.facts().map(|facts| facts.machine_id.clone()).filter(|id| !id.is_empty())
     }
+
+    /// Returns the machine ID, if the host is known to be another machine than the control node.
+    pub(crate) fn remote_machine_id(&self) -> Option<String> {
+        self.machine_id().filter(|id| *id != *LOCAL_MACHINE_ID && self.lab_root().is_empty())
+    }
 }
 
 impl Run<'_> {

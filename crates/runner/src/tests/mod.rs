@@ -2,6 +2,7 @@
 
 mod balancers;
 mod bootstrap;
+mod lookahead;
 mod node_files;
 mod phases;
 mod rolling;

@@ -45,7 +45,7 @@ impl TaskContext<'_, '_> {
             return Ok(LoopCursor::new(owner, vec![LoopIteration::default()]));
         }
         let engine = &self.context.engine;
-        let vars = self.scope.step(host, step, &VarLayer::new(), VarLayer::new());
+        let vars = self.step_vars(host, step, &VarLayer::new(), VarLayer::new());
         let outcome = match loop_iterations(self.context, step, &vars) {
             Ok(iterations) if iterations.is_empty() => return Err(job),
             Ok(iterations) => return Ok(LoopCursor::new(owner, iterations)),
@@ -74,7 +74,7 @@ impl TaskContext<'_, '_> {
         let (index, iteration) = cursor.next_iteration()?;
         let host = self.hosts.get(cursor.owner)?;
         let engine = &self.context.engine;
-        let vars = self.scope.step(host, step, &cursor.earlier_results, iteration.vars.clone());
+        let vars = self.step_vars(host, step, &cursor.earlier_results, iteration.vars.clone());
         let inherited = step.inherited.without_omitted(engine, &vars);
         let label = step.task.loop_.as_ref().map(|control| {
             render_label(engine, control, &iteration, &vars)
@@ -97,6 +97,11 @@ impl TaskContext<'_, '_> {
         item.target = job.target;
         job.items.push(item);
         Some(job)
+    }
+
+    fn step_vars(&self, host: &HostRun, step: &TaskStep, facts: &VarLayer, item: VarLayer) -> Vars {
+        let vars = self.scope.step(host, step, facts, item);
+        if self.is_speculative { vars.speculative() } else { vars }
     }
 
     /// Returns the first stage of `item`, and records in `job` where and as whom it runs.
@@ -122,7 +127,7 @@ impl TaskContext<'_, '_> {
         };
         // A delegate's own variables say how it is reached.
         let delegate_vars = (job.target != job.owner).then(|| {
-            self.scope.step(target_host, step, &VarLayer::new(), item.iteration.vars.clone())
+            self.step_vars(target_host, step, &VarLayer::new(), item.iteration.vars.clone())
         });
         let is_user_playbook = self.context.library.is_user_playbook();
         let scope = login::LoginScope {
