@@ -23,6 +23,7 @@ pub static BUILT_IN: &[(&str, &str)] = embed![
     "delete-node-records.yml",
     "kubernetes-check-files.yml",
     "kubernetes-configure.yml",
+    "kubernetes-helm.yml",
     "kubernetes-images.yml",
     "kubernetes-install.yml",
     "kubernetes-kubectl.yml",

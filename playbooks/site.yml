@@ -254,13 +254,16 @@
         timeout: "{{ k3sup_timeout('ready') }}"
         fail_on_crash: true
       when: not run.past_fence and not ansible_check_mode
+    - name: Install Helm
+      include_tasks: kubernetes-helm.yml
+      when: k3sup_helm is defined
     - name: Apply the inventory's objects
       import_tasks: workloads.yml
     # With `cni: none`, nodes stay NotReady until the user has installed a plugin.
     - name: Check the nodes
       when:
         - kubernetes_node is defined and not run.past_fence and not ansible_check_mode and workload_servers | length > 0
-        - k3sup_setting('cni') != 'none' or hostvars[groups.servers | first].manifests is defined
+        - k3sup_setting('cni') != 'none' or hostvars[groups.servers | first].manifests is defined or hostvars[groups.servers | first].charts is defined
       block:
         - name: Wait until the nodes are Ready
           kube_nodes:

@@ -12,14 +12,20 @@ fn unusable_sources_are_refused_with_the_reason() {
     for program in ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] {
         write(&lab, &format!("bin/{program}"), "");
     }
-    write(&lab, "overlay/kustomization.yaml", "resources: [app.yaml]\n");
+    write(&lab, "apps/overlay/kustomization.yaml", "resources: [app.yaml]\n");
     write(&lab, "chart/Chart.yaml", "apiVersion: v2\nname: a\n");
     write(&lab, "typo.yaml", config_map("{{ stie }}").to_string());
     symlink("absent", lab.dir.path().join("link.yaml")).unwrap();
     for (value, expected) in [
-        ("[overlay]", "kubectl kustomize"),
+        ("[apps]", "needs an entry of its own"),
+        ("[apps/overlay]", "kustomize"),
+        ("[], charts: [{name: a, chart: stable/a}]", "needs `repo`"),
+        ("[], charts: [{name: a, chart: apps}]", "has no Chart.yaml"),
+        ("[], charts: [{name: A, chart: chart}]", "lower-case"),
+        ("[], charts: [{name: a, chart: chart}, {name: a, chart: chart}]", "listed twice"),
+        ("[], charts: [{name: a, chart: chart}], helm_binary: absent", "`helm_binary`: absent"),
         ("[chart]", "helm template"),
-        ("['https://127.0.0.1/app.yaml']", "is a URL"),
+        ("['https://127.0.0.1/app.yaml']", "needs a checksum"),
         ("['apps/*.yaml']", "is a glob"),
         ("[link.yaml]", "broken symbolic link"),
         ("[typo.yaml]", "stie"),

@@ -1,4 +1,4 @@
-//! The variables `manifests` and `files`.
+//! The variables `manifests`, `charts` and `files`.
 //!
 //! The scenarios that need Kubernetes share one control plane, which takes long to start.
 
@@ -6,6 +6,7 @@ mod applying;
 mod charts;
 mod inputs;
 mod pruning;
+mod releases;
 
 use std::path::PathBuf;
 
@@ -44,6 +45,9 @@ fn the_cluster_follows_the_manifests() {
         pruning::the_owners_of_claims_are_kept(fresh()),
         charts::the_result_of_the_job_is_reported(fresh()),
         charts::a_release_with_a_claim_is_kept(fresh()),
+        releases::kustomizations_and_urls_are_applied(fresh()),
+        releases::a_release_follows_its_entry(fresh()),
+        releases::claims_and_the_releases_of_others_are_kept(fresh()),
     ];
 }
 

@@ -20,7 +20,7 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Starts a mirror, and writes its certificate into `dir`.
+    /// Starts a mirror, and writes its certificate into `dir`. It also serves `dir/mirror`.
     pub fn start(dir: &Path) -> Self {
         let key = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a key");
         let certificate = dir.join("mirror.crt");
@@ -34,21 +34,25 @@ impl Mirror {
         let config = Arc::new(config.expect("a TLS configuration"));
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let url = format!("https://{}", listener.local_addr().expect("its address"));
+        let files = dir.join("mirror");
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let connection = ServerConnection::new(config.clone()).expect("a connection");
                 // The client reports a failed request.
-                let _ = respond(StreamOwned::new(connection, stream));
+                let _ = respond(&files, StreamOwned::new(connection, stream));
             }
         });
         Self { url, certificate }
     }
 }
 
-fn respond(mut stream: StreamOwned<ServerConnection, TcpStream>) -> std::io::Result<()> {
+fn respond(
+    files: &Path,
+    mut stream: StreamOwned<ServerConnection, TcpStream>,
+) -> std::io::Result<()> {
     let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);
     let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-    let body = head.first().and_then(|request| content(request.split(' ').nth(1)?));
+    let body = head.first().and_then(|request| content(files, request.split(' ').nth(1)?));
     let status = if body.is_some() { "200 OK" } else { "404 Not Found" };
     let body = body.unwrap_or_default();
     write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", body.len())?;
@@ -56,10 +60,13 @@ fn respond(mut stream: StreamOwned<ServerConnection, TcpStream>) -> std::io::Res
     stream.flush()
 }
 
-/// Returns the file at `/VERSION/bin/linux/ARCHITECTURE/PROGRAM`, or its `.sha256` file.
-fn content(path: &str) -> Option<Vec<u8>> {
+/// Returns the file in `files` or at `/VERSION/bin/linux/ARCHITECTURE/PROGRAM`, or its `.sha256` file.
+fn content(files: &Path, path: &str) -> Option<Vec<u8>> {
     if let Some(program) = path.strip_suffix(".sha256") {
-        return Some(hex::encode(Sha256::digest(content(program)?)).into_bytes());
+        return Some(hex::encode(Sha256::digest(content(files, program)?)).into_bytes());
+    }
+    if let Ok(content) = std::fs::read(files.join(path.trim_start_matches('/'))) {
+        return Some(content);
     }
     let (version, rest) = path.strip_prefix('/')?.split_once("/bin/linux/")?;
     std::fs::read(kubernetes::programs(version).join(rest.split_once('/')?.1)).ok()

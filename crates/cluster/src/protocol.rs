@@ -9,6 +9,7 @@ mod answers;
 pub mod error;
 mod extension;
 mod files;
+mod helm;
 mod http;
 mod kubernetes;
 mod logs;
@@ -26,6 +27,7 @@ pub use answers::{
 use bytes::Bytes;
 pub use extension::{HostAction, HostAnswer, HostQuery};
 pub use files::PathDetails;
+pub use helm::{HELM_WAIT_MS, HelmRelease, HelmReleaseSet};
 pub use http::{DownloadTarget, HostHttpResponse, HttpRequest};
 pub use kubernetes::{
     API_WAIT_MS, ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb,

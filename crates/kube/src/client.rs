@@ -112,16 +112,7 @@ impl Client {
         path: &str,
         object: &Json,
     ) -> Result<(Json, Vec<String>), ApiError> {
-        // The API server reads the body as YAML, which refuses or folds these characters.
-        let mut body = String::new();
-        for character in object.to_string().chars() {
-            match character {
-                '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}' => {
-                    let _ = write!(body, "\\u{:04x}", u32::from(character));
-                }
-                _ => body.push(character),
-            }
-        }
+        let body = json_as_yaml(&object.to_string());
         let request =
             ApiRequest { verb: ApiVerb::Apply, path: path.to_owned(), body: Some(ApiBody(body)) };
         let (response, warnings) = self.0.send_with_warnings(request).await?;
@@ -155,6 +146,20 @@ impl Client {
         })
         .await
     }
+}
+
+/// Escapes the characters that a program refuses or folds if it reads `json` as YAML.
+pub(crate) fn json_as_yaml(json: &str) -> String {
+    let mut body = String::new();
+    for character in json.chars() {
+        match character {
+            '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}' => {
+                let _ = write!(body, "\\u{:04x}", u32::from(character));
+            }
+            _ => body.push(character),
+        }
+    }
+    body
 }
 
 /// Returns whether the same request may succeed later.

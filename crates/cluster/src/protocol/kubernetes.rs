@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{HostAction, HostAnswer, HostQuery, PodProbe};
+use super::{HelmReleaseSet, HostAction, HostAnswer, HostQuery, PodProbe};
 use crate::health::{ClusterObjects, HealthProbe, HealthProbeResult};
 
 /// The means by which the executor on a server reaches the Kubernetes API.
@@ -181,6 +181,9 @@ impl ApiAction {
             Self::StartMaintenance(Maintenance { drain: Some(drain), .. }) => {
                 drain.timeout_ms + drain.ready_timeout_ms + 2 * API_WAIT_MS
             }
+            Self::ApplyManifestSet { set: ManifestSet { helm: Some(helm), .. }, timeout_ms } => {
+                helm.wait_ms(timeout_ms.unwrap_or_default())
+            }
             // The objects and then the charts each get the timeout.
             Self::ApplyManifests { timeout_ms, .. } | Self::ApplyManifestSet { timeout_ms, .. } => {
                 2 * (timeout_ms.unwrap_or_default() + API_WAIT_MS)
@@ -299,12 +302,19 @@ pub struct ManifestSet {
     pub empty_sources: Vec<EmptySource>,
     /// Whether the distribution applies further manifests, which may create namespaces.
     pub has_other_sources: bool,
+    /// The releases that the server installs with Helm. `None` leaves all releases alone.
+    pub helm: Option<Box<HelmReleaseSet>>,
 }
 
 impl ManifestSet {
     /// Creates a set from which nothing is missing.
     pub fn new(manifests: Vec<Manifest>) -> Self {
         Self { manifests, ..Self::default() }
+    }
+
+    /// Returns the releases that the server installs with Helm.
+    pub fn releases(&self) -> &[super::HelmRelease] {
+        self.helm.as_ref().map_or(&[], |helm| helm.releases.as_slice())
     }
 }
 

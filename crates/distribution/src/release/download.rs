@@ -137,8 +137,7 @@ impl ReleaseDownloader {
         if !is_safe_version(version) {
             return Err(DownloadError::Setup(format!("{version:?} is not a valid version")));
         }
-        let dir = self.cache.join(version);
-        let path = dir.join(file);
+        let path = self.cache.join(version).join(file);
         // A file gets its final name only after its checksum has been verified.
         if path.is_file() {
             return Ok(Some(path));
@@ -147,22 +146,42 @@ impl ReleaseDownloader {
             return Ok(None);
         }
         let expected = self.checksum(sums_url, file).await?;
+        self.store(url, expected, &path).await?;
+        Ok(Some(path))
+    }
+
+    /// Returns the path of the file at `url` that has the checksum `sha256`, downloading it unless
+    /// it is cached.
+    pub async fn fetch_pinned(&self, url: &str, sha256: &str) -> Result<PathBuf, DownloadError> {
+        // A new URL with the old checksum is a mistake, which the cache must not hide.
+        let path =
+            self.cache.join(hex::encode(Sha256::digest(format!("{sha256} {url}").as_bytes())));
+        let cached = std::fs::File::open(&path).and_then(Sha256::of_all);
+        if !cached.is_ok_and(|found| hex::encode(found).eq_ignore_ascii_case(sha256)) {
+            self.store(url, sha256.to_owned(), &path).await?;
+        }
+        Ok(path)
+    }
+
+    /// Downloads `url` to `path`, if it has the `expected` SHA-256.
+    async fn store(&self, url: &str, expected: String, path: &Path) -> Result<(), DownloadError> {
+        let dir = k3sup_rs_core::fs::parent(path);
         let io_error = |path: &Path| {
             let path = path.to_owned();
             move |source| DownloadError::Io { path, source }
         };
-        std::fs::create_dir_all(&dir).map_err(io_error(&dir))?;
+        std::fs::create_dir_all(dir).map_err(io_error(dir))?;
         // The lab and `snapshot rehearse` run programs from the cache.
         let executable = Permissions::from_mode(0o700);
-        let temp_file = tempfile::Builder::new().permissions(executable).tempfile_in(&dir);
-        let mut temp_file = temp_file.map_err(io_error(&dir))?;
-        let found = self.fetch(url, temp_file.as_file_mut(), &path).await?;
+        let temp_file = tempfile::Builder::new().permissions(executable).tempfile_in(dir);
+        let mut temp_file = temp_file.map_err(io_error(dir))?;
+        let found = self.fetch(url, temp_file.as_file_mut(), path).await?;
         if !found.eq_ignore_ascii_case(&expected) {
             return Err(DownloadError::Checksum { url: url.to_owned(), found, expected });
         }
-        temp_file.as_file().sync_all().map_err(io_error(&path))?;
-        temp_file.persist(&path).map_err(|error| io_error(&path)(error.error))?;
-        Ok(Some(path))
+        temp_file.as_file().sync_all().map_err(io_error(path))?;
+        temp_file.persist(path).map_err(|error| io_error(path)(error.error))?;
+        Ok(())
     }
 
     /// Returns the SHA-256 of `file` from a list in `sha256sum` format, or from a file with only

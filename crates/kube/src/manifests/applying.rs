@@ -10,6 +10,7 @@ use super::charts::{self, Installation};
 use super::ledger::{Entry, Ledger};
 use super::planning::{is_partial, unknown_kind, validate_alone};
 use super::pruning::{StaleObject, stale_objects};
+use super::releases::Releases;
 use super::resolving::resolve;
 use super::{Desired, FIELD_MANAGER, apply_path, find, is_invalid, ownership, services, uid};
 use crate::Client;
@@ -36,7 +37,12 @@ pub(crate) async fn apply(
     let (desired, ledger) = retry(|| record(client, set)).await?;
     let mut applier =
         Applier { client, ledger, warnings, uids: BTreeSet::new(), charts: Vec::new() };
-    let mut failures = applier.apply_all(desired.iter().collect(), timeout).await;
+    let (mut pending, mut releases) = (desired.iter().collect(), None);
+    if let Some((helm, timeout)) = set.helm.as_ref().zip(timeout) {
+        let releases = releases.insert(Releases::read(client, helm).await?);
+        pending = Box::pin(applier.deploy_releases(releases, pending, timeout)).await?;
+    }
+    let mut failures = applier.apply_all(pending, timeout).await;
     let Some(timeout) = timeout else { return Ok(()) };
     let (ledger, uids) = (&applier.ledger, &applier.uids);
     let mut stale =
@@ -51,7 +57,10 @@ pub(crate) async fn apply(
             failures.iter().map(|(new, error)| new.describe(error, &stale)).collect();
         return Err(ApiError::other(lines.join("\n")));
     }
-    let Applier { mut ledger, warnings, charts, .. } = applier;
+    let Applier { mut ledger, warnings, charts, uids, .. } = applier;
+    if let Some(releases) = &mut releases {
+        releases.check_ready(warnings).await?;
+    }
     for object in stale.iter().rev() {
         if object.is_deleted() {
             // A Job would orphan its pods by default.
@@ -67,6 +76,9 @@ pub(crate) async fn apply(
     });
     ledger.empty_sources = ledger.next_empty_sources(&set.empty_sources, stale.is_empty());
     retry(|| ledger.write(client)).await?;
+    if let Some(releases) = &mut releases {
+        Box::pin(releases.prune(&uids, timeout, warnings)).await?;
+    }
     charts::wait(client, &charts, timeout, warnings).await
 }
 
@@ -103,6 +115,26 @@ struct Applier<'a> {
 }
 
 impl Applier<'_> {
+    /// Deploys each release after the objects that the cluster accepts by then, because either may
+    /// need the other. Returns the objects that are left.
+    async fn deploy_releases<'d>(
+        &mut self,
+        releases: &mut Releases<'_>,
+        mut pending: Vec<&'d Desired<'d>>,
+        timeout: Duration,
+    ) -> Result<Vec<&'d Desired<'d>>, ApiError> {
+        releases.create_namespaces().await?;
+        let mut has_changed = true;
+        for release in &releases.set.releases {
+            if has_changed {
+                let failures = self.apply_all(pending, None).await;
+                pending = failures.into_iter().map(|(desired, _)| desired).collect();
+            }
+            has_changed = releases.deploy(release, &self.uids, timeout, self.warnings).await?;
+        }
+        Ok(pending)
+    }
+
     async fn apply_all<'d>(
         &mut self,
         mut pending: Vec<&'d Desired<'d>>,

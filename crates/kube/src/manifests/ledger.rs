@@ -1,4 +1,4 @@
-//! The `ConfigMap` that lists the objects that were applied.
+//! The `ConfigMap` that lists the objects, or the Helm releases, that were applied.
 
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb, EmptySource};
 use serde::de::DeserializeOwned;
@@ -13,6 +13,8 @@ pub(super) const NAME: &str = "k3sup-rs-manifests";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ledger {
+    /// The name of the `ConfigMap`.
+    name: &'static str,
     pub(super) entries: Vec<Entry>,
     /// The sources that were already empty when every entry was last accounted for. None of the
     /// entries comes from them.
@@ -25,41 +27,43 @@ pub(super) struct Entry {
     pub(super) name: ObjectName,
     /// Whether the object did not exist before it was first applied.
     pub(super) created: bool,
-    /// The [`Desired::job_digest`] of the manifest that was last applied.
+    /// The [`Desired::job_digest`] of the manifest that was last applied, or the digest of a
+    /// release whose workloads have become ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) digest: Option<String>,
 }
 
-fn path() -> String {
-    format!("/api/v1/namespaces/kube-system/configmaps/{NAME}")
+fn path(name: &str) -> String {
+    format!("/api/v1/namespaces/kube-system/configmaps/{name}")
 }
 
 impl Ledger {
-    pub(super) async fn read(client: &Client) -> Result<Self, ApiError> {
-        Self::decode(&client.find::<Json>(&path()).await?.unwrap_or_default())
+    pub(super) async fn read(client: &Client, name: &'static str) -> Result<Self, ApiError> {
+        Self::decode(name, &client.find::<Json>(&path(name)).await?.unwrap_or_default())
     }
 
-    fn decode(map: &Json) -> Result<Self, ApiError> {
+    fn decode(name: &'static str, map: &Json) -> Result<Self, ApiError> {
         Ok(Self {
-            entries: decode_list(map, "/data/objects")?,
-            empty_sources: decode_list(map, "/data/emptySources")?,
+            name,
+            entries: decode_list(name, map, "/data/objects")?,
+            empty_sources: decode_list(name, map, "/data/emptySources")?,
         })
     }
 
     pub(super) async fn write(&self, client: &Client) -> Result<(), ApiError> {
         if self.entries.is_empty() {
-            return client.delete(&path()).await;
+            return client.delete(&path(self.name)).await;
         }
         let map = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
-            "metadata": { "name": NAME, "namespace": "kube-system" },
+            "metadata": { "name": self.name, "namespace": "kube-system" },
             "data": {
                 "objects": json!(self.entries).to_string(),
                 "emptySources": json!(self.empty_sources).to_string(),
             },
         });
-        client.write(ApiVerb::Apply, &apply_path(&path()), &map).await.map(drop)
+        client.write(ApiVerb::Apply, &apply_path(&path(self.name)), &map).await.map(drop)
     }
 
     pub(super) fn entry_mut(&mut self, name: &ObjectName) -> Option<&mut Entry> {
@@ -101,10 +105,14 @@ impl Ledger {
     }
 }
 
-fn decode_list<T: DeserializeOwned>(map: &Json, pointer: &str) -> Result<Vec<T>, ApiError> {
+fn decode_list<T: DeserializeOwned>(
+    name: &str,
+    map: &Json,
+    pointer: &str,
+) -> Result<Vec<T>, ApiError> {
     let text = map.pointer(pointer).and_then(Json::as_str).unwrap_or("[]");
     serde_json::from_str(text).map_err(|error| {
-        ApiError::other(format!("the ConfigMap kube-system/{NAME} is damaged ({error}): delete it"))
+        ApiError::other(format!("the ConfigMap kube-system/{name} is damaged ({error}): delete it"))
     })
 }
 
@@ -120,7 +128,7 @@ mod tests {
     #[test]
     fn only_a_source_that_has_become_empty_may_have_defined_an_entry() {
         let [first, second] = [FORMAT_1, FORMAT_2]
-            .map(|text| Ledger::decode(&serde_json::from_str(text).unwrap()).unwrap());
+            .map(|text| Ledger::decode(NAME, &serde_json::from_str(text).unwrap()).unwrap());
         assert_eq!(second.entries[0].digest.as_deref(), Some("AA=="));
         let mut sources = ["charts", "old.yaml", "new.yaml"].map(|name| EmptySource::new(name, ""));
         sources[0].kind = Some("HelmChart".to_owned());

@@ -13,12 +13,13 @@ mod ownership;
 mod parsing;
 mod planning;
 mod pruning;
+mod releases;
 mod resolving;
 mod services;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use k3sup_rs_cluster::protocol::{ApiError, Manifest, ObjectChange, ObjectChangeKind};
+use k3sup_rs_cluster::protocol::{ApiError, Manifest, ManifestSet, ObjectChange, ObjectChangeKind};
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::secret::MASK;
 use serde_json::Value as Json;
@@ -28,6 +29,7 @@ pub use self::display::{mask_secret, to_yaml};
 pub use self::parsing::{check_unique, parse, parse_as_kubectl, set_default_namespace};
 pub(crate) use self::planning::plan;
 use self::pruning::StaleObject;
+pub use self::releases::encode_chart_file;
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
 
@@ -125,6 +127,12 @@ pub fn creations(manifests: &[Manifest]) -> Vec<ObjectChange> {
         }
     };
     in_order(manifests).iter().map(creation).collect()
+}
+
+/// Like [`creations`], but includes the Helm releases.
+pub fn creations_of_set(set: &ManifestSet) -> Vec<ObjectChange> {
+    let releases = set.releases().iter().map(releases::creation);
+    creations(&set.manifests).into_iter().chain(releases).collect()
 }
 
 /// Returns the position of `kind` in the order of creation.

@@ -12,6 +12,7 @@ use super::charts::{self, JobState};
 use super::display::{comparable, sides};
 use super::ledger::{self, Ledger};
 use super::pruning::{StaleObject, stale_objects};
+use super::releases::Releases;
 use super::resolving::resolve;
 use super::{Desired, apply_path, is_immutable, is_invalid, ownership, services, text, uid};
 use crate::discovery::Discovery;
@@ -49,10 +50,12 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     let mut comparisons: Vec<Comparison<'_>> =
         futures::stream::iter(requests).buffered(CONCURRENCY).try_collect().await?;
     let uids = comparisons.iter().filter_map(|it| it.live.as_ref().map(uid)).collect();
+    let releases = plan_releases(client, set, &comparisons, &uids).await?;
+    let installs_charts = releases.changes.iter().any(|change| change.after.is_some());
     let stale = stale_objects(client, &ledger, &desired, &set.empty_sources, uids).await?;
 
     let (mut report, mut changing_groups) = (ManifestReport::default(), BTreeSet::new());
-    let mut may_create_namespaces = set.has_other_sources;
+    let mut may_create_namespaces = set.has_other_sources || installs_charts;
     for comparison in &mut comparisons {
         let Desired { name, object, .. } = comparison.desired;
         let is_replacement = stale.iter().any(|old| services::replaces(object, old));
@@ -61,14 +64,15 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
             let result = dry_run(client, &comparison.path, &rest).await;
             comparison.result = result.map(|(_, warnings)| (object.clone(), warnings));
         }
+        let is_custom = name.group().contains('.') && !name.group().ends_with(".k8s.io");
         // An object cannot be validated before its definition has been applied.
-        let is_checked = !changing_groups.contains(name.group());
+        let is_checked =
+            !(changing_groups.contains(name.group()) || (is_custom && installs_charts));
         let change = comparison.change(&ledger, &stale, is_checked);
         if change.as_ref().is_some_and(|change| change.kind != ObjectChangeKind::Record) {
             if name.kind == "CustomResourceDefinition" {
                 changing_groups.insert(text(object, "/spec/group"));
             }
-            let is_custom = name.group().contains('.') && !name.group().ends_with(".k8s.io");
             may_create_namespaces |= (is_custom || WORKLOAD_KINDS.contains(&name.kind.as_str()))
                 && !comparison.needs_unlisted_namespace(&desired);
             let warnings = comparison.result.as_ref().map(|(_, warnings)| warnings.as_slice());
@@ -86,6 +90,9 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     }
     for comparison in comparisons.iter().filter(|it| it.needs_unlisted_namespace(&desired)) {
         let name = &comparison.desired.name;
+        if set.releases().iter().any(|release| release.namespace == name.namespace) {
+            continue;
+        }
         let message = comparison.desired.message(&format!(
             "the namespace {} does not exist, and no manifest creates it",
             name.namespace
@@ -105,10 +112,27 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
         let object = format!("ConfigMap kube-system/{}", ledger::NAME);
         report.changes.push(without_diff(object, ObjectChangeKind::Record));
     }
+    report.changes.extend(releases.changes);
+    report.warnings.extend(releases.warnings);
     Ok(report)
 }
 
-fn without_diff(object: String, kind: ObjectChangeKind) -> ObjectChange {
+async fn plan_releases(
+    client: &Client,
+    set: &ManifestSet,
+    comparisons: &[Comparison<'_>],
+    uids: &BTreeSet<String>,
+) -> Result<ManifestReport, ApiError> {
+    let Some(helm) = &set.helm else { return Ok(ManifestReport::default()) };
+    let follows_changes = !helm.releases.is_empty()
+        && comparisons.iter().any(|it| match (&it.live, &it.result) {
+            (Some(live), Ok((applied, _))) => comparable(live) != comparable(applied),
+            _ => true,
+        });
+    Box::pin(Releases::read(client, helm).await?.plan(uids, follows_changes)).await
+}
+
+pub(super) fn without_diff(object: String, kind: ObjectChangeKind) -> ObjectChange {
     ObjectChange { object, kind, before: None, after: None }
 }
 

@@ -202,7 +202,7 @@ fn other_manager<'a>(live: &'a Json, metadata: &'a Metadata) -> Option<&'a str> 
     tool.map(|(_, tool)| *tool).or(manager).or(controller.map(|owner| text(owner, "/kind")))
 }
 
-fn fate_of_owner(dependents: &[&PartialObject], staying: &BTreeSet<String>) -> Fate {
+pub(super) fn fate_of_owner(dependents: &[&PartialObject], staying: &BTreeSet<String>) -> Fate {
     let mut names = Vec::new();
     for object in dependents {
         let is_derived = DERIVED_KINDS.contains(&object.kind.as_str());

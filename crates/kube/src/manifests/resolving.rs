@@ -3,7 +3,7 @@
 use k3sup_rs_cluster::protocol::{ApiError, Manifest};
 use serde_json::Value as Json;
 
-use super::ledger::Ledger;
+use super::ledger::{self, Ledger};
 use super::normalizing::remove;
 use super::{Desired, find, in_order, items, text, uid};
 use crate::Client;
@@ -15,7 +15,8 @@ pub(super) async fn resolve<'a>(
     client: &Client,
     manifests: &'a [Manifest],
 ) -> Result<(Vec<Desired<'a>>, Ledger), ApiError> {
-    let (mut objects, mut ledger) = (in_order(manifests), Ledger::read(client).await?);
+    let (mut objects, mut ledger) =
+        (in_order(manifests), Ledger::read(client, ledger::NAME).await?);
     let mut discovery = Discovery::new(client);
     for entry in &mut ledger.entries {
         if is_cluster_scoped(&mut discovery, &entry.name).await? {

@@ -264,7 +264,7 @@ pub(crate) fn fill_node_defaults(
                 if !cluster.has_working_api() {
                     set(
                         "creations",
-                        json!(k3sup_rs_kube::manifests::creations(&workloads.objects.manifests)),
+                        json!(k3sup_rs_kube::manifests::creations_of_set(&workloads.objects)),
                     );
                 }
             }

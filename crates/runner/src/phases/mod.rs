@@ -158,7 +158,7 @@ impl Run<'_> {
             }
             Phase::RequireToken => self.choose_token(true).await?,
             Phase::PlanRollout => self.plan_rollout(),
-            Phase::ReadWorkloads => self.prepare_workloads()?,
+            Phase::ReadWorkloads => self.prepare_workloads().await?,
             Phase::CheckConfiguration => self.check_planned_configuration(playbook)?,
             Phase::CheckSnapshots => self.warn_about_snapshots(),
             Phase::Preflight => {

@@ -9,13 +9,20 @@ use serde_json::{Map, Value as Json, json};
 pub(super) struct Chart {
     pub(super) name: String,
     #[serde(rename = "chart")]
-    location: String,
-    repo: Option<String>,
-    version: Option<String>,
+    pub(super) location: String,
+    pub(super) repo: Option<String>,
+    pub(super) version: Option<String>,
     namespace: Option<String>,
-    values: Option<Map<String, Json>>,
-    bootstrap: Option<bool>,
-    failure_policy: Option<String>,
+    pub(super) values: Option<Map<String, Json>>,
+    pub(super) bootstrap: Option<bool>,
+    pub(super) failure_policy: Option<String>,
+    pub(super) adopt: Option<bool>,
+}
+
+impl Chart {
+    pub(super) fn namespace(&self) -> &str {
+        self.namespace.as_deref().unwrap_or("kube-system")
+    }
 }
 
 /// Returns the object for which K3s's Helm controller installs `chart`.

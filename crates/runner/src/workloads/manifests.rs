@@ -2,15 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::template::{RenderedText, Vars};
+use k3sup_rs_ansible::template::{Engine, RenderedText, Vars};
 use k3sup_rs_cluster::protocol::{ApiBody, EmptySource, Manifest, ManifestSet};
 use k3sup_rs_core::yaml;
+use k3sup_rs_distribution::RunState as _;
 use k3sup_rs_kube::manifests::{check_unique, parse, parse_as_kubectl, set_default_namespace};
 use serde::Deserialize;
 
 use super::charts::{Chart, helm_chart};
 use super::variables::{is_defined, list, omissions};
-use super::{jinja, sources};
+use super::{jinja, kustomize, sources};
 use crate::Run;
 use crate::context::RunContext;
 
@@ -23,13 +24,27 @@ const DEPTH_MAX: usize = 16;
 #[serde(deny_unknown_fields)]
 struct Source {
     src: String,
+    sha256: Option<String>,
     template: Option<bool>,
     namespace: Option<String>,
 }
 
+impl Source {
+    async fn locate(&self, engine: &Engine, vars: &Vars) -> Result<PathBuf, String> {
+        if sources::is_url(&self.src) {
+            let path = sources::download(&self.src, self.sha256.as_deref()).await;
+            path.map_err(|reason| format!("`manifests`: {reason}"))
+        } else if self.sha256.is_some() {
+            Err(format!("`manifests`: {} has `sha256`, but does not start with https://", self.src))
+        } else {
+            sources::find(engine, vars, "manifests", &self.src)
+        }
+    }
+}
+
 impl Run<'_> {
     /// Returns the objects of all `servers`. Each file is rendered for the first that lists it.
-    pub(super) fn read_manifests(&self, servers: &[&Vars]) -> Result<ManifestSet, String> {
+    pub(super) async fn read_manifests(&self, servers: &[&Vars]) -> Result<ManifestSet, String> {
         let engine = &self.context.engine;
         let (mut set, mut seen) = (ManifestSet::default(), Vec::new());
         for (name, vars) in
@@ -43,7 +58,7 @@ impl Run<'_> {
         }
         for vars in servers {
             for source in list::<Source>(engine, vars, "manifests")?.0 {
-                let path = sources::find(engine, vars, "manifests", &source.src)?;
+                let path = source.locate(engine, vars).await?;
                 let key = (path.clone(), source.namespace.clone());
                 if !seen.contains(&key) {
                     seen.push(key);
@@ -53,7 +68,10 @@ impl Run<'_> {
                         source: &source,
                         set: &mut set,
                     };
-                    reader.read(&path, Path::new(&source.src), 0)?;
+                    match kustomization_dir(&path) {
+                        Some(dir) => reader.read_kustomization(dir)?,
+                        None => reader.read(&path, Path::new(&source.src), 0)?,
+                    }
                 }
             }
             set.has_other_sources |= is_defined(engine, vars, "extra_manifests");
@@ -61,6 +79,9 @@ impl Run<'_> {
         set.empty_sources.extend(omissions(engine, servers, "manifests"));
         if self.provisioner().installs_charts() {
             self.read_charts(servers, &mut set)?;
+        } else if self.extra_var("k3sup_joining_hosts").is_none() {
+            // `remove` and `replace` must not depend on a chart's repository.
+            set.helm = Some(Box::new(self.read_releases(servers)?));
         }
         check_unique(&set.manifests)?;
         Ok(set)
@@ -137,15 +158,18 @@ impl SourceReader<'_, '_> {
 
     fn read_file(&mut self, path: &Path, listed: &Path) -> Result<(), String> {
         refuse_other_tools(path)?;
-        let (engine, vars, name) = (&self.context.engine, self.vars, path.display().to_string());
+        let (engine, vars, is_url) =
+            (&self.context.engine, self.vars, sources::is_url(&self.source.src));
+        let name = if is_url { listed } else { path }.display().to_string();
         let file = sources::read(vars, path)?;
-        let is_template = self.source.template.unwrap_or_else(|| {
+        // A template can run commands on the control node, so a download is one only on request.
+        let is_template = self.source.template.or(is_url.then_some(false)).unwrap_or_else(|| {
             sources::has_template_suffix(path)
                 || jinja::is_template(engine, vars, &file.text)
                 // Jinja's comments may be all that keeps the file from being YAML.
                 || (file.text.contains("#}") && parse_as_kubectl(&name, &file.text, false).is_err())
         });
-        let mut manifests = if is_template {
+        let manifests = if is_template {
             let template =
                 RenderedText { text: jinja::escape_shell_lengths(&file.text), secret: file.secret };
             parse_rendered(&name, &sources::render(engine, vars, path, &template)?)?
@@ -163,13 +187,34 @@ impl SourceReader<'_, '_> {
                 if is_template { "renders no objects" } else { "has no objects" },
             );
         }
+        self.add(manifests);
+        Ok(())
+    }
+
+    fn read_kustomization(&mut self, dir: &Path) -> Result<(), String> {
+        let name = &self.source.src;
+        let message = |text: &str| format!("`manifests`: {name}: {text}");
+        if self.source.template == Some(true) {
+            return Err(message("a kustomization cannot be a template"));
+        }
+        let (text, warnings) = kustomize::build(dir).map_err(|reason| message(&reason))?;
+        warnings.lines().for_each(|warning| self.context.warn(message(warning)));
+        let (manifests, _) = parse_as_kubectl(&format!("the output of {name}"), &text, false)
+            .map_err(|errors| yaml::report(&errors))?;
+        if manifests.is_empty() {
+            self.add_empty(Path::new(name), "builds no objects");
+        }
+        self.add(manifests);
+        Ok(())
+    }
+
+    fn add(&mut self, mut manifests: Vec<Manifest>) {
         if let Some(namespace) = &self.source.namespace {
             for manifest in &mut manifests {
                 set_default_namespace(manifest, namespace);
             }
         }
         self.set.manifests.extend(manifests);
-        Ok(())
     }
 
     fn add_empty(&mut self, listed: &Path, problem: &str) {
@@ -184,27 +229,38 @@ fn parse_rendered(name: &str, text: &RenderedText) -> Result<Vec<Manifest>, Stri
     parse(name, &text.text, text.secret).map_err(|errors| yaml::report(&errors))
 }
 
-/// Refuses the main file of a kustomization or a Helm chart. A manifest may have the same name.
+/// Returns the directory of the kustomization that `path` names, by its directory or its main file.
+fn kustomization_dir(path: &Path) -> Option<&Path> {
+    if path.is_dir() {
+        let mut files = kustomize::FILE_NAMES.iter().map(|name| path.join(name));
+        files.any(|file| is_main_file(&file, &kustomize::FILE_NAMES)).then_some(path)
+    } else {
+        path.parent().filter(|_| is_main_file(path, &kustomize::FILE_NAMES))
+    }
+}
+
+/// Refuses a Helm chart, and a kustomization below a directory, which may be the base of another.
 fn refuse_other_tools(path: &Path) -> Result<(), String> {
-    let (what, command) = match path.file_name().and_then(|name| name.to_str()) {
-        Some("kustomization.yaml" | "kustomization.yml" | "Kustomization") => {
-            ("a kustomization", "kubectl kustomize")
-        }
-        Some("Chart.yaml") => ("a Helm chart", "helm template"),
-        _ => return Ok(()),
-    };
-    let Ok(Ok(document)) = std::fs::read(path).map(|bytes| yaml::parse_bytes("", &bytes)) else {
+    let problem = if is_main_file(path, &kustomize::FILE_NAMES) {
+        "a kustomization needs an entry of its own in `manifests`, outside any listed directory"
+    } else if is_main_file(path, &["Chart.yaml"]) {
+        "a Helm chart is not supported in `manifests`: use `charts`, or list the output of `helm template`"
+    } else {
         return Ok(());
     };
+    Err(format!("{}: {problem}", path.display()))
+}
+
+/// Returns whether `path` is a tool's file with one of `names`. A manifest may have the same name.
+fn is_main_file(path: &Path, names: &[&str]) -> bool {
+    if !names.iter().any(|name| path.ends_with(name)) {
+        return false;
+    }
+    let Ok(bytes) = std::fs::read(path) else { return false };
+    let Ok(document) = yaml::parse_bytes("", &bytes) else { return false };
     let root = document.root();
     let version = root.get("apiVersion").and_then(yaml::Node::as_str).unwrap_or_default();
-    if root.as_map().is_none()
-        || (root.get("metadata").is_some() && !version.starts_with("kustomize.config.k8s.io/"))
-    {
-        return Ok(());
-    }
-    Err(format!(
-        "{}: {what} is not supported in `manifests`: save the output of `{command}` in a file, and list that",
-        path.display()
-    ))
+    // The patches beside an emptied kustomization must not be applied as manifests.
+    root.get("metadata").is_none() && (root.is_null() || root.as_map().is_some())
+        || version.starts_with("kustomize.config.k8s.io/")
 }

@@ -3,9 +3,12 @@
 
 mod charts;
 mod files;
+mod helm;
 mod jinja;
+mod kustomize;
 mod manifests;
 mod nodes;
+mod releases;
 mod sources;
 mod variables;
 
@@ -31,8 +34,9 @@ pub(crate) struct Workloads {
 }
 
 impl Run<'_> {
-    /// Renders and validates everything, and sets each node's variable `k3sup_files`.
-    pub(crate) fn prepare_workloads(&mut self) -> Result<(), Failure> {
+    /// Renders and validates everything, and sets each node's variables `k3sup_files` and
+    /// `k3sup_helm`.
+    pub(crate) async fn prepare_workloads(&mut self) -> Result<(), Failure> {
         let refusal = |reason: String| {
             Failure::new(ExitCode::BadInput, self.context.masker.mask(&reason))
                 .hint("nothing was changed")
@@ -54,13 +58,14 @@ impl Run<'_> {
         hosts.retain(|(host, _)| matches!(host.role, Some(Role::Server | Role::Agent)));
         // A template may need facts, so it is rendered for a host that has them.
         hosts.sort_by_key(|(host, _)| host.facts.is_none());
-        let (mut workloads, mut host_files) = (Workloads::default(), Vec::new());
+        let (mut workloads, mut host_vars) = (Workloads::default(), Vec::new());
         for (host, vars) in hosts.iter().filter(|(host, _)| !host.is_read_only) {
             let Some(facts) = host.facts else { continue };
             let invalid = |reason: String| refusal(format!("{}: {reason}", host.name));
             let root = facts.lab_root.as_deref().unwrap_or_default();
-            host_files.push((
+            host_vars.push((
                 host.name.to_owned(),
+                "k3sup_files",
                 files::read(&self.context, vars, root).map_err(invalid)?,
             ));
             if self.cluster.has_kubelet(host.name) {
@@ -74,16 +79,25 @@ impl Run<'_> {
         if has_kubernetes && !self.context.options.past_fence {
             let servers = hosts.iter().filter(|(host, _)| host.role == Some(Role::Server));
             let servers: Vec<&Vars> = servers.map(|(_, vars)| vars).collect();
-            workloads.objects = self.read_manifests(&servers).map_err(refusal)?;
+            workloads.objects = self.read_manifests(&servers).await.map_err(refusal)?;
             workloads.objects.empty_sources.extend(self.unobserved_kubelets());
+            let uses_helm = workloads.objects.helm.is_some()
+                && servers.iter().any(|vars| vars.get("charts").is_some());
+            let may_download = !workloads.objects.releases().is_empty() && !self.is_check_mode();
+            for (host, vars) in &hosts {
+                let needs_helm = uses_helm && host.role == Some(Role::Server) && !host.is_read_only;
+                if let Some(facts) = host.facts.filter(|_| needs_helm)
+                    && let Some(path) =
+                        helm::program(engine, vars, &facts.architecture, may_download).await?
+                {
+                    let path = Var::Plain(json!(path.to_string_lossy()));
+                    host_vars.push((host.name.to_owned(), "k3sup_helm", path));
+                }
+            }
         }
         self.cluster.workloads = Some(Arc::new(workloads));
-        for (host, files) in host_files {
-            self.cluster
-                .extra_host_vars
-                .entry(host)
-                .or_default()
-                .insert("k3sup_files".to_owned(), files);
+        for (host, name, value) in host_vars {
+            self.cluster.extra_host_vars.entry(host).or_default().insert(name.to_owned(), value);
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::vault::is_encrypted;
 use k3sup_rs_core::yaml;
+use k3sup_rs_distribution::release::ReleaseDownloader;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 /// Returns the path for `name`, which is relative to the inventory or else to the working directory.
@@ -23,7 +24,7 @@ pub(super) fn find(
     let problem = match candidates.find(|path| path.exists() || path.is_symlink()) {
         Some(path) if path.exists() => return Ok(path),
         Some(_) => "is a broken symbolic link",
-        None if name.contains("://") => {
+        None if is_url(name) => {
             "is a URL, which is not supported: download the file, and list its path"
         }
         None if name.contains(['*', '?', '[']) => {
@@ -32,6 +33,30 @@ pub(super) fn find(
         None => "is neither next to the inventory nor in the working directory",
     };
     Err(format!("`{variable}`: {name} {problem}"))
+}
+
+pub(super) fn is_url(name: &str) -> bool {
+    name.contains("://")
+}
+
+pub(super) fn has_login(url: &str) -> bool {
+    let authority = url.split_once("://").and_then(|(_, rest)| rest.split('/').next());
+    authority.is_some_and(|authority| authority.contains('@'))
+}
+
+/// Returns the path of a copy of the manifest at `url`.
+pub(super) async fn download(url: &str, sha256: Option<&str>) -> Result<PathBuf, String> {
+    if has_login(url) {
+        return Err("a URL must not hold a login: download the file, and list its path".to_owned());
+    }
+    let sha256 = sha256.ok_or_else(|| {
+        format!(
+            "{url} is a URL, and needs a checksum: list it as `{{src: URL, sha256: CHECKSUM}}`, \
+             with the result of `curl -fsSL URL | sha256sum`"
+        )
+    })?;
+    let downloader = ReleaseDownloader::new("manifests").map_err(|error| error.to_string())?;
+    downloader.fetch_pinned(url, sha256).await.map_err(|error| error.to_string())
 }
 
 pub(super) fn has_template_suffix(path: &Path) -> bool {

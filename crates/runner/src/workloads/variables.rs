@@ -5,7 +5,7 @@ use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::protocol::EmptySource;
 use k3sup_rs_core::yaml::edit_distance;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
 /// Evaluates the list in the variable `name`. Also returns whether it holds a secret.
 pub(super) fn list<T: DeserializeOwned>(
@@ -26,6 +26,12 @@ pub(super) fn list<T: DeserializeOwned>(
     let items = serde_json::from_value(evaluated.value)
         .map_err(|_| format!("`{name}` is invalid: see docs/guide/workloads.md"))?;
     Ok((items, evaluated.secret))
+}
+
+/// Evaluates the variable `name`, which is null if it is not defined.
+pub(super) fn value(engine: &Engine, vars: &Vars, name: &str) -> Result<Json, String> {
+    let evaluated = engine.evaluate(&json!(format!("{{{{ {name} | default(none) }}}}")), vars);
+    evaluated.map(|evaluated| evaluated.value).map_err(|error| format!("`{name}`: {error}"))
 }
 
 pub(super) fn is_defined(engine: &Engine, vars: &Vars, name: &str) -> bool {

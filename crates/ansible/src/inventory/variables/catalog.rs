@@ -116,6 +116,9 @@ const KUBERNETES: &[Variable] = &[
     variable("manifests", List(&Entry(MANIFEST_KEYS)),
         "Manifests that `up` applies; objects that leave them are deleted")
         .kubernetes().on(SERVERS).lenient(),
+    variable("charts", List(&Record(CHART_KEYS)),
+        "Helm charts that `up` installs; releases that leave the list are uninstalled")
+        .kubernetes().on(SERVERS).lenient(),
     variable("manifests_timeout", Seconds,
         "How long to retry an object that the cluster cannot accept yet, and to wait for charts")
         .default_value("120").kubernetes(),
@@ -134,6 +137,12 @@ const BUILT_IN_KUBERNETES: &[Variable] = &[
         .default_value("https://dl.k8s.io/release").embedded().kubernetes(),
     variable("kubernetes_images", PerArchitecture(&List(&LINE)),
         "Image archives on the control node, for air-gapped hosts").embedded().kubernetes(),
+    variable("helm_version", WORD, "The release of Helm that installs `charts`: 3.13 or later")
+        .default_value("v4.2.0").embedded().kubernetes().on(SERVERS).lenient(),
+    variable("helm_binary", PerArchitecture(&LINE), "Helm for the servers, on the control node")
+        .default("Helm is downloaded").embedded().kubernetes().on(SERVERS).lenient(),
+    variable("helm_artifact_url", URL, "A mirror of Helm's release files")
+        .default_value("https://get.helm.sh").embedded().kubernetes().on(SERVERS),
     variable("cni", Choice(&["bridge", "none"]), "The pod network; `none` leaves it to you")
         .default_value("bridge").embedded().kubernetes(),
     variable("kubernetes_dns", Boolean, "Run CoreDNS")
@@ -144,8 +153,6 @@ const BUILT_IN_KUBERNETES: &[Variable] = &[
 
 #[rustfmt::skip]
 const K3S: &[Variable] = &[
-    variable("charts", List(&Record(CHART_KEYS)), "Helm charts that K3s installs")
-        .k3s().on(SERVERS).lenient(),
     variable("server_role", Choice(&["all", "etcd", "control-plane"]),
         "The components that a server runs").default_value("all").k3s().on(SERVERS),
     variable("k3s_env", Mapping(Syntax::EnvironmentName),
@@ -302,16 +309,19 @@ const K3S_ANSIBLE: &[Variable] = &[
 
 #[rustfmt::skip]
 const MANIFEST_KEYS: &[Variable] = &[
-    variable("src", LINE, "A file or a directory on the control node").required(),
+    variable("src", LINE, "A file, directory or kustomization on the control node, or an HTTPS URL")
+        .required(),
+    variable("sha256", Text(Syntax::Sha256), "The checksum of the file, which a URL needs"),
     variable("template", Boolean, "Render the files as templates")
-        .default("If a file uses Jinja"),
+        .default("If a local file uses Jinja"),
     variable("namespace", WORD, "The namespace of the objects that name none").default_value("default"),
 ];
 
 #[rustfmt::skip]
 const CHART_KEYS: &[Variable] = &[
     variable("name", WORD, "The name of the release").required(),
-    variable("chart", WORD, "The chart's name in `repo`, or its URL").required(),
+    variable("chart", WORD,
+        "The chart's name in `repo`, its URL or, on the built-in node, a path on the control node").required(),
     variable("repo", URL, "The chart repository"),
     variable("version", LINE, "The chart's version").default("The latest"),
     variable("namespace", WORD, "The namespace to install into, which is created")
@@ -319,6 +329,8 @@ const CHART_KEYS: &[Variable] = &[
     variable("values", Document, "The chart's values"),
     variable("bootstrap", Boolean, "Install before nodes are Ready, as a CNI plugin needs")
         .default_value("false"),
+    variable("adopt", Boolean, "Take over a release that somebody else has installed")
+        .default_value("false").embedded(),
     variable("failure_policy", Choice(&["abort", "reinstall", "retry"]),
         "What K3s does with a failed release; `reinstall` uninstalls it first").default_value("abort"),
 ];

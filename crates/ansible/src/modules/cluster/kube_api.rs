@@ -25,6 +25,10 @@ impl<'a> Api<'a> {
         Ok(Self { endpoint, host_state })
     }
 
+    pub(super) fn kubeconfig(&self) -> &str {
+        &self.endpoint.kubeconfig
+    }
+
     pub(super) fn read(&self, query: ApiQuery) -> Read {
         Read::Kubernetes { api: self.endpoint.clone(), query }
     }

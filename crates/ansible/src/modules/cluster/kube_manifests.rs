@@ -43,14 +43,17 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let Args { state, timeout, manifests, creations } = input.decode()?;
     let api = Api::of(input, host_state)?;
     // An empty list would delete every object.
-    let set = manifests
+    let mut set = manifests
         .ok_or_else(|| PlanError::failed("`kube_manifests` works only in the playbooks of `up`"))?;
+    if let Some(helm) = &mut set.helm {
+        api.kubeconfig().clone_into(&mut helm.kubeconfig);
+    }
     let mut plan = ModulePlan::default();
     if let Some(creations) = creations.filter(|_| input.check) {
         describe_changes(&mut plan, &creations, input.diff);
         return Ok(plan);
     }
-    if set.manifests.is_empty() && state != State::Applied {
+    if set.manifests.is_empty() && set.releases().is_empty() && state != State::Applied {
         return Ok(plan);
     }
     let report = api.ask(ApiQuery::ManifestSet(set.clone()), |answer| match answer {

@@ -1,0 +1,240 @@
+//! Runs Helm on this server.
+
+use std::fs::{File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use k3sup_rs_cluster::protocol::{ApiError, HELM_WAIT_MS, HelmRelease, HelmReleaseSet};
+use k3sup_rs_core::{fs, yaml};
+use rustix::io::{FdFlags, fcntl_setfd};
+use serde_json::Value as Json;
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+
+use super::history::History;
+use super::{masking, name_of};
+use crate::client::{POLL_INTERVAL, json_as_yaml};
+use crate::discovery::ObjectName;
+use crate::manifests::{parse_as_kubectl, set_default_namespace, text};
+
+const WAIT: Duration = Duration::from_millis(HELM_WAIT_MS);
+
+/// The exclusive use of the server's Helm.
+pub(super) struct Helm<'a> {
+    set: &'a HelmReleaseSet,
+    /// The directory for Helm's cache and for a chart from the control node.
+    work_dir: PathBuf,
+    hook_timeout: Duration,
+    _lock: File,
+}
+
+fn program(set: &HelmReleaseSet) -> PathBuf {
+    Path::new(&set.kubeconfig).with_file_name("helm").join("helm")
+}
+
+pub(super) fn is_installed(set: &HelmReleaseSet) -> bool {
+    program(set).is_file()
+}
+
+fn io_error(path: &Path, error: &io::Error) -> ApiError {
+    ApiError::other(format!("{}: {error}", path.display()))
+}
+
+impl<'a> Helm<'a> {
+    /// Waits until no Helm of an earlier run is left. Each inherits the lock.
+    pub(super) async fn lock(set: &'a HelmReleaseSet, timeout: Duration) -> Result<Self, ApiError> {
+        if !is_installed(set) {
+            return Err(ApiError::other(
+                "the server has no Helm: set `helm_binary`, and run `k3sup-rs up` on all servers",
+            ));
+        }
+        let (program, started_at) = (program(set), Instant::now());
+        let dir = fs::parent(&program);
+        let lock = File::open(dir).map_err(|error| io_error(dir, &error))?;
+        while let Err(error) = lock.try_lock() {
+            if let TryLockError::Error(error) = error {
+                return Err(io_error(dir, &error));
+            }
+            if started_at.elapsed() > WAIT {
+                return Err(ApiError::other("the Helm of another run is still working; try later"));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        fcntl_setfd(&lock, FdFlags::empty()).map_err(|error| io_error(dir, &error.into()))?;
+        let work_dir = dir.join("work");
+        let cleared = if work_dir.exists() { fs::remove_dir_all(&work_dir) } else { Ok(()) };
+        cleared
+            .and_then(|()| fs::create_private_dir(&work_dir))
+            .map_err(|error| io_error(&work_dir, &error))?;
+        Ok(Self { set, work_dir, hook_timeout: timeout.max(WAIT), _lock: lock })
+    }
+
+    /// Returns the objects of a revision, without hooks.
+    pub(super) async fn objects(
+        &self,
+        name: &ObjectName,
+        revision: u64,
+    ) -> Result<Vec<Json>, ApiError> {
+        let mut command = self.command(&name.namespace, &["get", "manifest"]);
+        command.arg(format!("--revision={revision}")).args(["--", &name.name]);
+        parse(name, &self.run(command, None).await?)
+    }
+
+    /// Returns the objects that [`Self::deploy`] would apply.
+    pub(super) async fn render(
+        &self,
+        release: &HelmRelease,
+        history: &History,
+    ) -> Result<Vec<Json>, ApiError> {
+        let output = self.install(release, history, "--dry-run=server").await?;
+        // Messages about the download may precede the result.
+        let result = output.lines().rev().find_map(|line| serde_json::from_str::<Json>(line).ok());
+        let result = result.ok_or_else(|| ApiError::other("Helm's dry run printed no release"))?;
+        parse(&name_of(release), text(&result, "/manifest"))
+    }
+
+    pub(super) async fn deploy(
+        &self,
+        release: &HelmRelease,
+        history: &History,
+    ) -> Result<(), ApiError> {
+        self.install(release, history, &self.timeout_option()).await.map(drop)
+    }
+
+    pub(super) async fn uninstall(&self, name: &ObjectName) -> Result<(), ApiError> {
+        let arguments = ["uninstall", &self.timeout_option(), "--", &name.name];
+        self.run(self.command(&name.namespace, &arguments), None).await.map(drop)
+    }
+
+    /// Returns whether the chart has a `crds` directory, which a dry run does not install.
+    pub(super) async fn has_definitions(&self, release: &HelmRelease) -> Result<bool, ApiError> {
+        let mut command = self.chart_command(release, &["show", "crds"])?;
+        command.arg(&release.chart);
+        Ok(self.run(command, Some(release)).await?.contains("CustomResourceDefinition"))
+    }
+
+    fn timeout_option(&self) -> String {
+        format!("--timeout={}s", self.hook_timeout.as_secs())
+    }
+
+    async fn install(
+        &self,
+        release: &HelmRelease,
+        history: &History,
+        option: &str,
+    ) -> Result<String, ApiError> {
+        let labels = format!("--labels={}", history.next_labels(release));
+        let mut arguments = match history.base_revision() {
+            // Without this option, Helm keeps the previous values if the new ones are empty.
+            Some(_) => vec!["upgrade", "--reset-values"],
+            None => vec!["install", "--replace"],
+        };
+        arguments.extend(["--values=-", "--output=json", &labels, option]);
+        // With Helm 4's default, a field that was edited or scaled would fail the upgrade.
+        let version = self.command(&release.namespace, &["version", "--short"]);
+        if !self.run(version, None).await?.starts_with("v3.") {
+            arguments.push("--server-side=false");
+        }
+        let mut command = self.chart_command(release, &arguments)?;
+        command.args([&release.name, &release.chart]);
+        self.run(command, Some(release)).await
+    }
+
+    /// Returns a command that finds the chart, and lacks only its positional arguments.
+    fn chart_command(
+        &self,
+        release: &HelmRelease,
+        arguments: &[&str],
+    ) -> Result<Command, ApiError> {
+        for (name, content) in &release.files {
+            let path = self.work_dir.join(name);
+            std::fs::create_dir_all(fs::parent(&path))
+                .and_then(|()| STANDARD.decode(&content.0).map_err(io::Error::other))
+                .and_then(|bytes| std::fs::write(&path, bytes))
+                .map_err(|error| io_error(&path, &error))?;
+        }
+        let mut command = self.command(&release.namespace, arguments);
+        command.args(release.repo.iter().map(|repo| format!("--repo={repo}")));
+        command.args(release.version.iter().map(|version| format!("--version={version}")));
+        command.arg("--");
+        Ok(command)
+    }
+
+    fn command(&self, namespace: &str, arguments: &[&str]) -> Command {
+        let (mut command, cache) = (Command::new(program(self.set)), self.work_dir.join(".cache"));
+        let exempt = ["NO_PROXY", "no_proxy"].into_iter().find_map(|key| {
+            let given = self.set.environment.get(key).map(|value| value.0.clone());
+            given.or_else(|| std::env::var(key).ok())
+        });
+        command
+            .args(arguments)
+            .current_dir(&self.work_dir)
+            // The login's variables could select another cluster.
+            .env_clear()
+            .envs(
+                std::env::vars_os()
+                    .filter(|(key, _)| !key.as_encoded_bytes().starts_with(b"HELM_")),
+            )
+            .envs(self.set.environment.iter().map(|(key, value)| (key, &value.0)))
+            // The kubeconfig has an IP address, which a proxy may not reach.
+            .env("NO_PROXY", exempt.unwrap_or_default() + ",0.0.0.0/0,::/0")
+            .env("KUBECONFIG", &self.set.kubeconfig)
+            .env("HELM_NAMESPACE", namespace)
+            .env("HELM_DRIVER", "secret")
+            .env("HELM_CACHE_HOME", &cache)
+            .env("KUBECACHEDIR", &cache)
+            // Helm fails if a repository that root has added is not in the cache.
+            .env("HELM_REPOSITORY_CONFIG", cache.join("repositories.yaml"));
+        command
+    }
+
+    /// Runs Helm with the values of `release` as its input, and returns its output.
+    async fn run(
+        &self,
+        mut command: Command,
+        release: Option<&HelmRelease>,
+    ) -> Result<String, ApiError> {
+        let failed = |error: io::Error| io_error(&program(self.set), &error);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
+        let input = child.stdin.take().zip(release);
+        let write = async {
+            if let Some((mut stdin, release)) = input {
+                // Helm may exit without reading, and then says why.
+                let _ = stdin.write_all(json_as_yaml(&release.values.0).as_bytes()).await;
+            }
+        };
+        let limit = WAIT + 3 * self.hook_timeout;
+        let finished = futures::future::join(write, child.wait_with_output());
+        let ((), output) = tokio::time::timeout(limit, finished).await.map_err(|_| {
+            ApiError::other(format!("Helm did not finish within {} s", limit.as_secs()))
+        })?;
+        let output = output.map_err(failed)?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
+        let message = masking::error_message(&String::from_utf8_lossy(&output.stderr), release);
+        Err(ApiError::other(format!("Helm failed ({}): {message}", output.status)))
+    }
+}
+
+impl Drop for Helm<'_> {
+    fn drop(&mut self) {
+        // The next run removes what is left.
+        let _ = fs::remove_dir_all(&self.work_dir);
+    }
+}
+
+fn parse(release: &ObjectName, text: &str) -> Result<Vec<Json>, ApiError> {
+    let (manifests, _) = parse_as_kubectl("the chart's output", text, false)
+        .map_err(|errors| ApiError::other(yaml::report(&errors)))?;
+    let objects = manifests.into_iter().map(|mut manifest| {
+        set_default_namespace(&mut manifest, &release.namespace);
+        serde_json::from_str(&manifest.object.0).unwrap_or_default()
+    });
+    Ok(objects.collect())
+}

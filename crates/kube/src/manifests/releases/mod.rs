@@ -1,0 +1,244 @@
+//! Installs the inventory's charts with Helm, where the cluster has no controller for them.
+//!
+//! Each revision has a hash of its entry as a label, so a run without changes starts no Helm. A
+//! ledger of its own lists the releases that may be uninstalled.
+
+mod helm;
+mod history;
+mod masking;
+mod planning;
+mod readiness;
+mod removal;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use k3sup_rs_cluster::protocol::{ApiBody, ApiError, ApiVerb, HelmRelease, HelmReleaseSet};
+use serde_json::{Value as Json, json};
+
+use self::helm::Helm;
+use self::history::{History, State, digest};
+pub(super) use self::planning::creation;
+use self::readiness::Readiness;
+use super::dependents::HELM_RELEASE;
+use super::ledger::{Entry, Ledger};
+use super::pruning::StaleObject;
+use crate::client::retry;
+use crate::discovery::ObjectName;
+use crate::{Client, escape};
+
+const LEDGER: &str = "k3sup-rs-charts";
+
+/// Encodes the content of one of [`HelmRelease::files`].
+pub fn encode_chart_file(content: &[u8]) -> ApiBody {
+    ApiBody(STANDARD.encode(content))
+}
+
+/// The inventory's releases, and those that earlier runs have recorded.
+pub(super) struct Releases<'a> {
+    client: &'a Client,
+    pub(super) set: &'a HelmReleaseSet,
+    ledger: Ledger,
+}
+
+impl<'a> Releases<'a> {
+    pub(super) async fn read(
+        client: &'a Client,
+        set: &'a HelmReleaseSet,
+    ) -> Result<Self, ApiError> {
+        Ok(Self { client, set, ledger: retry(|| Ledger::read(client, LEDGER)).await? })
+    }
+
+    /// Creates the releases' namespaces, in which manifests may put what a chart needs.
+    pub(super) async fn create_namespaces(&self) -> Result<(), ApiError> {
+        for HelmRelease { namespace, .. } in &self.set.releases {
+            let path = format!("/api/v1/namespaces/{}", escape(namespace));
+            let object = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": namespace } });
+            retry(|| async {
+                if self.client.find::<Json>(&path).await?.is_none() {
+                    self.client.write(ApiVerb::Create, "/api/v1/namespaces", &object).await?;
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Installs or upgrades `release` if that is due, and gives its workloads `timeout` to start.
+    /// Returns whether there was anything to do.
+    pub(super) async fn deploy(
+        &mut self,
+        release: &HelmRelease,
+        staying: &BTreeSet<String>,
+        timeout: Duration,
+        warnings: &mut Vec<String>,
+    ) -> Result<bool, ApiError> {
+        let name = name_of(release);
+        if self.history(&name).await?.state(release) != State::Current {
+            let result = self.run_helm(release, staying, timeout, warnings).await;
+            result.map_err(|error| ApiError::other(format!("{name}: {error}")))?;
+        } else if self.was_ready(release) {
+            return Ok(false);
+        }
+        // The verdict comes later, because the pods may need what follows in the inventory.
+        readiness::wait(self.client, &name, timeout).await.map(|_| true)
+    }
+
+    async fn run_helm(
+        &mut self,
+        release: &HelmRelease,
+        staying: &BTreeSet<String>,
+        timeout: Duration,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), ApiError> {
+        let (name, helm) = (name_of(release), Helm::lock(self.set, timeout).await?);
+        // The Helm of an interrupted run may have finished meanwhile.
+        let mut history = self.history(&name).await?;
+        warnings.extend(check_state(release, &history)?);
+        let state = history.state(release);
+        // The entry comes first, so that a killed run loses no release.
+        self.record(&name, state, None).await?;
+        match state {
+            State::Current => return Ok(()),
+            State::Interrupted => history.discard_last(self.client, &name).await?,
+            _ => {}
+        }
+        if let Some(revision) = history.base_revision() {
+            let old = helm.objects(&name, revision).await?;
+            let new = helm.render(release, &history).await?;
+            self.check_upgrade(&name, (&old, &new), staying).await?;
+        }
+        helm.deploy(release, &history).await
+    }
+
+    /// Reports the releases whose workloads have not been ready since their last change.
+    pub(super) async fn check_ready(&mut self, warnings: &mut Vec<String>) -> Result<(), ApiError> {
+        let mut failures = Vec::new();
+        for release in &self.set.releases {
+            if self.was_ready(release) {
+                continue;
+            }
+            let name = name_of(release);
+            match readiness::wait(self.client, &name, Duration::ZERO).await? {
+                Readiness::Ready => {
+                    self.record(&name, State::Current, Some(digest(release))).await?
+                }
+                Readiness::Starting(message) => warnings.push(format!("{name}: {message}")),
+                Readiness::Failing(message) => failures.push(format!("{name}: {message}")),
+            }
+        }
+        if failures.is_empty() { Ok(()) } else { Err(ApiError::other(failures.join("\n"))) }
+    }
+
+    /// Uninstalls the releases that have left the inventory.
+    pub(super) async fn prune(
+        &mut self,
+        staying: &BTreeSet<String>,
+        timeout: Duration,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), ApiError> {
+        let stale = self.stale(staying).await?;
+        for release in &stale {
+            if release.is_deleted() {
+                let result = Helm::lock(self.set, timeout).await?.uninstall(&release.name).await;
+                result.map_err(|error| ApiError::other(format!("{}: {error}", release.name)))?;
+            }
+            warnings.extend(release.message("was uninstalled"));
+        }
+        self.store(self.ledger_without(&stale)).await
+    }
+
+    async fn history(&self, name: &ObjectName) -> Result<History, ApiError> {
+        retry(|| History::read(self.client, name)).await
+    }
+
+    fn was_ready(&self, release: &HelmRelease) -> bool {
+        let (name, digest) = (name_of(release), Some(digest(release)));
+        self.ledger.entries.iter().any(|entry| entry.name == name && entry.digest == digest)
+    }
+
+    async fn record(
+        &mut self,
+        name: &ObjectName,
+        state: State,
+        digest: Option<String>,
+    ) -> Result<(), ApiError> {
+        let (mut ledger, created) = (self.ledger.clone(), state == State::Absent);
+        ledger.empty_sources =
+            ledger.next_empty_sources(&self.set.empty_sources, ledger.entries.is_empty());
+        if let Some(entry) = ledger.entry_mut(name) {
+            entry.created = created || (entry.created && state != State::Foreign);
+            entry.digest = digest;
+        } else {
+            ledger.entries.push(Entry { name: name.clone(), created, digest });
+        }
+        self.store(ledger).await
+    }
+
+    /// Returns the ledger after the `stale` releases have been dealt with.
+    fn ledger_without(&self, stale: &[StaleObject]) -> Ledger {
+        let mut ledger = self.ledger.clone();
+        let stays =
+            |name: &ObjectName| stale.iter().all(|it| it.is_postponed() || it.name != *name);
+        ledger.entries.retain(|entry| stays(&entry.name));
+        let is_complete = !stale.iter().any(StaleObject::is_postponed);
+        ledger.empty_sources = ledger.next_empty_sources(&self.set.empty_sources, is_complete);
+        ledger
+    }
+
+    async fn store(&mut self, ledger: Ledger) -> Result<(), ApiError> {
+        if ledger != self.ledger {
+            retry(|| ledger.write(self.client)).await?;
+            self.ledger = ledger;
+        }
+        Ok(())
+    }
+}
+
+/// Refuses a release that `up` must leave alone. Otherwise returns what the user should know.
+fn check_state(release: &HelmRelease, history: &History) -> Result<Option<String>, ApiError> {
+    let (name, revision, status) = (name_of(release), history.last_revision(), history.status());
+    let target = format!("{} -n {}", release.name, release.namespace);
+    match history.state(release) {
+        State::Foreign if !release.adopt => Err(ApiError::other(format!(
+            "somebody else has installed it; choose another name, or copy the output of \
+             `helm get values {target}` to the entry's `values`, and add `adopt: true`"
+        ))),
+        State::Busy => {
+            let can_return = status != "uninstalling" && history.base_revision().is_some();
+            let remedy = if can_return { "rollback" } else { "uninstall" };
+            Err(ApiError::other(format!(
+                "its status is {status}; if no Helm is working on it, run `helm {remedy} {target}`"
+            )))
+        }
+        State::Edited => Ok(Some(format!(
+            "{name}: the inventory replaces revision {revision}, which somebody else has made"
+        ))),
+        State::Interrupted => {
+            Ok(Some(format!("{name}: revision {revision} was interrupted, and is started again")))
+        }
+        _ => Ok(None),
+    }
+}
+
+fn name_of(release: &HelmRelease) -> ObjectName {
+    ObjectName {
+        api_version: String::new(),
+        kind: "Helm release".to_owned(),
+        namespace: release.namespace.clone(),
+        name: release.name.clone(),
+    }
+}
+
+fn annotation<'a>(object: &'a Json, key: &str) -> &'a str {
+    let annotations = object.pointer("/metadata/annotations");
+    annotations.and_then(|all| all.get(key)?.as_str()).unwrap_or_default()
+}
+
+fn is_part_of(object: &Json, release: &ObjectName) -> bool {
+    annotation(object, HELM_RELEASE) == release.name
+        && annotation(object, "meta.helm.sh/release-namespace") == release.namespace
+}

@@ -1,0 +1,148 @@
+//! Compares the releases with the inventory, in dry runs of Helm.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use k3sup_rs_cluster::protocol::{
+    ApiError, HelmRelease, ManifestReport, ObjectChange, ObjectChangeKind,
+};
+use k3sup_rs_core::secret::MASK;
+use serde_json::Value as Json;
+
+use super::helm::{self, Helm};
+use super::history::{History, State};
+use super::removal::counterpart;
+use super::{LEDGER, Releases, check_state, name_of};
+use crate::discovery::ObjectName;
+use crate::manifests::display::sides;
+use crate::manifests::planning::without_diff;
+use crate::manifests::pruning::StaleObject;
+
+impl Releases<'_> {
+    /// Returns the releases that differ from the inventory, and their objects. `follows_changes`
+    /// says whether the run first applies manifests, which a chart may need.
+    pub(in crate::manifests) async fn plan(
+        &self,
+        staying: &BTreeSet<String>,
+        mut follows_changes: bool,
+    ) -> Result<ManifestReport, ApiError> {
+        let mut report = ManifestReport::default();
+        for release in &self.set.releases {
+            let name = name_of(release);
+            let history = self.history(&name).await?;
+            let state = history.state(release);
+            if state == State::Current {
+                if !self.was_ready(release) {
+                    report.changes.push(without_diff(name.to_string(), ObjectChangeKind::Record));
+                }
+                continue;
+            }
+            report.changes.push(summary(release, &history));
+            let preview = match check_state(release, &history) {
+                Ok(warning) => {
+                    report.warnings.extend(warning);
+                    self.preview(release, &history, staying, follows_changes).await
+                }
+                Err(error) => Err(error),
+            };
+            match preview {
+                Ok(Preview::Changes(changes)) => report.changes.extend(changes),
+                Ok(Preview::Unavailable(reason)) => {
+                    report.warnings.push(format!("{name} cannot be rendered yet: {reason}"));
+                }
+                // An entry that has not changed must not keep `up` from repairing nodes.
+                Err(error) if history.has_entry(release) => {
+                    report.warnings.push(format!("{name}: {error}"));
+                }
+                Err(error) => {
+                    let kind = ObjectChangeKind::Invalid(format!("{name}: {error}"));
+                    report.changes.push(without_diff(name.to_string(), kind));
+                }
+            }
+            follows_changes = true;
+        }
+        let stale = self.stale(staying).await?;
+        report.changes.extend(stale.iter().filter_map(StaleObject::change));
+        report.warnings.extend(stale.iter().filter_map(|it| it.message("would be uninstalled")));
+        if !self.ledger.entries.is_empty() && self.ledger != self.ledger_without(&stale) {
+            let object = format!("ConfigMap kube-system/{LEDGER}");
+            report.changes.push(without_diff(object, ObjectChangeKind::Record));
+        }
+        Ok(report)
+    }
+
+    async fn preview(
+        &self,
+        release: &HelmRelease,
+        history: &History,
+        staying: &BTreeSet<String>,
+        follows_changes: bool,
+    ) -> Result<Preview, ApiError> {
+        if !helm::is_installed(self.set) {
+            return Ok(Preview::Unavailable("`up` has yet to copy Helm to the server".to_owned()));
+        }
+        if history.state(release) == State::Interrupted {
+            return Ok(Preview::Changes(Vec::new()));
+        }
+        let (name, helm) = (name_of(release), Helm::lock(self.set, Duration::ZERO).await?);
+        let base = history.base_revision();
+        let new = match helm.render(release, history).await {
+            Ok(objects) => objects,
+            Err(error) => {
+                // This fails if the chart itself cannot be loaded.
+                let defines_kinds = helm.has_definitions(release).await? && base.is_none();
+                let may_work = follows_changes || defines_kinds;
+                return if may_work { Ok(Preview::Unavailable(error.message)) } else { Err(error) };
+            }
+        };
+        let old = match base {
+            Some(revision) => helm.objects(&name, revision).await?,
+            None => Vec::new(),
+        };
+        self.check_upgrade(&name, (&old, &new), staying).await?;
+        Ok(Preview::Changes(differences(&old, &new, release.is_secret || history.is_secret())))
+    }
+}
+
+enum Preview {
+    Changes(Vec<ObjectChange>),
+    Unavailable(String),
+}
+
+/// Returns the change that installs `release`.
+pub(in crate::manifests) fn creation(release: &HelmRelease) -> ObjectChange {
+    let chart = match &release.version {
+        _ if release.is_secret => MASK.to_owned(),
+        _ if !release.files.is_empty() => "from the control node".to_owned(),
+        Some(version) => format!("{} {version}", release.chart),
+        None => release.chart.clone(),
+    };
+    ObjectChange {
+        after: Some(format!("chart: {chart}\n")),
+        ..without_diff(name_of(release).to_string(), ObjectChangeKind::Create)
+    }
+}
+
+fn summary(release: &HelmRelease, history: &History) -> ObjectChange {
+    let mut change = creation(release);
+    if history.exists() {
+        change.kind = ObjectChangeKind::Update;
+        change.before =
+            Some(format!("revision {}: {}\n", history.last_revision(), history.status()));
+    }
+    change
+}
+
+fn differences(old: &[Json], new: &[Json], is_secret: bool) -> Vec<ObjectChange> {
+    let change = |object: &Json, kind, before: Option<&Json>, after: Option<&Json>| {
+        let (before, after) = sides(before, after, is_secret);
+        ObjectChange { object: ObjectName::of(object).to_string(), kind, before, after }
+    };
+    let applied = new.iter().filter_map(|object| match counterpart(object, old) {
+        Some(earlier) if earlier == object => None,
+        None => Some(change(object, ObjectChangeKind::Create, None, Some(object))),
+        earlier => Some(change(object, ObjectChangeKind::Update, earlier, Some(object))),
+    });
+    let dropped = old.iter().filter(|object| counterpart(object, new).is_none());
+    applied.chain(dropped.map(|it| change(it, ObjectChangeKind::Delete, Some(it), None))).collect()
+}

@@ -1,0 +1,136 @@
+//! Applies the rules of pruning to what Helm would delete.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use k3sup_rs_cluster::protocol::ApiError;
+use serde::Deserialize as _;
+use serde_json::Value as Json;
+
+use super::helm::Helm;
+use super::history::History;
+use super::{Releases, annotation, is_part_of, name_of};
+use crate::discovery::{Discovery, ObjectName};
+use crate::manifests::dependents::{self, HELM_POLICY, HELM_RELEASE, PartialObject};
+use crate::manifests::find;
+use crate::manifests::pruning::{Fate, StaleObject, fate_of_owner};
+
+impl Releases<'_> {
+    /// Decides about each release that has left the inventory. `staying` has the UIDs of the
+    /// manifests' objects.
+    pub(super) async fn stale(
+        &self,
+        staying: &BTreeSet<String>,
+    ) -> Result<Vec<StaleObject>, ApiError> {
+        let mut stale = Vec::new();
+        for entry in self.ledger.entries.iter().rev() {
+            let name = entry.name.clone();
+            if self.set.releases.iter().any(|release| name_of(release) == name) {
+                continue;
+            }
+            let history = self.history(&name).await?;
+            let fate = if !history.exists() {
+                Fate::Forget
+            } else if let Some(source) = self.ledger.possible_source(&self.set.empty_sources, &name)
+            {
+                Fate::Postpone(source.message.clone())
+            } else if !entry.created {
+                Fate::Keep("it existed before the inventory named it".to_owned())
+            } else if history.is_ours() {
+                let fate = self.fate_of_release(&name, &history, staying).await;
+                fate.unwrap_or_else(|error| Fate::Postpone(error.to_string()))
+            } else {
+                Fate::Keep("somebody else has made its last revision".to_owned())
+            };
+            stale.push(StaleObject { name, path: String::new(), live: Json::Null, fate });
+        }
+        Ok(stale)
+    }
+
+    async fn fate_of_release(
+        &self,
+        name: &ObjectName,
+        history: &History,
+        staying: &BTreeSet<String>,
+    ) -> Result<Fate, ApiError> {
+        let helm = Helm::lock(self.set, Duration::ZERO).await?;
+        let mut objects = helm.objects(name, history.last_revision()).await?;
+        // `helm uninstall` reads the policy in the chart's output, and not in the cluster.
+        objects.retain(|object| annotation(object, HELM_POLICY) != "keep");
+        self.fate_of(name, &self.live(objects).await?, staying).await
+    }
+
+    /// Refuses an upgrade from the objects `old` to `new` that deletes what pruning would keep.
+    pub(super) async fn check_upgrade(
+        &self,
+        name: &ObjectName,
+        (old, new): (&[Json], &[Json]),
+        staying: &BTreeSet<String>,
+    ) -> Result<(), ApiError> {
+        let dropped = old.iter().filter(|object| counterpart(object, new).is_none());
+        let mut live = self.live(dropped.cloned().collect()).await?;
+        // `helm upgrade` reads the policy in the cluster.
+        live.retain(|object| annotation(object, HELM_POLICY) != "keep");
+        let owned = dependents::list_owned(self.client, &live.iter().collect::<Vec<_>>()).await?;
+        for object in &live {
+            if matches!(fate(name, object, &owned, staying), Fate::Keep(_)) {
+                return Err(ApiError::other(format!(
+                    "the upgrade would delete {}, which pruning would keep; correct the entry, \
+                     delete the object yourself, or annotate it with {HELM_POLICY}=keep",
+                    ObjectName::of(object)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns those of `objects` that exist, as the cluster has them.
+    async fn live(&self, objects: Vec<Json>) -> Result<Vec<Json>, ApiError> {
+        let (mut discovery, mut live) = (Discovery::new(self.client), Vec::new());
+        for object in objects {
+            let found = find(self.client, &mut discovery, &ObjectName::of(&object)).await?;
+            live.extend(found.map(|(_, object)| object));
+        }
+        Ok(live)
+    }
+
+    async fn fate_of(
+        &self,
+        release: &ObjectName,
+        live: &[Json],
+        staying: &BTreeSet<String>,
+    ) -> Result<Fate, ApiError> {
+        let owned = dependents::list_owned(self.client, &live.iter().collect::<Vec<_>>()).await?;
+        let mut deleted = Vec::new();
+        for object in live {
+            match fate(release, object, &owned, staying) {
+                Fate::Delete(names) => deleted.extend(names),
+                other => return Ok(other),
+            }
+        }
+        Ok(Fate::Delete(deleted))
+    }
+}
+
+/// Decides whether Helm may delete one live object of `release`, with its dependents in `owned`.
+fn fate(
+    release: &ObjectName,
+    object: &Json,
+    owned: &[PartialObject],
+    staying: &BTreeSet<String>,
+) -> Fate {
+    let name = ObjectName::of(object);
+    if !annotation(object, HELM_RELEASE).is_empty() && !is_part_of(object, release) {
+        return Fate::Keep(format!("{name} belongs to another release now"));
+    }
+    let Ok(own) = PartialObject::deserialize(object) else {
+        return Fate::Keep(format!("the metadata of {name} cannot be read"));
+    };
+    fate_of_owner(&[vec![&own], dependents::of(object, owned)].concat(), staying)
+}
+
+/// Returns the one of `others` that has the identity of `object`.
+pub(super) fn counterpart<'a>(object: &Json, others: &'a [Json]) -> Option<&'a Json> {
+    let name = ObjectName::of(object);
+    others.iter().find(|other| ObjectName::of(other).is_same(&name))
+}
