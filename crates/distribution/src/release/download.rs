@@ -100,7 +100,9 @@ impl ReleaseDownloader {
             .map_err(|error| DownloadError::Setup(error.to_string()))?
             .with_no_client_auth();
         // Requests are few and far apart, so an idle connection would only go stale.
-        let client = k3sup_rs_http::direct_builder(tls)
+        let client = k3sup_rs_http::builder(tls)
+            .http1_only()
+            .redirect(reqwest::redirect::Policy::none())
             .user_agent(k3sup_rs_http::USER_AGENT)
             .pool_max_idle_per_host(0)
             .build()
