@@ -6,17 +6,19 @@
 //! have no data yet.
 
 use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::checks;
 use k3sup_rs_cluster::checks::{Check, ClusterFacts, Finding, Severity};
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::ReadResult;
+use k3sup_rs_cluster::protocol::{ProbeOutcome, ReadResult};
 use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_distribution::RunState as _;
 
 use super::address::NodeLocation;
 use super::event::{Event, EventSink};
 use super::survey::SurveyDepth;
-use super::{Job, Run};
+use super::{Job, Phase, Run};
 use crate::hosts::host::HostRun;
 
 /// The purpose of a survey.
@@ -66,6 +68,7 @@ pub async fn examine(
     inventory.clone_into(&mut cluster_facts.inventory);
     let mut findings = match purpose {
         SurveyPurpose::Preflight => {
+            ignore_managed_firewalls(&mut cluster_facts, &inspections);
             [checks::preflight_with(&cluster_facts, &inspections), token_findings, virtual_ip]
                 .concat()
         }
@@ -86,7 +89,52 @@ pub async fn examine(
     Ok((cluster_facts, findings))
 }
 
+/// Drops the failed probes of hosts whose firewall `up` is going to open.
+fn ignore_managed_firewalls(cluster: &mut ClusterFacts, inspections: &checks::Inspections) {
+    for host in &mut cluster.hosts {
+        host.probes.retain(|probe| {
+            let firewall = inspections.get(&probe.to).and_then(|it| it.firewall.as_ref());
+            matches!(probe.reached, ProbeOutcome::Yes { .. } | ProbeOutcome::Stranger)
+                || firewall.is_none_or(|firewall| !firewall.is_managed)
+        });
+    }
+}
+
 impl Run<'_> {
+    /// Checks the hosts that get another release of Kubernetes, unless [`Self::preflight`] does.
+    pub(super) async fn check_release_requirements(&mut self) -> Result<(), Failure> {
+        let has_preflight = self.has_phase(Phase::Preflight);
+        let depth = |host: &HostRun| {
+            let is_skipped = host.observe_only || (has_preflight && self.will_start_node(host));
+            let is_new = matches!(
+                self.prepared_var(host.name(), "kubernetes_source"),
+                Some(Var::Plain(source)) if source.get("version") != source.get("current")
+            );
+            SurveyDepth { basics: is_new && !is_skipped, ..SurveyDepth::default() }
+        };
+        let depths: Vec<SurveyDepth> = self.hosts.iter().map(depth).collect();
+        if self.context.options.skip_preflight || depths.iter().all(|depth| !depth.basics) {
+            return Ok(());
+        }
+        let inspections = self.inspect_hosts(&depths).await;
+        let check = |host: &HostRun| {
+            let kubelet = inspections.get(host.name())?.kubelet.as_ref()?;
+            let host = checks::HostObservation {
+                name: host.name().to_owned(),
+                facts: host.facts().cloned(),
+                view: self.cluster.view(host).cloned(),
+                ..checks::HostObservation::default()
+            };
+            Some(checks::requirements::check(&ClusterFacts::default(), &host, kubelet))
+        };
+        let mut findings: Vec<Finding> = self.hosts.iter().filter_map(check).flatten().collect();
+        // `upgrade` has no `--force`.
+        for finding in &mut findings {
+            finding.forceable &= has_preflight;
+        }
+        self.enforce_findings(&findings)
+    }
+
     /// Checks the hosts on which a node will be started.
     ///
     /// # Errors

@@ -218,11 +218,8 @@ pub fn refusal(blocking: &[&Finding]) -> Failure {
     let lines: Vec<String> = blocking.iter().map(|finding| finding.line()).collect();
     let mut failure = Failure::new(exit_code(blocking), lines.join("\n"))
         .hint("nothing was changed on any host; fix this and run the same command again");
-    let mut fixes: Vec<&String> = blocking
-        .iter()
-        .filter(|finding| finding.fixable)
-        .filter_map(|finding| finding.action.as_ref())
-        .collect();
+    let mut fixes: Vec<&String> =
+        blocking.iter().filter_map(|finding| finding.action.as_ref()).collect();
     fixes.dedup();
     for fix in fixes {
         failure = failure.hint(fix.clone());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::requirements::KubeletInspection;
 use crate::fence::Fence;
 use crate::protocol::ServiceFacts;
 
@@ -40,6 +41,10 @@ pub struct HostInspection {
     pub route_table: String,
     /// The networks of pods and Services: the name of the setting, and a CIDR.
     pub cluster_networks: Vec<(&'static str, String)>,
+    /// What the host offers to the kubelet, on a built-in node that runs pods.
+    pub kubelet: Option<KubeletInspection>,
+    /// The host's firewall, if one is active.
+    pub firewall: Option<FirewallInspection>,
     /// The load balancer, if the host is one.
     pub balancer: Option<BalancerInspection>,
     /// The errors of the reads that failed.
@@ -74,6 +79,18 @@ pub enum FileKind {
     Token,
     /// A program of the container runtime, from a package of the same name.
     Runtime,
+}
+
+/// An active firewall.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct FirewallInspection {
+    /// `ufw` or `firewalld`.
+    pub program: String,
+    /// The program's listing of what it admits.
+    pub rules: String,
+    /// Whether `up` adds the cluster's rules.
+    pub is_managed: bool,
 }
 
 /// The state of a load balancer.

@@ -3,7 +3,7 @@
 
 use super::boot::{MEMORY_CONTROL_GROUP, is_raspberry_pi};
 use super::cluster_facts::{ClusterFacts, HostObservation};
-use super::finding::{Check, Finding, Severity};
+use super::finding::{Check, Finding};
 use super::limits::{
     AGENT_MEMORY_BYTES, LOAD_PER_CPU_MILLI, MEMORY_AVAILABLE_MIN_BYTES, SERVER_CPUS,
     SERVER_MEMORY_BYTES,
@@ -25,7 +25,7 @@ pub(super) fn check(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Findi
             findings.push(check_processors(host, facts));
             findings.push(check_memory(host, facts));
             if cluster.distribution.profile().needs_cgroups {
-                findings.extend(check_cgroups(cluster, host, facts));
+                findings.extend(check_cgroups(cluster, host, facts, host.k3s_version));
             }
         }
         findings.push(check_default_route(cluster, facts));
@@ -100,20 +100,13 @@ fn check_memory(host: &HostObservation, facts: &Facts) -> Finding {
     Finding::passed(Check::Memory, value)
 }
 
-/// Checks the cgroups of a node that needs them only for its pods. Pods without a memory limit may
-/// work without them, so an installed node is never refused.
-pub(super) fn check_kubelet(cluster: &ClusterFacts, host: &HostObservation) -> Option<Finding> {
-    let facts = host.facts.as_ref().filter(|_| !cluster.distribution.profile().needs_cgroups)?;
-    let finding = check_cgroups(cluster, host, facts)?;
-    Some(match finding.severity {
-        Severity::Bad if host.has_service() => Finding { severity: Severity::Warning, ..finding },
-        Severity::Bad => finding.forceable(),
-        _ => finding,
-    })
-}
-
-/// Checks the cgroups. Lab hosts run no kubelet, so they are skipped.
-fn check_cgroups(cluster: &ClusterFacts, host: &HostObservation, facts: &Facts) -> Option<Finding> {
+/// Checks the cgroups for a `version` of Kubernetes. Lab hosts run no kubelet, so they are skipped.
+pub(super) fn check_cgroups(
+    cluster: &ClusterFacts,
+    host: &HostObservation,
+    facts: &Facts,
+    version: Option<Version>,
+) -> Option<Finding> {
     let cgroups = facts.cgroups?;
     if host.is_lab() {
         return None;
@@ -135,13 +128,14 @@ fn check_cgroups(cluster: &ClusterFacts, host: &HostObservation, facts: &Facts) 
     }
     // A new host gets the cluster's version. The warning comes one minor version before it matters.
     let newest = || cluster.hosts.iter().filter_map(|host| host.k3s_version).max();
-    let version = host.k3s_version.or_else(newest);
+    let version = version.or_else(newest);
     let is_old_version = version.is_some() && version < Version::parse("1.34.0");
     if cgroups.version == 1 && !is_old_version {
         let message = "the host uses cgroup v1, on which Kubernetes 1.35 and later does not start";
         return Some(Finding::warning(Check::ControlGroups, value, message).with_action(
             "boot the host with `systemd.unified_cgroup_hierarchy=1` on the kernel \
-                 command line, or use a newer system",
+                 command line, or use a newer system. If it must stay on cgroup v1, set \
+                 `kubelet_config: {failCgroupV1: false}` and apply that before any upgrade",
         ));
     }
     Some(Finding::passed(Check::ControlGroups, value))
@@ -189,6 +183,7 @@ fn ports(host: &HostObservation) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::checks::Severity;
     use crate::checks::cluster_facts::PortObservation;
     use crate::checks::limits::MIB;
     use crate::layout::Distribution;
@@ -346,7 +341,9 @@ mod tests {
             let host = HostObservation { k3s_version, ..with(|facts| facts.cgroups = v1) };
             let cluster =
                 ClusterFacts { distribution: Distribution::K3s, ..ClusterFacts::default() };
-            check_cgroups(&cluster, &host, host.facts.as_ref().unwrap()).unwrap().severity
+            check_cgroups(&cluster, &host, host.facts.as_ref().unwrap(), k3s_version)
+                .unwrap()
+                .severity
         };
         assert_eq!(severity("v1.21.3+k3s1"), Severity::Good);
         assert_eq!(["v1.34.1+k3s1", "unknown"].map(severity), [Severity::Warning; 2]);

@@ -15,6 +15,7 @@ mod data;
 mod diagnosis;
 mod disks;
 mod finding;
+mod firewall;
 mod identity;
 mod inspection;
 mod installation;
@@ -25,6 +26,7 @@ mod member_data;
 mod network;
 mod nodes;
 mod remedy;
+pub mod requirements;
 mod routes;
 mod snapshots;
 mod store;
@@ -39,7 +41,9 @@ pub use cluster_facts::{
 };
 pub use diagnosis::diagnose;
 pub use finding::{Check, Finding, Severity, exit_code, refusal};
-pub use inspection::{BalancerInspection, FileFault, FileKind, HostInspection, Inspections};
+pub use inspection::{
+    BalancerInspection, FileFault, FileKind, FirewallInspection, HostInspection, Inspections,
+};
 pub use network::{NetworkTopology, RequiredPort};
 pub(crate) use remedy::{Diagnostic, Remedy};
 
@@ -77,8 +81,11 @@ fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Findi
         let mut host_findings =
             vec![machine::check(cluster, host), disks::check(host), network::check(host)];
         if let Some(inspection) = inspections.get(&host.name).filter(|it| it.has_kubelet) {
-            let kubelet = [machine::check_kubelet(cluster, host), disks::check_eviction(host)];
+            let kubelet = [firewall::check(inspection), disks::check_eviction(host)];
             host_findings.push(kubelet.into_iter().flatten().collect());
+            host_findings.extend(
+                inspection.kubelet.as_ref().map(|it| requirements::check(cluster, host, it)),
+            );
             host_findings.push(routes::check(cluster, inspection));
         }
         findings.push(Finding::passed(Check::Reach, "yes").for_host(&host.name));

@@ -4,6 +4,7 @@
 //! (KEP-5573).
 
 use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::checks::requirements::accepts_cgroup_v1;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew::Version;
@@ -107,30 +108,4 @@ fn installed_settings(run: &dyn RunState, host: &str, layout: &Layout) -> Vec<St
         settings.push(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     settings
-}
-
-/// Returns whether `settings` (flags, YAML or JSON) turn the kubelet's refusal off.
-fn accepts_cgroup_v1(settings: &str) -> bool {
-    settings.lines().any(|line| {
-        let code = line.split('#').next().unwrap_or_default().replace([' ', '"', '\''], "");
-        code.contains("fail-cgroupv1=false") || code.contains("failCgroupV1:false")
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_setting_is_found_as_a_flag_and_in_a_kubelet_configuration() {
-        for (settings, expected) in [
-            ("  - fail-cgroupv1=false", true),
-            ("failCgroupV1: false # until the reinstall", true),
-            (r#"[[], {"failCgroupV1": false}]"#, true),
-            ("failCgroupV1: true", false),
-            ("# - fail-cgroupv1=false", false),
-        ] {
-            assert_eq!(accepts_cgroup_v1(settings), expected, "{settings}");
-        }
-    }
 }

@@ -151,6 +151,7 @@ impl Run<'_> {
             Phase::ResolveRelease if !self.context.options.past_fence => {
                 let applies_settings = self.has_phase(Phase::CheckBootstrap);
                 self.provisioner().check_release(self, applies_settings).await?;
+                self.check_release_requirements().await?;
             }
             Phase::CheckBootstrap => self.check_bootstrap()?,
             Phase::FindToken if !self.has_phase(Phase::RequireToken) => {

@@ -12,8 +12,10 @@ use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::SurveyDepth;
 use super::reader::Reader;
+use super::system::inspect_firewall;
 use crate::Run;
 use crate::address::NodeLocation;
+use crate::firewall_rules::manages_firewall;
 use crate::hosts::host::HostRun;
 use crate::hosts::initial_reads::fence_read;
 
@@ -83,6 +85,13 @@ impl Run<'_> {
         if inspection.has_kubelet {
             inspection.route_table = reader.text("/proc/net/route").unwrap_or_default();
             inspection.cluster_networks = self.cluster_networks();
+            if location.k3s.is_none() {
+                inspection.kubelet = Some(self.inspect_kubelet(host, location, depth.node, reader));
+            }
+        }
+        let is_managed = manages_firewall(&self.context.engine, &host.fleet.vars);
+        if inspection.has_kubelet || (is_managed && depth.network) {
+            inspection.firewall = inspect_firewall(is_managed, reader);
         }
         if depth.node {
             self.inspect_data(host, location, reader, &mut inspection);

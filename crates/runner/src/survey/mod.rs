@@ -9,6 +9,7 @@ mod inspection;
 mod network;
 mod reader;
 mod reads;
+mod system;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

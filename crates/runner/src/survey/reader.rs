@@ -9,6 +9,9 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// The time after which a command's result counts as unknown.
 const COMMAND_TIMEOUT_MS: u64 = 10_000;
 
+/// The same for a script, which may query a package manager.
+const SCRIPT_TIMEOUT_MS: u64 = 60_000;
+
 /// One host's results. Each method returns `None` for a read that is outstanding or has failed.
 pub(super) struct Reader<'a> {
     state: &'a HostState,
@@ -82,12 +85,23 @@ impl<'a> Reader<'a> {
         Some(line.map_or_else(|| status.clone(), |line| format!("{status}: {line:.200}")))
     }
 
-    fn output(&mut self, command: &[&str]) -> Option<&'a Output> {
+    /// Returns what a shell script prints until it ends or times out.
+    pub(super) fn script(&mut self, script: &str, arguments: &[&str]) -> Option<String> {
+        let command = [&["sh", "-c", script, "sh"], arguments].concat();
+        Some(String::from_utf8_lossy(&self.run(&command, SCRIPT_TIMEOUT_MS)?.stdout).into_owned())
+    }
+
+    fn run(&mut self, command: &[&str], timeout_ms: u64) -> Option<&'a Output> {
         // The shell reports a program that cannot be started with an exit status, too.
         let shell = ["sh", "-c", "PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin; exec \"$@\"", "sh"];
         let argv = shell.iter().chain(command).map(|word| (*word).to_owned()).collect();
-        let spec = CommandSpec { argv, timeout_ms: COMMAND_TIMEOUT_MS, ..CommandSpec::default() };
+        let spec = CommandSpec { argv, timeout_ms, ..CommandSpec::default() };
         let ReadResult::Output(output) = self.get(Read::Command(spec))? else { return None };
+        Some(output)
+    }
+
+    fn output(&mut self, command: &[&str]) -> Option<&'a Output> {
+        let output = self.run(command, COMMAND_TIMEOUT_MS)?;
         if output.timed_out {
             self.errors.push(format!("`{}` did not end in time", command.join(" ")));
             return None;

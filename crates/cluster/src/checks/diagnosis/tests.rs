@@ -239,13 +239,16 @@ fn a_missing_memory_cgroup_is_bad_but_refuses_only_new_nodes() {
     let mut cluster = Cluster::new();
     let cgroups = Some(Cgroups { version: 2, memory: false });
     cluster.facts.hosts[2].facts = Some(Facts { cgroups, ..Facts::default() });
+    let installed = crate::rolling::skew::Version::parse("v1.34.3");
+    cluster.inspections.get_mut("s3").unwrap().kubelet.get_or_insert_default().installed =
+        installed;
     let first = cluster.problems().remove(0);
     assert_eq!((first.check, first.severity), (Check::ControlGroups, Severity::Bad));
     let is_refused = |it: &Cluster| {
         preflight_with(&it.facts, &it.inspections).iter().any(|finding| finding.stops(false))
     };
     assert!(!is_refused(&cluster));
-    cluster.facts.hosts[2].service = None;
+    cluster.inspections.get_mut("s3").unwrap().kubelet.get_or_insert_default().installed = None;
     assert!(is_refused(&cluster));
 }
 

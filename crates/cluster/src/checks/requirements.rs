@@ -1,0 +1,245 @@
+//! Checks that a host has what a release of Kubernetes needs on the built-in node.
+//!
+//! A finding is bad only if the requirement is new to the host, so a working cluster is not refused.
+
+use super::cluster_facts::{ClusterFacts, HostObservation};
+use super::finding::{Check, Finding, Severity};
+use super::machine::check_cgroups;
+use crate::rolling::skew::Version;
+
+/// A major and a minor version.
+type Series = (u64, u64);
+
+/// Precedes all releases.
+const ALWAYS: Series = (0, 0);
+
+/// The release in which the kubelet's `failCgroupV1` became the default (KEP-5573).
+const NEEDS_CGROUP_V2: Series = (1, 35);
+
+/// The last release whose published kubelet is known to be linked against glibc.
+const LAST_WITH_GLIBC: Series = (1, 35);
+
+/// From each release on, the oldest containerd with which the kubelet starts. It needs version 1 of
+/// the CRI, and later the call `RuntimeConfig` (KEP-4033).
+const REQUIRED_CONTAINERD: [(Series, Series); 2] = [((1, 38), (2, 0)), (ALWAYS, (1, 6))];
+
+/// From each release on, the oldest series that containerd's `RELEASES.md` recommends. Its patch
+/// levels are ignored, because distributions apply fixes without raising them.
+const RECOMMENDED_CONTAINERD: [(Series, Series); 2] = [((1, 36), (2, 2)), ((1, 35), (1, 7))];
+
+/// What a host offers to the built-in node's kubelet.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct KubeletInspection {
+    /// The release that the host runs.
+    pub installed: Option<Version>,
+    /// The release that it is going to run.
+    pub target: Option<Version>,
+    /// The major and minor version of the containerd that is installed, or that `up` would install.
+    pub containerd: Option<(u64, u64)>,
+    /// Whether the kubelet's settings let it start on cgroup v1.
+    pub accepts_cgroup_v1: bool,
+    /// What the host is known to lack, and `up` cannot install.
+    pub missing: Vec<Prerequisite>,
+}
+
+/// A part of the operating system that pods need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Prerequisite {
+    /// The container runtime.
+    Containerd,
+    /// The reference CNI plugins.
+    CniPlugins,
+    /// The dynamic loader that upstream's kubelet names.
+    Glibc,
+    /// The kernel module `br_netfilter`.
+    BridgeFilter,
+}
+
+impl KubeletInspection {
+    /// Rates a violation of a requirement that applies from the release `since` on.
+    fn rate(&self, finding: Finding, since: Series) -> Finding {
+        if self.installed.is_some_and(|installed| installed.major_minor() >= since) {
+            return Finding { severity: Severity::Warning, ..finding };
+        }
+        finding.forceable()
+    }
+}
+
+/// Returns whether `settings` (flags, YAML or JSON) let a kubelet start on cgroup v1.
+pub fn accepts_cgroup_v1(settings: &str) -> bool {
+    settings.lines().any(|line| {
+        let code = line.split('#').next().unwrap_or_default().replace([' ', '"', '\''], "");
+        code.contains("fail-cgroupv1=false") || code.contains("failCgroupV1:false")
+    })
+}
+
+/// Returns the findings about `host`, of which only the name, the facts and the view are used.
+pub fn check(
+    cluster: &ClusterFacts,
+    host: &HostObservation,
+    kubelet: &KubeletInspection,
+) -> Vec<Finding> {
+    let target = kubelet.target.map_or(ALWAYS, Version::major_minor);
+    let mut findings = Vec::from_iter(cgroups(cluster, host, kubelet, target));
+    let missing = kubelet.missing.iter().map(|it| kubelet.rate(missing(*it, target), ALWAYS));
+    let why = "the built-in node runs pods with the host's own runtime, libraries and kernel";
+    findings.extend(missing.chain(containerd(kubelet, target)).map(|it| Finding { why, ..it }));
+    findings.into_iter().map(|finding| finding.for_host(&host.name)).collect()
+}
+
+fn cgroups(
+    cluster: &ClusterFacts,
+    host: &HostObservation,
+    kubelet: &KubeletInspection,
+    target: Series,
+) -> Option<Finding> {
+    let facts = host.facts.as_ref()?;
+    let finding = check_cgroups(cluster, host, facts, kubelet.target)?;
+    Some(match facts.cgroups? {
+        // Pods without a memory limit may work without it.
+        cgroups if !cgroups.memory => kubelet.rate(finding, ALWAYS),
+        _ if kubelet.accepts_cgroup_v1 => Finding::passed(finding.check, finding.value),
+        cgroups if cgroups.version == 1 && target >= NEEDS_CGROUP_V2 => {
+            kubelet.rate(Finding { severity: Severity::Bad, ..finding }, NEEDS_CGROUP_V2)
+        }
+        _ => finding,
+    })
+}
+
+fn containerd(kubelet: &KubeletInspection, target: Series) -> Option<Finding> {
+    let found = kubelet.containerd?;
+    let unmet = |table: [(Series, Series); 2]| {
+        table.into_iter().find(|(since, oldest)| target >= *since && found < *oldest)
+    };
+    let (required, recommended) = (unmet(REQUIRED_CONTAINERD), unmet(RECOMMENDED_CONTAINERD));
+    let [found, target, advised] = [found, target, recommended.or(required)?.1]
+        .map(|(major, minor)| format!("{major}.{minor}"));
+    let value = format!("containerd {found}");
+    let finding = if let Some((since, _)) = required {
+        let message = format!("Kubernetes {target} does not start with {value}");
+        kubelet.rate(Finding::failure(Check::System, value, message), since)
+    } else {
+        let message = format!("{value} is older than recommended for Kubernetes {target}");
+        Finding::warning(Check::System, value, message)
+    };
+    Some(finding.with_action(format!(
+        "install containerd {advised} or later, from a newer release of the system or as the \
+         package containerd.io of Docker's repository"
+    )))
+}
+
+fn missing(prerequisite: Prerequisite, target: Series) -> Finding {
+    let (value, message, action) = match prerequisite {
+        Prerequisite::Containerd => (
+            "no containerd",
+            "containerd is not installed, and no enabled repository has it",
+            "save https://download.docker.com/linux/rhel/docker-ce.repo in /etc/yum.repos.d, or \
+             set `distribution: k3s`, which includes containerd",
+        ),
+        Prerequisite::CniPlugins => (
+            "no CNI plugins",
+            "the CNI plugins are not installed, and no enabled repository has them",
+            "unpack a release of https://github.com/containernetworking/plugins in /opt/cni/bin",
+        ),
+        Prerequisite::Glibc => (
+            "no glibc",
+            "the host has no glibc, which upstream's kubelet needs at least up to 1.35",
+            "install a compatibility layer, such as Alpine's gcompat; or supply a static kubelet in \
+             `kubernetes_bin_dir`; or set `distribution: k3s`",
+        ),
+        Prerequisite::BridgeFilter => (
+            "no br_netfilter",
+            "the running kernel cannot load the module br_netfilter, which Services need",
+            "install kmod and the kernel's modules (kernel-modules-extra on RHEL 10), and reboot if \
+             the kernel was upgraded. If the host is a container, load the module outside it",
+        ),
+    };
+    if prerequisite == Prerequisite::Glibc && target > LAST_WITH_GLIBC {
+        return Finding::warning(Check::System, value, message).with_action(action);
+    }
+    Finding::failure(Check::System, value, message).with_action(action)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Severity::{Bad, Good, Warning};
+    use super::*;
+    use crate::protocol::{Cgroups, Facts};
+
+    fn kubelet(installed: Option<u8>, target: u8) -> KubeletInspection {
+        let version = |minor| Version::parse(&format!("1.{minor}.0"));
+        let (installed, target) = (installed.and_then(version), version(target));
+        KubeletInspection { installed, target, ..KubeletInspection::default() }
+    }
+
+    fn worst(version: u8, memory: bool, kubelet: &KubeletInspection) -> Severity {
+        let facts = Facts { cgroups: Some(Cgroups { version, memory }), ..Facts::default() };
+        let host = HostObservation { facts: Some(facts), ..HostObservation::default() };
+        check(&ClusterFacts::default(), &host, kubelet).iter().map(|it| it.severity).max().unwrap()
+    }
+
+    #[test]
+    fn cgroups_refuse_only_a_release_that_newly_needs_them() {
+        for (version, memory, installed, target, expected) in [
+            (2, false, None, 34, Bad),
+            (2, false, Some(33), 34, Warning),
+            (2, true, None, 35, Good),
+            (1, true, None, 33, Good),
+            (1, true, None, 34, Warning),
+            (1, true, None, 35, Bad),
+            (1, true, Some(34), 35, Bad),
+            (1, true, Some(35), 36, Warning),
+        ] {
+            let kubelet = kubelet(installed, target);
+            assert_eq!(worst(version, memory, &kubelet), expected, "v{version} {kubelet:?}");
+        }
+        let accepting = KubeletInspection { accepts_cgroup_v1: true, ..kubelet(Some(34), 35) };
+        assert_eq!(worst(1, true, &accepting), Good);
+    }
+
+    #[test]
+    fn containerd_is_refused_only_where_the_kubelet_would_not_start() {
+        for (series, installed, target, expected) in [
+            ((1, 4), None, 32, Bad),
+            ((1, 6), None, 34, Good),
+            ((1, 6), Some(34), 35, Warning),
+            ((1, 7), None, 35, Good),
+            ((1, 7), None, 37, Warning),
+            ((1, 7), Some(37), 38, Bad),
+            ((1, 7), Some(38), 38, Warning),
+            ((2, 1), None, 38, Warning),
+            ((2, 2), None, 38, Good),
+        ] {
+            let it = KubeletInspection { containerd: Some(series), ..kubelet(installed, target) };
+            assert_eq!(worst(2, true, &it), expected, "{it:?}");
+        }
+    }
+
+    #[test]
+    fn a_missing_part_refuses_only_a_new_node() {
+        for (part, installed, target, expected) in [
+            (Prerequisite::Containerd, None, 36, Bad),
+            (Prerequisite::BridgeFilter, Some(34), 35, Warning),
+            (Prerequisite::Glibc, None, 35, Bad),
+            (Prerequisite::Glibc, None, 36, Warning),
+        ] {
+            let it = KubeletInspection { missing: vec![part], ..kubelet(installed, target) };
+            assert_eq!(worst(2, true, &it), expected, "{it:?}");
+        }
+    }
+
+    #[test]
+    fn the_setting_is_found_as_a_flag_and_in_a_kubelet_configuration() {
+        for (settings, expected) in [
+            ("  - fail-cgroupv1=false", true),
+            ("failCgroupV1: false # until the reinstall", true),
+            (r#"[[], {"failCgroupV1": false}]"#, true),
+            ("failCgroupV1: true", false),
+            ("# - fail-cgroupv1=false", false),
+        ] {
+            assert_eq!(accepts_cgroup_v1(settings), expected, "{settings}");
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Inspects the parts of a host's operating system that pods depend on.
+
+use k3sup_rs_cluster::checks::FirewallInspection;
+use k3sup_rs_cluster::checks::requirements::{KubeletInspection, Prerequisite, accepts_cgroup_v1};
+use k3sup_rs_cluster::protocol::ReadResult;
+use k3sup_rs_cluster::rolling::skew::Version;
+use k3sup_rs_distribution::settings::eval_host_var;
+
+use super::reader::Reader;
+use crate::address::NodeLocation;
+use crate::distribution::node_reads;
+use crate::hosts::host::HostRun;
+use crate::variables::vars::PlayVars;
+use crate::{Phase, Run};
+
+/// Prints the name of the active firewall, and then its rules.
+const FIREWALL_SCRIPT: &str = r#"export LC_ALL=C
+rules=$(ufw status verbose)
+case $rules in "Status: active"*) printf 'ufw\n%s\n' "$rules"; exit ;; esac
+firewall-cmd --state >/dev/null && echo firewalld && firewall-cmd --get-active-zones"#;
+
+/// The kubelet's settings as the inventory gives them.
+const KUBELET_SETTINGS: &str =
+    "[(config | default({}))['kubelet-arg'] | default([]), kubelet_config | default({})] | to_json";
+
+impl Run<'_> {
+    /// Inspects a built-in node for its installed release if that `is_kept`, or else for the
+    /// inventory's.
+    pub(super) fn inspect_kubelet(
+        &self,
+        host: &HostRun,
+        location: &NodeLocation,
+        is_kept: bool,
+        reader: &mut Reader<'_>,
+    ) -> KubeletInspection {
+        let no_play = PlayVars::default();
+        let vars = self.scope(&no_play).host(host);
+        let value = |expression: &str| eval_host_var(&self.context.engine, &vars, expression);
+        let config = &location.layout.config_file;
+        let drop_ins = format!("{}/agent/etc/kubelet.conf.d", location.layout.data_dir);
+        let paths: [&str; 3] = [config, &format!("{config}.d"), &drop_ins];
+        let output = reader.script(include_str!("requirements.sh"), &paths);
+        let mut kubelet = parse_requirements(&output.unwrap_or_default());
+        let link = node_reads(location).installed_release().and_then(|read| reader.get(read));
+        if let Some(ReadResult::Path(Some(link))) = link {
+            kubelet.installed = link.target.as_deref().and_then(Version::parse);
+        }
+        let configured = value("kubernetes_version").as_deref().and_then(Version::parse);
+        kubelet.target = kubelet.installed.filter(|_| is_kept).or(configured);
+        // An upgrade does not write the inventory's settings.
+        if !self.has_phase(Phase::ResolveRelease) || self.has_phase(Phase::CheckBootstrap) {
+            kubelet.accepts_cgroup_v1 |=
+                value(KUBELET_SETTINGS).is_some_and(|settings| accepts_cgroup_v1(&settings));
+        }
+        if value("(config | default({})).get('container-runtime-endpoint')").is_some() {
+            kubelet.containerd = None;
+            kubelet.missing.retain(|part| *part != Prerequisite::Containerd);
+        }
+        // The user's own build may be static. `up` runs it before it changes a node.
+        if vars.get("kubernetes_bin_dir").is_some() || vars.get("kubernetes_artifact_url").is_some()
+        {
+            kubelet.missing.retain(|part| *part != Prerequisite::Glibc);
+        }
+        kubelet
+    }
+}
+
+pub(super) fn inspect_firewall(
+    is_managed: bool,
+    reader: &mut Reader<'_>,
+) -> Option<FirewallInspection> {
+    let output = reader.script(FIREWALL_SCRIPT, &[])?;
+    let (program, rules) = output.split_once('\n')?;
+    let mut firewall = FirewallInspection::default();
+    program.clone_into(&mut firewall.program);
+    rules.clone_into(&mut firewall.rules);
+    firewall.is_managed = is_managed;
+    Some(firewall)
+}
+
+fn parse_requirements(output: &str) -> KubeletInspection {
+    let mut kubelet = KubeletInspection::default();
+    for fact in output.lines().filter_map(|line| line.split_once(' ')) {
+        match fact {
+            ("setting", line) => kubelet.accepts_cgroup_v1 |= accepts_cgroup_v1(line),
+            ("containerd", version) => {
+                let mut numbers = version.trim_start_matches('v').split('.');
+                let mut next = || numbers.next()?.parse::<u64>().ok();
+                kubelet.containerd = next().zip(next());
+            }
+            ("missing", "containerd") => kubelet.missing.push(Prerequisite::Containerd),
+            ("missing", "plugins") => kubelet.missing.push(Prerequisite::CniPlugins),
+            ("missing", "glibc") => kubelet.missing.push(Prerequisite::Glibc),
+            ("missing", "br_netfilter") => kubelet.missing.push(Prerequisite::BridgeFilter),
+            _ => {}
+        }
+    }
+    kubelet
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_versions_of_programs_and_packages_are_parsed() {
+        for (version, expected) in [
+            ("1.6.20~ds1 1.6.20~ds1-1+b1", Some((1, 6))),
+            ("v2.1.4 75cb2b7", Some((2, 1))),
+            ("1.7.28-0ubuntu1~24.04.1", Some((1, 7))),
+            ("(none)", None),
+        ] {
+            assert_eq!(parse_requirements(&format!("containerd {version}")).containerd, expected);
+        }
+    }
+}
