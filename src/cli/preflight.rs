@@ -23,8 +23,8 @@ Examples:
   k3sup-rs preflight -i inventory.yaml --fix            apply automatic fixes, then check again
 
 Without --fix, the checks make no lasting changes: they write and delete a small file to measure
-disk speed, and briefly listen on ports so that the other hosts can probe them. For K3s, --fix
-enables the memory cgroup on a Raspberry Pi and reboots the machine. docs/reference/preflight.md
+disk speed, and briefly listen on ports so that the other hosts can probe them. --fix enables the
+memory cgroup on a Raspberry Pi, and reboots it unless its node runs. docs/reference/preflight.md
 lists all checks and their thresholds. `up` runs the same checks on hosts whose node is not ready.
 
 Exits with 0 if a cluster can be created, 2 if a host fails a check, 4 if a host is unreachable, 5

@@ -116,9 +116,15 @@ pub(super) fn check_cgroups(
         let message = "the memory cgroup is disabled in the kernel, so containers cannot start";
         let cgroups = Finding::failure(Check::ControlGroups, "no memory", message);
         return Some(if is_raspberry_pi(facts) {
-            cgroups
-                .with_action("`k3sup-rs preflight --fix` enables it and reboots the machine")
-                .fixable()
+            let action = if host.view.is_some() {
+                format!(
+                    "enable it with `k3sup-rs preflight --fix`, then run `k3sup-rs reboot --all --limit {}`",
+                    host.name
+                )
+            } else {
+                "`k3sup-rs preflight --fix` enables it and reboots the machine".to_owned()
+            };
+            cgroups.with_action(action).fixable()
         } else {
             cgroups.with_action(format!(
                 "add `{MEMORY_CONTROL_GROUP}` to the kernel command line, and reboot the \

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::checks::Finding;
 use k3sup_rs_cluster::checks::boot::{COMMAND_LINES, with_memory_control_group};
+use k3sup_rs_cluster::checks::{ClusterFacts, Finding};
 use k3sup_rs_cluster::protocol::{CommandSpec, FileContent};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -33,6 +33,7 @@ pub(super) async fn fix(
     context: &Context,
     inventory: &Inventory,
     connector: &InventoryConnector,
+    cluster: &ClusterFacts,
     findings: &[Finding],
 ) -> Result<bool, Failure> {
     let fixable_hosts = findings.iter().filter(|finding| finding.fixable).filter_map(|finding| {
@@ -44,13 +45,17 @@ pub(super) async fn fix(
         context.warning("note: --fix found nothing that it can fix");
         return Ok(false);
     }
-    let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
-    let names = names.join(", ");
-    context.confirm(&format!("Enable the memory cgroup and reboot {names}?"))?;
+    // The built-in node runs without the memory cgroup. Only `reboot` keeps its quorum and pods.
+    let is_idle =
+        |host: &Host| !cluster.hosts.iter().any(|it| it.name == host.name && it.view.is_some());
+    let describe = |host: &&Host| {
+        format!("{} ({} a reboot)", host.name, if is_idle(host) { "with" } else { "without" })
+    };
+    let names: Vec<String> = hosts.iter().map(describe).collect();
+    context.confirm(&format!("Enable the memory cgroup on {}?", names.join(", ")))?;
     let mut operation = ActiveOperation::start(context, "preflight --fix", inventory)?;
-    // No kubelet runs without the memory cgroup, so rebooting these hosts in parallel disrupts
-    // nothing.
-    let outcome = join_all(hosts.iter().map(|host| enable_memory_cgroup(connector, host))).await;
+    let fixes = hosts.iter().map(|host| enable_memory_cgroup(connector, host, is_idle(host)));
+    let outcome = join_all(fixes).await;
     let mut errors = Vec::new();
     for (host, outcome) in hosts.iter().zip(outcome) {
         let record = outcome.as_ref().cloned().map(Some);
@@ -67,10 +72,11 @@ pub(super) async fn fix(
     })
 }
 
-/// Enables the memory cgroup on one host and reboots it. Returns a description of the change.
+/// Enables the memory cgroup on one host. Returns a description of the change.
 async fn enable_memory_cgroup(
     connector: &InventoryConnector,
     host: &Host,
+    may_reboot: bool,
 ) -> Result<String, Failure> {
     let failed =
         |reason: String| Failure::new(ExitCode::HostFailed, format!("{}: {reason}", host.name));
@@ -84,6 +90,13 @@ async fn enable_memory_cgroup(
         // The partition is FAT, which has no hard links, so the backup is written as a copy.
         let write_backup = put(format!("{path}.before-k3sup"), text);
         client.apply(vec![write_backup, put(path.clone(), new_text)]).await?;
+    }
+    if !may_reboot {
+        return Ok(format!(
+            "the memory cgroup is enabled in {path}; the node is running, so reboot it with \
+             `k3sup-rs reboot --all --limit {}`",
+            host.name
+        ));
     }
     let previous_boot = boot_identity(&mut client).await?;
     restart(&mut client).await?;

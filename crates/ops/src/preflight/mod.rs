@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 
 use futures::future::OptionFuture;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::checks::{Check, Finding, Severity, refusal};
+use k3sup_rs_cluster::checks::{Check, ClusterFacts, Finding, Severity, refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
 use k3sup_rs_runner::event::{Event, EventSink};
@@ -33,9 +33,9 @@ pub async fn preflight(
     let (inventory, connector) = open(context, SurveyPurpose::Preflight)?;
     let limit = context.options.limit.as_deref();
     let check = || run_checks(context, &inventory, limit, &connector, SurveyPurpose::Preflight);
-    let findings = check().await?;
-    if request.fix && fix::fix(context, &inventory, &connector, &findings).await? {
-        return check().await;
+    let (cluster, findings) = check().await?;
+    if request.fix && fix::fix(context, &inventory, &connector, &cluster, &findings).await? {
+        return Ok(check().await?.1);
     }
     Ok(findings)
 }
@@ -52,7 +52,7 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
             has_kubernetes.then(|| Box::pin(kubernetes::doctor::examine(&inventory, &connector)))
         )
     );
-    let mut findings = findings?;
+    let (_, mut findings) = findings?;
     let surveyed: Vec<String> =
         findings.iter().filter_map(|finding| finding.host.clone()).collect();
     for mut finding in workloads.unwrap_or_default() {
@@ -124,11 +124,10 @@ async fn run_checks(
     limit: Option<&str>,
     connector: &InventoryConnector,
     purpose: SurveyPurpose,
-) -> Result<Vec<Finding>, Failure> {
+) -> Result<(ClusterFacts, Vec<Finding>), Failure> {
     let job = read_only_job(inventory, limit, connector);
     let inventories = context.options.quoted_inventories();
-    let (_, findings) = examine(job, purpose, &inventories, &mut WarningSink(context)).await?;
-    Ok(findings)
+    examine(job, purpose, &inventories, &mut WarningSink(context)).await
 }
 
 /// Returns a job that changes nothing. Its `stamp` is the start time in seconds since the Unix
@@ -164,7 +163,7 @@ pub(crate) async fn check_joining_host(
     name: &str,
     force: bool,
 ) -> Result<(), Failure> {
-    let findings =
+    let (_, findings) =
         run_checks(context, inventory, None, connector, SurveyPurpose::Preflight).await?;
     // Its data is checked when it joins, and the problems of other hosts do not block it.
     let is_relevant = |finding: &&Finding| {
