@@ -10,8 +10,8 @@ use super::images::ImageImporter;
 use super::pause_image::PauseImage;
 use super::pod_network::PodNetwork;
 use super::process::{Component, HealthCheck};
-use super::registry_hosts;
-use crate::node::config::{KubernetesConfig, NodeConfig};
+use super::{http_proxy, registry_hosts};
+use crate::node::config::{ClusterNetwork, KubernetesConfig, NodeConfig};
 
 pub(super) const NAME: &str = "containerd";
 
@@ -89,11 +89,12 @@ config_path = {registry_dir}
         Ok(Self { config_file, images })
     }
 
-    pub(super) fn component(&self) -> Component {
+    pub(super) fn component(&self, network: &ClusterNetwork) -> Component {
         Component {
             name: NAME,
             program: NAME.into(),
             arguments: vec![format!("--config={}", self.config_file.display())],
+            environment: http_proxy::for_containerd(network),
             check: HealthCheck::Runtime(SOCKET.into()),
             needs: &[],
         }

@@ -16,7 +16,7 @@ use super::arguments::{Arguments, local_endpoint};
 use super::credentials::{ComponentFiles, client_leaf, serving_leaf};
 use super::health::Health;
 use super::process::{CHECK_TIMEOUT, Component, HealthCheck};
-use super::{ClusterKeys, Kubernetes, cross_certificates};
+use super::{ClusterKeys, Kubernetes, cross_certificates, http_proxy};
 use crate::node::config::{KubernetesConfig, ServerConfig};
 use crate::node::context::ServerContext;
 use crate::node::http::Connector;
@@ -261,6 +261,7 @@ impl<'a> ControlPlane<'a> {
             name: API_SERVER,
             program: self.config.dir.join(API_SERVER),
             arguments: arguments.to_command_line(),
+            environment: http_proxy::for_kubernetes(&self.config.network),
             check: self.check(self.own_endpoint(), "/readyz"),
             needs: &[STORE],
         })
@@ -330,6 +331,7 @@ impl<'a> ControlPlane<'a> {
             name,
             program: self.config.dir.join(name),
             arguments: arguments.to_command_line(),
+            environment: http_proxy::for_kubernetes(&self.config.network),
             check: endpoint
                 .map_or(HealthCheck::Running, |endpoint| self.check(endpoint, "/healthz")),
             needs: &[STORE, API_SERVER],

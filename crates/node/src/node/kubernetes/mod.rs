@@ -17,6 +17,7 @@ mod cri;
 pub(crate) mod cross_certificates;
 mod dns;
 mod health;
+mod http_proxy;
 mod images;
 mod key_set;
 mod kubelet_drop_ins;

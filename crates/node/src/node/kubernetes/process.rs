@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::cri;
 use super::health::Health;
+use super::http_proxy::Environment;
 use super::liveness::{CheckOutcome, HangDetector, ProcessActivity};
 use crate::node::http::{Connector, HttpError};
 
@@ -47,6 +48,7 @@ pub(super) struct Component {
     pub(super) name: &'static str,
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<String>,
+    pub(super) environment: Environment,
     pub(super) check: HealthCheck,
     /// The components and conditions without which this one neither starts nor is at fault.
     pub(super) needs: &'static [&'static str],
@@ -146,6 +148,7 @@ impl Component {
     ) -> Result<(), String> {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", LAUNCHER]).arg(&self.program).args(&self.arguments);
+        command.envs(self.environment.iter().cloned());
         for variable in PRIVATE_VARIABLES {
             command.env_remove(variable);
         }
@@ -299,6 +302,7 @@ mod tests {
             name: "test",
             program: "/bin/sh".into(),
             arguments,
+            environment: Environment::new(),
             check: HealthCheck::Running,
             needs: &[],
         }

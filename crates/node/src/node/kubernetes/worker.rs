@@ -20,8 +20,8 @@ use super::pod_network::{self, PodNetwork};
 use super::process::{CHECK_TIMEOUT, Component, HealthCheck};
 use super::resolver::PodResolver;
 use super::{
-    Kubernetes, WorkerCertificates, WorkerRequest, cri, images, kubelet_drop_ins, packet_filter,
-    pod_addresses,
+    Kubernetes, WorkerCertificates, WorkerRequest, cri, http_proxy, images, kubelet_drop_ins,
+    packet_filter, pod_addresses,
 };
 use crate::node::config::{KubernetesConfig, NodeConfig, ServerConfig};
 use crate::node::context::ServerContext;
@@ -139,7 +139,7 @@ pub(super) async fn run(
     };
     let runtime = async {
         if let Some(containerd) = &containerd {
-            containerd.component().supervise(health, &stop_runtime).await;
+            containerd.component(&certificates.network).supervise(health, &stop_runtime).await;
         }
     };
     futures::join!(maintain, supervise, runtime).0.map_or(Ok(()), Err)
@@ -228,6 +228,7 @@ fn kubelet(
         name: KUBELET,
         program: config.dir.join(KUBELET),
         arguments: arguments.to_command_line(),
+        environment: http_proxy::for_kubernetes(&access.certificates.network),
         check: plain_check(listener.local_endpoint("address", "port"), "/healthz"),
         needs: if config.runtime_endpoint.is_none() {
             &[images::NAME, containerd::NAME]
@@ -255,6 +256,7 @@ fn kube_proxy(
         name: KUBE_PROXY,
         program: config.dir.join(KUBE_PROXY),
         arguments: arguments.to_command_line(),
+        environment: http_proxy::for_kubernetes(&access.certificates.network),
         check: plain_check(address.map(local_endpoint), "/livez"),
         // It reads its Node, which exists by then.
         needs: &[pod_network::REGISTERED],
