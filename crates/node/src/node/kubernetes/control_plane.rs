@@ -16,7 +16,7 @@ use super::arguments::{Arguments, local_endpoint};
 use super::credentials::{ComponentFiles, client_leaf, serving_leaf};
 use super::health::Health;
 use super::process::{CHECK_TIMEOUT, Component, HealthCheck};
-use super::{ClusterKeys, Kubernetes, cross_certificates, http_proxy};
+use super::{ClusterKeys, Kubernetes, cross_certificates, http_proxy, kubelet_ca};
 use crate::node::config::{KubernetesConfig, ServerConfig};
 use crate::node::context::ServerContext;
 use crate::node::http::Connector;
@@ -84,8 +84,10 @@ pub(super) async fn run(
             tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
         }
     };
+    let (admin, kubelet_cas) = (plane.files.path("admin.kubeconfig"), keys.kubelet_ca.bundle());
     tokio::select! {
         _ = join_all(components.iter().map(|component| component.supervise(health, stop))) => Ok(()),
+        () = kubelet_ca::maintain(&admin, &kubelet_cas, health) => Ok(()),
         result = route => result,
         result = watch_store => result,
     }

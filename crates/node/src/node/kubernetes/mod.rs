@@ -20,6 +20,7 @@ mod health;
 mod http_proxy;
 mod images;
 mod key_set;
+mod kubelet_ca;
 mod kubelet_drop_ins;
 mod liveness;
 mod packet_filter;
