@@ -13,11 +13,18 @@
             PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
             has() { command -v "$1" >/dev/null; }
             has iptables || echo iptables
-            has ip || if has dnf; then echo iproute; else echo iproute2; fi
-            [ "$0" = own ] || for program in containerd runc; do has $program || echo $program; done
+            # BusyBox's ip does not show the protocol that marks the node's routes.
+            ip -V >/dev/null 2>&1 || if has dnf; then echo iproute; else echo iproute2; fi
+            if [ "$0" != own ]; then
+                has containerd || echo containerd
+                # With dnf, containerd's package requires runc, or includes it and conflicts with its package.
+                has runc || { has dnf && ! has containerd; } || echo runc
+                if has apk && [ "$1" != 0 ]; then has ctr || echo containerd-ctr; fi
+            fi
             for directory in /usr/lib/cni /usr/libexec/cni /opt/cni/bin; do [ -x $directory/bridge ] && exit; done
             if has apt-get || has dnf; then echo containernetworking-plugins; else echo cni-plugins; fi
           - "{{ 'own' if 'container-runtime-endpoint' in config | default({}) else 'containerd' }}"
+          - "{{ kubernetes_source.images | length | string }}"
       changed_when: false
       check_mode: false
       register: missing_packages
@@ -26,11 +33,27 @@
         name: "{{ missing_packages.stdout_lines }}"
         state: present
       when: missing_packages.stdout_lines | length > 0
+    # Debian's package starts a containerd that only Docker would use. A Docker that is installed later starts it again.
+    - name: Stop the service of the new containerd package
+      shell: command -v dockerd || [ ! -e /run/containerd/containerd.sock ] || systemctl disable --now containerd
+      when: "'containerd' in missing_packages.stdout_lines and ansible_facts.service_mgr == 'systemd'"
     - name: Install the killall script
       template:
         src: killall.sh.j2
         dest: "{{ layout.bin_dir }}/k3sup-killall.sh"
         mode: "0755"
+- name: Rotate the log
+  when: ansible_facts.service_mgr == 'openrc'
+  block:
+    - name: Create the directory of logrotate
+      file:
+        path: /etc/logrotate.d
+        state: directory
+    - name: Configure log rotation
+      template:
+        src: k3s/logrotate.j2
+        dest: "/etc/logrotate.d/{{ layout.service }}"
+        mode: "0644"
 - name: Create the directory of the release
   file:
     path: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}"
@@ -57,10 +80,12 @@
   loop_control:
     label: "{{ item.name }}"
   when: ansible_facts.lab_root and item.is_executable
-# The control node cannot run the programs of another architecture.
+# The control node cannot run the programs of another architecture. Only the kubelet needs the host's C library.
 - name: Check the version of the programs
   command:
-    argv: ["{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}/{{ kubernetes_source.programs[0].name }}", --version]
+    argv: ["{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}/{{ k3sup_program }}", --version]
+  vars:
+    k3sup_program: "{{ 'kubelet' if kubernetes_node.runs_pods else kubernetes_source.programs[0].name }}"
   changed_when: false
   register: program_version
   failed_when: program_version.stdout | trim != 'Kubernetes ' ~ kubernetes_source.version

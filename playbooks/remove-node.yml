@@ -65,6 +65,11 @@
     path: "{{ layout.bin_dir }}/kubectl"
     state: absent
   when: k3sup_kubectl.stat.lnk_target | default('') == layout.bin_dir | dirname ~ '/lib/k3sup/kubernetes/kubectl'
+- name: Remove the log rotation
+  file:
+    path: "/etc/logrotate.d/{{ layout.service }}"
+    state: absent
+  when: ansible_facts.service_mgr == 'openrc'
 - name: Remove the node's files
   file:
     path: "{{ item }}"
