@@ -8,6 +8,7 @@ use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::checks::{NetworkTopology, RequiredPort};
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::limits::VXLAN_PORT;
 use k3sup_rs_distribution::FirewallNeeds;
 use k3sup_rs_distribution::settings::{configured_address, configured_api_vip};
 use serde_json::{Value as Json, json};
@@ -15,6 +16,10 @@ use serde_json::{Value as Json, json};
 use super::Run;
 use crate::distribution::provisioner;
 use crate::variables::vars::PlayVars;
+
+/// The ports between nodes with `cni: none`: the VXLAN of Cilium and Flannel, and Cilium's health checks.
+const PLUGIN_PORTS: [RequiredPort; 2] =
+    [RequiredPort { port: VXLAN_PORT, udp: true }, RequiredPort { port: 4240, udp: false }];
 
 /// Returns whether the run manages the host's firewall.
 pub(super) fn manages_firewall(engine: &Engine, vars: &Vars) -> bool {
@@ -132,8 +137,11 @@ impl<'a> FirewallHost<'a> {
             ));
         }
         let setting = |key: &str| list(&format!("(config | default({{}}))['{key}'] | default([])"));
-        let FirewallNeeds { ports: extra_ports, networks } =
+        let FirewallNeeds { ports: mut extra_ports, networks } =
             provisioner(distribution).firewall_needs(&setting, has_kubernetes)?;
+        if list("cni | default('')")? == ["none"] {
+            extra_ports.extend(PLUGIN_PORTS);
+        }
         let uses_vrrp = role == Role::Server && configured_api_vip(engine, vars).is_some();
         Ok(Self { name, role, port, extra_ports, open_ports, networks, uses_vrrp })
     }
@@ -256,6 +264,12 @@ mod tests {
                 "10.0.0.2 8472,51820,51821 udp",
             ]
         );
+    }
+
+    #[test]
+    fn another_network_plugin_gets_its_ports() {
+        let rules = rules(&[("cni", json!("none"))], "a1", Role::Agent).unwrap();
+        assert!(rules.contains(&"10.0.0.1 4240,10250 tcp".to_owned()), "{rules:?}");
     }
 
     #[test]
