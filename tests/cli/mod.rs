@@ -4,6 +4,7 @@ mod ansible_options;
 mod bad_input;
 mod everyday_commands;
 mod examples;
+mod http_proxy;
 mod kubeconfig;
 mod logs;
 mod options;

@@ -29,6 +29,7 @@ mod lifecycle;
 mod machines;
 mod operations;
 mod pods;
+mod requirements;
 mod second_network;
 mod secrets;
 mod serving;

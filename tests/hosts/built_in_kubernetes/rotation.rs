@@ -14,6 +14,7 @@ pub fn pods_and_dns_outlive_a_ca_rotation(cluster: &mut Cluster) {
     assert!(!cluster.kubectl("get services -n kube-system").contains("dns-test"));
 
     a_pod_resolves_a_new_service(cluster);
+    the_published_ca_verifies_the_kubelet(cluster);
     assert_eq!(cluster.kubectl(containers), before, "DNS was not restarted");
     assert!(cluster.is_serving("server1", WEB));
 
@@ -22,6 +23,7 @@ pub fn pods_and_dns_outlive_a_ca_rotation(cluster: &mut Cluster) {
     assert!(output.contains("new CAs since the snapshot"), "{output}");
     cluster.kubectl("rollout status deployment/coredns -n kube-system --timeout=300s");
     a_pod_resolves_a_new_service(cluster);
+    the_published_ca_verifies_the_kubelet(cluster);
 }
 
 fn a_pod_resolves_a_new_service(cluster: &Cluster) {
@@ -36,4 +38,13 @@ fn a_pod_resolves_a_new_service(cluster: &Cluster) {
             .then_some(())
     });
     cluster.kubectl("delete service rotated");
+}
+
+fn the_published_ca_verifies_the_kubelet(cluster: &Cluster) {
+    let call = r"kubectl get -n kube-system cm kubelet-ca -o 'jsonpath={.data.ca\.crt}' >/tmp/ca &&
+        curl --cacert /tmp/ca https://10.77.0.11:10250/metrics/resource";
+    wait_for("the kubelet's certificate to be accepted", || {
+        let output = cluster.fleet.network.on(cluster.fleet.machine("server1"), call);
+        output.stdout.starts_with(b"Unauthorized").then_some(())
+    });
 }

@@ -8,6 +8,9 @@ use crate::support::wait_for;
 
 const MIRROR: &str = "10.77.0.11:5000";
 
+/// Nothing listens here, so `kubectl exec` fails if the API server uses it.
+const PROXY: &str = "http://10.77.0.1:3128";
+
 const PASSWORD: &str = "pass\"word";
 
 /// The registry's user, with the bcrypt hash of [`PASSWORD`].
@@ -20,7 +23,8 @@ pub fn variables() -> String {
         "configs": { MIRROR: { "auth": { "username": "puller", "password": PASSWORD } } },
     });
     format!(
-        "    k3s_registries: {registries}\n    kubelet_config: {{maxPods: 42, healthzPort: 10247}}\n"
+        "    k3s_registries: {registries}\n    kubelet_config: {{maxPods: 42, healthzPort: 10247}}\n    \
+         service_environment: {{HTTPS_PROXY: '{PROXY}'}}\n"
     )
 }
 
@@ -54,4 +58,9 @@ pub fn an_image_comes_from_a_mirror_with_a_password(cluster: &Cluster) {
         .kubectl("run mirrored --image=upstream.test/app:1 --restart=Never --command -- sleep 0");
     cluster.wait_for_output("get pod mirrored -o jsonpath={.status.phase}", "Succeeded");
     cluster.kubectl("delete pod mirrored");
+}
+
+pub fn the_packages_own_containerd_does_not_run(cluster: &Cluster) {
+    let state = "systemctl show --value -p ActiveState -p UnitFileState containerd";
+    assert_eq!(cluster.fleet.on("server1", state), "inactive\ndisabled");
 }
