@@ -21,6 +21,8 @@ pub struct Fleet {
     pub network: Network,
     /// Hosts of the inventory, by group.
     pub groups: BTreeMap<&'static str, Vec<String>>,
+    /// The addresses of hosts that are not among the machines. Root logs in to them.
+    pub other_hosts: BTreeMap<String, String>,
     /// The variables of each group, as a YAML flow mapping.
     pub vars: BTreeMap<&'static str, String>,
     /// YAML lines with the variables of all hosts.
@@ -53,8 +55,16 @@ impl Fleet {
             std::fs::copy(BINARY, &binary).expect("a copy of the binary");
         }
         let (groups, vars, common) = (BTreeMap::new(), BTreeMap::new(), String::new());
-        let fleet =
-            Self { machines, network, groups, vars, common, said: Mutex::default(), binary };
+        let fleet = Self {
+            machines,
+            network,
+            groups,
+            other_hosts: BTreeMap::new(),
+            vars,
+            common,
+            said: Mutex::default(),
+            binary,
+        };
         fleet.machines().for_each(|machine| fleet.network.wait(machine));
         fleet
     }
@@ -103,8 +113,11 @@ impl Fleet {
             let vars = self.vars.get(group).map_or("{}", String::as_str);
             writeln!(text, "    {group}:\n      vars: {vars}\n      hosts:").expect("text");
             for host in hosts {
-                let machine = self.machine(host);
-                let login = match machine.login {
+                let (address, login) = match self.other_hosts.get(host) {
+                    Some(address) => (address, Login::Root),
+                    None => (&self.machine(host).address, self.machine(host).login),
+                };
+                let login = match login {
                     Login::Root => "ansible_user: root".to_owned(),
                     Login::Free => "ansible_user: ops, ansible_become: true".to_owned(),
                     Login::Password => format!(
@@ -112,7 +125,7 @@ impl Fleet {
                         self.network.password
                     ),
                 };
-                writeln!(text, "        {host}: {{ansible_host: {}, {login}}}", machine.address)
+                writeln!(text, "        {host}: {{ansible_host: {address}, {login}}}")
                     .expect("text");
             }
         }

@@ -308,13 +308,18 @@ impl Network {
 
     /// Runs a shell script on a machine as root, over its SSH server.
     pub fn on(&self, machine: &Machine, script: &str) -> Output {
+        self.on_address(&machine.address, script)
+    }
+
+    /// Like [`Self::on`], for any host in the network.
+    pub fn on_address(&self, address: &str, script: &str) -> Output {
         let mut ssh = self.command("ssh");
         ssh.arg("-i").arg(self.key()).args(["-F", "none", "-o", "BatchMode=yes"]);
         ssh.args(["-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null"]);
         ssh.args(["-o", "LogLevel=ERROR", "-o", "ConnectTimeout=20"]);
         // The default, post-quantum key exchange takes most of a short command's CPU time.
         ssh.args(["-o", "KexAlgorithms=curve25519-sha256"]);
-        ssh.arg(format!("root@{}", machine.address)).arg(script);
+        ssh.arg(format!("root@{address}")).arg(script);
         ssh.output().expect("ssh runs")
     }
 

@@ -38,3 +38,4 @@ mod support;
 mod traffic;
 mod trees;
 mod units;
+mod vm;
