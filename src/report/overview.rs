@@ -50,6 +50,8 @@ mod tests {
         overview.view.nodes.push(NodeView { name, version, ready: true, ..NodeView::default() });
         overview.view.kubernetes = Some(KubernetesView::default());
         assert!(node_table(&overview, 0, false).contains("Unknown"));
+        overview.kubernetes_nodes = Some(Vec::new());
+        assert!(!node_table(&overview, 0, false).contains("v0.1.0"));
 
         let mut state = NodeState::default();
         (state.name, state.version) = ("a1".to_owned(), "v1.34.3".to_owned());

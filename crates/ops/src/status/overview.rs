@@ -73,6 +73,9 @@ impl Overview {
             node.ready = !self.node_status(node).starts_with("NotReady");
             if let Some(state) = self.kubernetes_node(node) {
                 node.version.clone_from(&state.version);
+            } else if self.view.kubernetes.is_some() {
+                // The node's own version is that of k3sup-rs.
+                "<none>".clone_into(&mut node.version);
             }
         }
         view
