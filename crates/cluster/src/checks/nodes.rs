@@ -40,10 +40,11 @@ pub(super) fn check(
     let hosts = cluster.hosts.iter().filter(has_node);
     let check_host = |host: &HostObservation| {
         let node = check_node(cluster, host, inspections, symptoms);
-        let findings = [Some(node), check_components(host)];
-        findings.map(|finding| finding.map(|finding| finding.for_host(&host.name)))
+        let findings =
+            std::iter::once(node).chain(further_crashes(host)).chain(check_components(host));
+        findings.map(|finding| finding.for_host(&host.name)).collect::<Vec<_>>()
     };
-    hosts.flat_map(check_host).flatten().collect()
+    hosts.flat_map(check_host).collect()
 }
 
 /// Checks the Kubernetes components of a built-in node.
@@ -51,16 +52,7 @@ fn check_components(host: &HostObservation) -> Option<Diagnostic> {
     let kubernetes = host.view.as_ref()?.kubernetes.as_ref()?;
     Some(match &kubernetes.problem {
         None => Finding::passed(Check::Kubernetes, &kubernetes.version).into(),
-        Some(problem) if is_runtime_database_error(problem) => {
-            let step = format!(
-                "on {}, run `k3sup-killall.sh` and move {}/agent/containerd aside, which holds only \
-                 images and containers",
-                host.name, host.data_dir
-            );
-            let message = format!("containerd's database is damaged: {problem}");
-            Finding::failure(Check::Kubernetes, "unhealthy", message)
-                .with_remedy(Remedy::manual(step).then(Remedy::up()))
-        }
+        Some(problem) if is_runtime_database_error(problem) => damaged_runtime(host, problem),
         Some(problem) => {
             let mut remedy = Remedy::up();
             if is_overloaded(host) {
@@ -72,6 +64,36 @@ fn check_components(host: &HostObservation) -> Option<Diagnostic> {
             Finding::failure(Check::Kubernetes, "unhealthy", problem).with_remedy(remedy)
         }
     })
+}
+
+/// Reports the components that crash behind the first unhealthy one, which may only be slow.
+fn further_crashes(host: &HostObservation) -> Vec<Diagnostic> {
+    let components = host.view.iter().flat_map(|it| &it.kubernetes).flat_map(|it| &it.components);
+    let unhealthy = components.filter(|it| it.problem.is_some());
+    // The kubelet ends without its runtime.
+    let lacks_runtime = unhealthy.clone().any(|it| it.name == CONTAINERD);
+    let further = unhealthy.skip(1).filter(|it| !(lacks_runtime && it.name == "kubelet"));
+    let findings = further.filter_map(|it| {
+        let state = if it.crashes > 1 { "keeps crashing" } else { "has crashed" };
+        let problem = format!("{} {state}: {}", it.name, it.last_error.as_ref()?);
+        Some(if is_runtime_database_error(&problem) {
+            damaged_runtime(host, &problem)
+        } else {
+            Finding::failure(Check::Kubernetes, "unhealthy", problem).with_remedy(Remedy::up())
+        })
+    });
+    findings.collect()
+}
+
+fn damaged_runtime(host: &HostObservation, problem: &str) -> Diagnostic {
+    let step = format!(
+        "on {}, run `k3sup-killall.sh` and move {}/agent/containerd aside, which holds only \
+         images and containers",
+        host.name, host.data_dir
+    );
+    let message = format!("containerd's database is damaged: {problem}");
+    Finding::failure(Check::Kubernetes, "unhealthy", message)
+        .with_remedy(Remedy::manual(step).then(Remedy::up()))
 }
 
 fn is_runtime_database_error(problem: &str) -> bool {

@@ -59,9 +59,18 @@ pub(super) fn check(cluster: &ClusterFacts, inspection: &HostInspection) -> Vec<
             && !PLUGIN_INTERFACES.iter().any(|prefix| route.interface.starts_with(prefix))
             && !is_node(route.gateway.to_string())
     };
+    // Without a list of the nodes, a gateway may be the former address of one.
+    let has_unknown_nodes = views().all(|view| view.nodes.is_empty())
+        && cluster.servers().any(|server| server.disk.is_some() || server.lost.is_some());
     let finding = |route: Route<'_>| {
         let (setting, cidr) =
             inspection.cluster_networks.iter().find(|it| route.overlaps(&it.1))?;
+        let prefix: u32 = cidr.trim().split_once('/')?.1.parse().ok()?;
+        let is_like_pod_route =
+            *setting == "cluster-cidr" && route.prefix > prefix && !route.gateway.is_unspecified();
+        if has_unknown_nodes && is_like_pod_route {
+            return None;
+        }
         let message = format!(
             "its route to {}/{} on {} overlaps the cluster's network {cidr} (`{setting}`)",
             route.destination, route.prefix, route.interface

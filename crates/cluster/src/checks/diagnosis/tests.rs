@@ -326,3 +326,30 @@ fn advice_comes_in_an_order_in_which_it_can_succeed() {
         assert!(finding.action.as_ref().unwrap().contains(command), "{findings:#?}");
     }
 }
+
+#[test]
+fn a_pod_route_through_a_former_address_is_not_foreign() {
+    let mut cluster = Cluster::new();
+    cluster.s3().cluster_networks = vec![("cluster-cidr", "10.42.0.0/16".to_owned())];
+    cluster.s3().route_table = "eth0 00002A0A 0B00000A 0003 0 0 0 00FFFFFF".to_owned();
+    let warns = |it: &Cluster| it.problems().iter().any(|finding| finding.check == Check::Route);
+    cluster.views().for_each(|view| view.nodes = vec![NodeView::default()]);
+    assert!(warns(&cluster));
+    (0..3).for_each(|index| _ = cluster.crash(index, "error: cannot listen"));
+    assert!(!warns(&cluster));
+}
+
+#[test]
+fn a_slow_api_server_does_not_hide_a_component_that_crashes() {
+    assert_diagnosis("s1: containerd keeps crashing: no plugin", "up", |it| {
+        let kubernetes = it.views().next().unwrap().kubernetes.get_or_insert_default();
+        kubernetes.problem = Some("kube-apiserver is not healthy: no response".to_owned());
+        let component = |name: &str, crashes| crate::view::ComponentView {
+            name: name.to_owned(),
+            problem: Some("no response".to_owned()),
+            crashes,
+            last_error: (crashes > 0).then(|| "no plugin".to_owned()),
+        };
+        kubernetes.components = vec![component("kube-apiserver", 0), component("containerd", 2)];
+    });
+}
