@@ -10,6 +10,7 @@ use super::nodes::last_failure;
 use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use crate::fence::FenceOperation;
+use crate::layout::Distribution;
 use crate::view::{Datastore, MemberView};
 
 /// The reason that a server cannot take part with its data.
@@ -154,7 +155,14 @@ pub(super) fn cluster_repair(cluster: &ClusterFacts, inspections: &Inspections) 
             .because("too few servers have their data for a quorum")
             .or_if(format!("their disks are only unmounted, or they never joined, {mount}"))
     } else {
-        Remedy::run("restore --snapshot latest")
+        let mut restore = Remedy::run("restore --snapshot latest");
+        if cluster.distribution == Distribution::Embedded
+            && inspections.values().any(|it| it.data_error.is_some())
+        {
+            restore =
+                restore.or_if("only identity.json is damaged, run `k3sup-rs recover` instead");
+        }
+        restore
             .because("no server has usable data")
             .or_if("the snapshots are lost too, pass a downloaded bundle instead of `latest`")
             .or_if(format!("the disks are only unmounted, or there never was a cluster, {mount}"))

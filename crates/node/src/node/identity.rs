@@ -58,6 +58,15 @@ struct IdentityFormat {
     format: u32,
 }
 
+/// Returns whether the `content` of a store's identity file is missing or invalid. A newer format is
+/// not damage.
+pub fn is_damaged(content: Option<&[u8]>) -> bool {
+    content.is_none_or(|text| {
+        !serde_json::from_slice(text).is_ok_and(|IdentityFormat { format }| format > FORMAT)
+            && serde_json::from_slice::<NodeMemberIdentity>(text).is_err()
+    })
+}
+
 /// Paths under a data directory.
 #[derive(Clone, Debug)]
 pub struct DataDir(PathBuf);
@@ -180,6 +189,14 @@ impl DataDir {
             )));
         }
         serde_json::from_slice(&text).map(Some).map_err(|error| invalid_data(error.to_string()))
+    }
+
+    /// Returns whether the store has data, but no valid identity.
+    pub(crate) fn has_damaged_identity(&self) -> bool {
+        match std::fs::read(self.identity_path()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => false,
+            content => is_damaged(content.ok().as_deref()) && self.store().join("wal").exists(),
+        }
     }
 
     /// Writes the identity, and K3s's `name` file next to it.

@@ -21,6 +21,7 @@ use k3sup_rs_core::pki::tree::Authorities;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_store::raft::reset;
 use k3sup_rs_store::raft::reset::{LoadedState, ResetSource};
+use k3sup_rs_store::store::snapshot::SnapshotReader;
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::{ClusterId, Command, MemberRecord};
 
@@ -118,7 +119,11 @@ impl ClusterReset<'_> {
         let path = self.config.cluster_reset_restore_path.as_deref();
         // If the same restore is repeated, only its remaining steps run.
         let resumed = finish(&self.data).map_err(|error| to_failure(&error))?;
-        let previous_identity = self.data.read_identity().map_err(|error| to_failure(&error))?;
+        let previous_identity = if self.data.has_damaged_identity() {
+            None
+        } else {
+            self.data.read_identity().map_err(|error| to_failure(&error))?
+        };
         let is_same_restore = previous_identity.as_ref().is_some_and(|identity| {
             identity.restore_id.is_some() && identity.restore_id == self.restore_id
         });
@@ -228,6 +233,11 @@ impl ClusterReset<'_> {
             }
             return load(path, HashCheck::IfThere);
         }
+        if self.data.has_damaged_identity() {
+            let store = self.data.store();
+            let source = ResetSource::Data(&store, cluster_of_snapshots(&store)?);
+            return reset::load(source).map_err(|error| to_failure(&error));
+        }
         let Some(identity) = previous_identity else {
             return Err(Failure::new(
                 ExitCode::BadInput,
@@ -315,6 +325,14 @@ impl ClusterReset<'_> {
         copy_tree(self.data.tree().root(), &part)?;
         fs::rename(&part, &backup_dir)
     }
+}
+
+/// Returns the cluster that the Raft snapshots in `store` name, or 0 if the log has all the data.
+fn cluster_of_snapshots(store: &Path) -> Result<ClusterId, Failure> {
+    let entries = fs::read_dir(store.join("snap")).into_iter().flatten().flatten();
+    let paths = entries.map(|it| it.path()).filter(|it| it.extension() == Some("snap".as_ref()));
+    let Some(path) = paths.max() else { return Ok(0) };
+    Ok(SnapshotReader::open(&path).map_err(|error| to_failure(&error))?.info().header.cluster_id)
 }
 
 /// Returns the clusters from which `state` was restored, or which a restore replaced with it.

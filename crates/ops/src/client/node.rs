@@ -16,6 +16,7 @@ use k3sup_rs_cluster::protocol::{
 use k3sup_rs_cluster::restore::LogEnd;
 use k3sup_rs_cluster::snapshots::{ServerSnapshotStatus, SnapshotView};
 use k3sup_rs_cluster::view::{CertificateView, ClusterView, DiskView};
+use k3sup_rs_node::node::identity;
 use k3sup_rs_runner::NodeLocation;
 
 use super::system::file_read;
@@ -28,6 +29,8 @@ pub(crate) struct ServerObservation {
     /// The content of the record of the last restore.
     pub(crate) last_restore: Option<Bytes>,
     pub(crate) disk: Option<DiskView>,
+    /// Whether `disk` is `None` only because the identity of a built-in node is damaged.
+    pub(crate) has_damaged_identity: bool,
     pub(crate) view: Option<ClusterView>,
     pub(crate) is_running: bool,
     /// The entries of `server` and `server/db`, relative to the data directory.
@@ -91,6 +94,13 @@ impl HostClient<'_> {
         if let Ok([_, _, _, view @ Err(_), ..]) = replies.as_deref_mut() {
             *view = Ok(ReadResult::Cluster(None));
         }
+        let mut has_damaged_identity = false;
+        if let (Ok([_, _, disk @ Err(_), ..]), None) = (replies.as_deref_mut(), &node.k3s) {
+            let content = self.read_file(data_path("server/db/etcd/identity.json")).await;
+            if content.is_ok_and(|content| identity::is_damaged(content.as_deref())) {
+                (*disk, has_damaged_identity) = (Ok(ReadResult::Disk(None)), true);
+            }
+        }
         if let Ok([_, _, Err(disk), ..]) = replies.as_deref_mut() {
             let store = data_path("server/db/etcd");
             disk.hint.get_or_insert(format!(
@@ -116,6 +126,7 @@ impl HostClient<'_> {
             fence: fence.take(),
             last_restore: last_restore.take(),
             disk: disk.take(),
+            has_damaged_identity,
             view: view.take().map(|view| *view),
             is_running: service.active || service.starting,
             paths: in_server.chain(in_db).collect(),

@@ -45,7 +45,8 @@ impl RestoreServer {
             return Ok(NodeAddresses::default());
         };
         let config = self.client.read_file(self.location.layout.config_file.clone()).await?;
-        let disk = self.client.disk(&self.location).await?;
+        let disk =
+            if self.has_damaged_identity { None } else { self.client.disk(&self.location).await? };
         let (config, disk) = (config.as_deref(), disk.as_ref());
         let mut node = self.location.addresses(
             &Engine::new(),

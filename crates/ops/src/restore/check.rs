@@ -83,6 +83,9 @@ pub(super) async fn run_checks(
         database.map_or(0, |file| file.size)
     };
     for server in &mut servers.connected {
+        if server.has_damaged_identity {
+            notes.push(format!("{}: its identity.json is damaged; it gets a new one", server.name));
+        }
         // The store may be on a separate disk.
         let space = server.client.space(server.data_path("server/db")).await?;
         let shortage = check_free_space(space.free_bytes, bytes).err();

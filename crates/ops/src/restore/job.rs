@@ -180,7 +180,9 @@ impl<'a> RestoreJob<'a> {
             let mut fence = Fence {
                 snapshot: snapshot.map(|snapshot| snapshot.requested.clone()).unwrap_or_default(),
                 since_unix_s: crate::journal::now_unix_s(),
-                supersedes: superseded.filter(|id| !id.is_empty()).collect(),
+                supersedes: superseded
+                    .filter(|id| !id.is_empty() && id != super::server::UNKNOWN_CLUSTER)
+                    .collect(),
                 token_hash: Some(short_hash(&token.password)),
                 past_token_hash,
                 ..Fence::default()

@@ -8,6 +8,7 @@ use k3sup_rs_core::quorum::quorum;
 
 use super::check::refusal_error;
 use super::job::RestoreJob;
+use super::server::UNKNOWN_CLUSTER;
 use super::servers::RestoreServers;
 
 /// Refuses to recover a cluster that has a quorum.
@@ -70,7 +71,21 @@ impl ServerLogs {
                 Err(error) => return Err(error.into()),
             }
         }
-        logs.ends.sort();
+        let is_intact = |name: &str| {
+            servers.connected.iter().any(|it| it.name == name && !it.has_damaged_identity)
+        };
+        logs.ends.sort_by_cached_key(|(end, name)| (*end, is_intact(name), name.clone()));
+        // A server that returns fences itself only if the new cluster knows the ID of the old one.
+        if job.inventory.servers().any(|it| job.is_left_out(&it.name))
+            && !logs.ends.iter().any(|(_, name)| is_intact(name))
+        {
+            logs.damage.extend(logs.ends.drain(..).map(|(_, name)| {
+                format!(
+                    "{name}: its identity.json is damaged, so the servers that are left out could \
+                     not be fenced; if they never return, delete them from the inventory"
+                )
+            }));
+        }
         Ok(logs)
     }
 
@@ -80,7 +95,8 @@ impl ServerLogs {
         servers: &RestoreServers<'_>,
         states: &[RestoreServerState],
     ) -> Result<(), Failure> {
-        let members = states.iter().filter(|host| host.cluster().is_some());
+        let members =
+            states.iter().filter(|host| host.cluster().is_some_and(|id| id != UNKNOWN_CLUSTER));
         let sound = members.filter(|host| self.ends.iter().any(|it| it.1 == host.name)).count();
         let views = servers.connected.iter().filter_map(|server| server.view.as_ref());
         let voters = views.map(|view| view.members.len()).max().unwrap_or(states.len());

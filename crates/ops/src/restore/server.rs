@@ -9,7 +9,7 @@ use k3sup_rs_cluster::fence::{Fence, backup_dir_name};
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::protocol::{Change, Facts, FileContent, HostErrorKind, ServiceAction};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
-use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_runner::NodeLocation;
@@ -20,6 +20,9 @@ use crate::client::{ClientError, HostClient, put_private_file};
 use crate::distribution::Distribution;
 use crate::server::ServerSession;
 
+/// The cluster ID of data whose identity is damaged. It equals no real one, so the data is set aside.
+pub(super) const UNKNOWN_CLUSTER: &str = "unknown";
+
 /// A reachable server.
 pub(crate) struct RestoreServer {
     pub(crate) name: String,
@@ -29,6 +32,7 @@ pub(crate) struct RestoreServer {
     pub(super) distribution: &'static dyn Distribution,
     pub(crate) client: HostClient<'static>,
     pub(crate) restored: Option<Fence>,
+    pub(crate) has_damaged_identity: bool,
 }
 
 impl RestoreServer {
@@ -42,7 +46,16 @@ impl RestoreServer {
             ServerSession::open(&job.inventory, connector, host).await?;
         let distribution = job.distribution;
         distribution.apply_inventory(&mut location, &host.vars);
-        Ok(Self { name, location, facts, view: None, distribution, client, restored: None })
+        Ok(Self {
+            name,
+            location,
+            facts,
+            view: None,
+            distribution,
+            client,
+            restored: None,
+            has_damaged_identity: false,
+        })
     }
 
     /// Returns the directory that acts as `/` on a lab host (a simulated host on the control node),
@@ -99,6 +112,11 @@ impl RestoreServer {
             running: observed.is_running,
             aside: backups.any(|path| observed.paths.contains(path)),
         };
+        self.has_damaged_identity = observed.has_damaged_identity;
+        if self.has_damaged_identity {
+            state.disk =
+                Some(DiskView { cluster_id: UNKNOWN_CLUSTER.into(), ..DiskView::default() });
+        }
         // IDs start with a timestamp.
         let is_earlier = |fence: &Fence| intent.is_some_and(|intent| fence.restore_id < intent.id);
         state.fence.take_if(|fence| is_earlier(fence) && super::recovery::is_replaceable(fence));

@@ -150,8 +150,15 @@ impl RestoreSteps for Builtin {
         _states: &[RestoreServerState],
         name: &str,
     ) -> Result<(), Failure> {
+        let is_recovery = execution.intent.operation == FenceOperation::Recover;
+        let is_damaged = servers.get(name)?.has_damaged_identity;
+        if is_damaged && !is_recovery {
+            self.set_aside(servers.get(name)?, &execution.fence).await?;
+        }
         // A server that recovers from its own data is installed already, unless it has moved.
-        if execution.intent.operation != FenceOperation::Recover
+        // Earlier releases cannot reset a store without its identity.
+        if !is_recovery
+            || is_damaged
             || servers.get(name)?.addresses(execution.job).await?.outdated_address().is_some()
         {
             execution.install(servers, name, None).await?;
@@ -161,6 +168,10 @@ impl RestoreSteps for Builtin {
     }
 
     async fn set_aside(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
+        // A rollback must not bring back data with which the node cannot start.
+        if server.has_damaged_identity {
+            return server.move_store(&format!("etcd-damaged-{}", fence.stamp())).await;
+        }
         server.move_store(&backup_dir_name(fence.stamp())).await
     }
 
