@@ -88,11 +88,20 @@ async fn read(
     connector: &InventoryConnector,
     host: &Host,
 ) -> ClientResult<Vec<CertificateView>> {
+    let (mut client, data_dir) = connect(inventory, connector, host).await?;
+    client.certificates(data_dir).await
+}
+
+/// Returns a client of `host`, with the data directory of its node.
+pub(crate) async fn connect(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+    host: &Host,
+) -> ClientResult<(HostClient<'static>, String)> {
     let mut client = HostClient::connect(connector, host).await?;
     let facts = client.facts().await?;
     let role = host.role().unwrap_or(Role::Server);
-    let data_dir = Layout::on_host(inventory.distribution, role, &facts).data_dir;
-    client.certificates(data_dir).await
+    Ok((client, Layout::on_host(inventory.distribution, role, &facts).data_dir))
 }
 
 /// Issues new certificates to all nodes.

@@ -1,9 +1,29 @@
 //! Rolling maintenance: restarts, reboots and package upgrades, one server at a time.
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::Phase;
 
 use crate::Context;
 use crate::playbook_run::PlaybookRun;
+
+/// The phases of an operation that restarts every targeted node.
+pub(crate) const RESTART_PHASES: &[Phase] = &[
+    Phase::ObserveCluster,
+    Phase::FindToken,
+    Phase::PlanRollout,
+    Phase::CheckConfiguration,
+    Phase::RequireServers,
+    Phase::RequireAddresses,
+];
+
+/// Unlike a restart, a reboot may give a host its address back.
+const REBOOT_PHASES: &[Phase] = &[
+    Phase::ObserveCluster,
+    Phase::FindToken,
+    Phase::PlanRollout,
+    Phase::CheckConfiguration,
+    Phase::RequireServers,
+];
 
 /// Options for rebooting hosts.
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,7 +47,7 @@ pub async fn restart(context: &Context) -> Result<(), Failure> {
         let question = format!("Restart {targets} of cluster {}?", inventory.cluster_name);
         context.confirm(&question)?;
     }
-    PlaybookRun::maintenance("restart.yml").run_to_success(context).await.map(drop)
+    PlaybookRun::with_phases("restart.yml", RESTART_PHASES).run_to_success(context).await.map(drop)
 }
 
 /// Reboots the hosts that need it.
@@ -42,7 +62,12 @@ pub async fn reboot(context: &Context, request: RebootRequest) -> Result<(), Fai
         context.confirm(&question)?;
     }
     inventory.set_extra("reboot_all", request.all);
-    PlaybookRun::maintenance("reboot.yml").on(inventory).run_to_success(context).await.map(drop)
+    let phases = if request.all { REBOOT_PHASES } else { Phase::MAINTENANCE };
+    PlaybookRun::with_phases("reboot.yml", phases)
+        .on(inventory)
+        .run_to_success(context)
+        .await
+        .map(drop)
 }
 
 /// Upgrades the packages and kernels of the hosts.

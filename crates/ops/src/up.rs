@@ -40,6 +40,7 @@ pub(crate) const PHASES: &[Phase] = &[
     Phase::CheckConfiguration,
     Phase::CheckSnapshots,
     Phase::Preflight,
+    Phase::RequireServers,
 ];
 
 /// Brings the cluster up and stores the credentials for its clients.

@@ -6,11 +6,13 @@ use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_runner::Phase;
 use k3sup_rs_runner::reach::fleet;
+use k3sup_rs_runner::{Phase, Requirement, require_nodes};
 
 use crate::membership::refused;
+use crate::observer::Discard;
 use crate::playbook_run::{PlaybookRun, has_work};
+use crate::preflight::read_only_job;
 use crate::snapshot::{SaveRequest, SaveTarget};
 use crate::{Context, distribution, kubernetes, server, snapshot};
 
@@ -79,6 +81,12 @@ pub async fn upgrade(
         kubernetes::removed_apis::check(context, &inventory, &connector, version).await?;
     }
     let playbook = PlaybookRun::with_phases(PLAYBOOK, PHASES);
+    let job = read_only_job(&inventory, options.limit.as_deref(), &connector);
+    if let Err(refusal) = require_nodes(job, Requirement::Addresses, &mut Discard).await
+        && has_work(&playbook, context, &inventory, &connector).await?
+    {
+        return Err(refusal);
+    }
     if !options.check {
         // Nothing deletes these snapshots, so a run that cannot start or has nothing to do saves none.
         let needs_snapshot = is_enabled("upgrade_snapshot")

@@ -389,7 +389,7 @@ impl ClusterState {
     }
 
     /// Returns a server's address and supervisor port, from its facts or else the inventory.
-    fn address(&self, server: &str) -> Option<(&str, u16)> {
+    pub(super) fn address(&self, server: &str) -> Option<(&str, u16)> {
         let location = self
             .locations
             .get(server)

@@ -14,6 +14,7 @@
 //! [`execute_with_phases`] is the entry point. It reaches hosts only through a [`Connector`].
 
 pub mod address;
+mod ca_rotation;
 mod cluster;
 mod cluster_variables;
 mod compat;
@@ -77,6 +78,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 pub use listing::{ListedPlay, ListedTask, list};
 use parking_lot::Mutex;
 pub use phases::Phase;
+pub use phases::outages::{Requirement, require_nodes};
 pub use preflight::{SurveyPurpose, examine};
 pub use preview::{Preview, PreviewRequest, preview, preview_with_warnings};
 use serde_json::{Value as Json, json};
@@ -342,6 +344,10 @@ impl<'a> Run<'a> {
             let end = self.run_play(play).await?;
             for host in &mut self.hosts {
                 host.is_out |= host.flow.is_dead();
+            }
+            // An interruption fails the task that was waiting.
+            if self.context.is_interrupted() && self.hosts.iter().any(|it| it.recap.failed > 0) {
+                return Err(self.report_interruption(&PlayProgram::from_play(play), usize::MAX));
             }
             if matches!(end, execution::play::PlayEnd::Stop) {
                 break;

@@ -74,9 +74,9 @@ pub async fn examine(
         }
         SurveyPurpose::Doctor => {
             let health = run.kubernetes_health(&cluster_facts).await;
-            let causes =
-                [checks::address_findings(&run.cluster.addresses), token_findings, virtual_ip]
-                    .concat();
+            let addresses = checks::address_findings(&run.cluster.addresses);
+            let rotation = Vec::from_iter(run.unfinished_ca_rotation().await);
+            let causes = [addresses, token_findings, virtual_ip, rotation].concat();
             checks::diagnose(&cluster_facts, &inspections, causes, &health)
         }
     };

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::client::ClientResult;
 use crate::operation::ActiveOperation;
-use crate::server::ServerSession;
+use crate::server::{ServerSession, refuse_outage};
 use crate::{Context, distribution, failures};
 
 /// A voting member that has responded.
@@ -65,6 +65,9 @@ pub(super) async fn find(
     // Waiting is worthwhile only if the store may be full, since K3s then crashes again and again.
     let may_be_full = results.iter().flatten().all(|status| status.is_full);
     if may_be_full && results.iter().any(Result::is_err) {
+        if results.iter().all(Result::is_err) {
+            refuse_outage(inventory, connector).await?;
+        }
         context.warning(&format!("waiting up to {} s for etcd to come up", retry_ms / 1000));
         results = join_all(servers.iter_mut().map(|server| read_status(server, retry_ms))).await;
     }

@@ -12,7 +12,7 @@ use k3sup_rs_runner::address::NodeLocation;
 use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Session;
 pub(crate) use session::{ServerSession, locate};
-pub(crate) use wait::wait_for_active;
+pub(crate) use wait::{refuse_outage, wait_for_active};
 
 use crate::client::{ClientError, ClientResult, ErrorCause, HostClient, open_session};
 use crate::context::Context;

@@ -8,9 +8,12 @@ use std::time::{Duration, Instant};
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_runner::{Requirement, require_nodes};
 
 use super::{ActiveServer, ServerSession};
 use crate::context::Context;
+use crate::observer::Discard;
+use crate::preflight::read_only_job;
 
 /// The time that a restarting server has to respond.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
@@ -19,7 +22,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns a server that responds. If none does, retries for up to 90 seconds, provided that a
-/// server's service is running or starting.
+/// server's service is running or starting, and that the servers are not known to be down.
 ///
 /// # Errors
 /// Fails if no server responds.
@@ -45,6 +48,7 @@ pub(crate) async fn wait_for_active<'a>(
             if running.is_empty() {
                 return Err(failure);
             }
+            refuse_outage(inventory, connector).await?;
             context.warning(&format!(
                 "no server answers yet; waiting up to {} s for {}, which may be restarting",
                 RESTART_TIMEOUT.as_secs(),
@@ -54,6 +58,15 @@ pub(crate) async fn wait_for_active<'a>(
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Fails if the servers are down for a reason that waiting does not remove.
+pub(crate) async fn refuse_outage(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+) -> Result<(), Failure> {
+    let job = read_only_job(inventory, Some("servers"), connector);
+    require_nodes(job, Requirement::AnyServer, &mut Discard).await
 }
 
 /// Returns the name of `host` if its server's service is running or starting.

@@ -19,7 +19,7 @@ pub(crate) mod play_hosts;
 pub(crate) mod play_keywords;
 pub(crate) mod play_setup;
 mod progress;
-mod readiness;
+pub(crate) mod readiness;
 pub(crate) mod result_conditions;
 pub(crate) mod rolling;
 pub(crate) mod selection;

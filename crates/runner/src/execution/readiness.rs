@@ -23,7 +23,7 @@ const SAMPLES_WITHOUT_PROCESS_MAX: u32 = 8;
 
 /// Counts the crashes of a service from samples of its state.
 #[derive(Default)]
-struct CrashCounter {
+pub(crate) struct CrashCounter {
     pid: Option<u32>,
     /// The processes that were seen, and have ended.
     exits: u32,
@@ -36,8 +36,16 @@ struct CrashCounter {
 }
 
 impl CrashCounter {
+    pub(crate) fn of(host: &HostRun) -> Self {
+        Self { is_lab: !host.lab_root().is_empty(), ..Self::default() }
+    }
+
     /// Adds a sample, and returns why the service will not become ready.
-    fn add(&mut self, service: &ServiceFacts, restarts: Option<u32>) -> Option<&'static str> {
+    pub(crate) fn add(
+        &mut self,
+        service: &ServiceFacts,
+        restarts: Option<u32>,
+    ) -> Option<&'static str> {
         self.exits += u32::from(self.pid.is_some() && self.pid != service.pid);
         self.pid = service.pid;
         let restarts =
@@ -70,8 +78,7 @@ impl NodeWait<'_, '_> {
     pub(super) async fn run(mut self, limit: Duration) -> Result<Result<(), String>, RemoteError> {
         let (started_at, mut remaining) = (Instant::now(), limit);
         let mut progress = WaitProgress::start();
-        let is_lab = self.host.facts().is_some_and(|facts| facts.lab_root.is_some());
-        let mut crashes = CrashCounter { is_lab, ..CrashCounter::default() };
+        let mut crashes = CrashCounter::of(self.host);
         loop {
             let asked_at = Instant::now();
             if let Read::Ready { timeout_ms, .. } | Read::K3sReady { timeout_ms, .. } =
@@ -89,7 +96,7 @@ impl NodeWait<'_, '_> {
             let crash =
                 if self.fails_on_crash { self.find_crash(&mut crashes).await? } else { None };
             remaining = remaining.saturating_sub(asked_at.elapsed().max(INTERVAL / 2));
-            if crash.is_some() || remaining.is_zero() {
+            if crash.is_some() || remaining.is_zero() || self.context.is_interrupted() {
                 let seconds = started_at.elapsed().as_secs();
                 return Ok(Err(format!("{} (after {seconds} s)", crash.unwrap_or(reason))));
             }

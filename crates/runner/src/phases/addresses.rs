@@ -61,7 +61,7 @@ impl Run<'_> {
         is_needed.then(|| HostQuery::K3sPeerUrl { store_dir }.into())
     }
 
-    fn addresses_of(&self, host: &HostRun) -> Option<NodeAddresses> {
+    pub(super) fn addresses_of(&self, host: &HostRun) -> Option<NodeAddresses> {
         let location = self.cluster.locations.get(host.name()).filter(|_| !host.is_out)?;
         let state = &host.host_state;
         let ReadResult::File(config) = state.peek(&location.config_read())? else { return None };

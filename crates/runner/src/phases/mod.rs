@@ -6,8 +6,10 @@
 
 mod addresses;
 mod bootstrap;
+mod cluster_dns;
 mod demand;
 pub(crate) mod health_gate;
+pub(crate) mod outages;
 mod quorum;
 pub(crate) mod repair;
 mod servers;
@@ -21,6 +23,7 @@ use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_core::error::Failure;
 
+use self::outages::Requirement;
 use crate::Run;
 use crate::variables::vars::PlayVars;
 
@@ -50,6 +53,12 @@ pub enum Phase {
     CheckSnapshots,
     /// Checks the hosts on which a node will be started.
     Preflight,
+    /// Refuses to start nodes that would wait for servers which are down.
+    RequireServers,
+    /// Refuses to restart nodes that cannot start at their configured addresses.
+    RequireAddresses,
+    /// Refuses to continue while a node is down.
+    RequireAllNodes,
 }
 
 impl Phase {
@@ -162,7 +171,11 @@ impl Run<'_> {
             Phase::ReadWorkloads => self.prepare_workloads().await?,
             Phase::CheckConfiguration => self.check_planned_configuration(playbook)?,
             Phase::CheckSnapshots => self.warn_about_snapshots(),
+            Phase::RequireServers => self.require(Requirement::ServersForTargets).await?,
+            Phase::RequireAddresses => self.require(Requirement::Addresses).await?,
+            Phase::RequireAllNodes => self.require(Requirement::AllNodes).await?,
             Phase::Preflight => {
+                self.warn_about_cluster_dns();
                 self.check_virtual_ip().await?;
                 if !self.context.options.skip_preflight {
                     self.preflight().await?;

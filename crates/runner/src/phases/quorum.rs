@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use k3sup_rs_ansible::plan;
 use k3sup_rs_ansible::plan::QuorumHazard;
+use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{
     Change, MeasureRequest, MeasureResult, ProbeEndpoint, ProbeOutcome, Read, ReadResult,
 };
@@ -18,12 +19,12 @@ use crate::hosts::host::HostRun;
 /// The timeouts of the successive probes of a port, since one slow reply is no fault.
 const PROBE_TIMEOUTS_MS: [u64; 2] = [3_000, 15_000];
 
-fn probe_read(peer: SocketAddr, timeout_ms: u64) -> Read {
+pub(super) fn probe_read(peer: SocketAddr, timeout_ms: u64) -> Read {
     let door = ProbeEndpoint { address: peer.ip().to_string(), port: peer.port(), udp: false };
     Read::Measure(MeasureRequest::Probe { door, greeting: None, timeout_ms })
 }
 
-fn probe_outcome<'h>(host: &'h HostRun, read: &Read) -> Option<&'h ProbeOutcome> {
+pub(super) fn probe_outcome<'h>(host: &'h HostRun, read: &Read) -> Option<&'h ProbeOutcome> {
     match host.host_state.peek(read)? {
         ReadResult::Measured(MeasureResult::Probe(outcome)) => Some(outcome),
         _ => None,
@@ -55,7 +56,7 @@ impl Run<'_> {
         let changed = changes_by_host.iter().filter(|(_, changes)| !changes.is_empty());
         self.observe_servers(&changed.map(|(index, _)| *index).collect::<Vec<_>>()).await?;
         let mut hazards: Vec<(String, QuorumHazard)> = Vec::new();
-        let mut stopping = Vec::new();
+        let (mut stopping, mut restarts_agent) = (Vec::new(), false);
         for (host_index, changes) in &changes_by_host {
             let Some(host) = self.hosts.get(*host_index) else { continue };
             let Some(location) = self.cluster.locations.get(host.name()) else { continue };
@@ -70,10 +71,15 @@ impl Run<'_> {
             if host.is_server() && host_hazards.clone().any(stops) {
                 stopping.push(*host_index);
             }
+            restarts_agent |= host.fleet.role == Some(Role::Agent)
+                && host_hazards.clone().any(|hazard| hazard == QuorumHazard::Restarts);
             let node = self.cluster.node_name(host.name());
             hazards.extend(
                 host_hazards.filter(|_| host.is_server()).map(|hazard| (node.to_owned(), hazard)),
             );
+        }
+        if restarts_agent {
+            self.check_agent_restart().await?;
         }
         let affects_quorum = !hazards.is_empty() && !self.context.options.ends_cluster;
         if affects_quorum {

@@ -100,7 +100,7 @@ impl Run<'_> {
         inspection
     }
 
-    fn cluster_networks(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn cluster_networks(&self) -> Vec<(&'static str, String)> {
         let server = self.hosts.iter().find(|host| host.is_server());
         let mut networks = Vec::new();
         for (key, default) in NETWORKS {
@@ -112,7 +112,7 @@ impl Run<'_> {
         networks
     }
 
-    fn config_value(&self, host: &HostRun, key: &str) -> Option<String> {
+    pub(crate) fn config_value(&self, host: &HostRun, key: &str) -> Option<String> {
         let value = format!("[(config | default({{}})).get('{key}', [])] | flatten | join(',')");
         eval_host_var(&self.context.engine, &host.fleet.vars, &value)
     }

@@ -8,6 +8,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
+use k3sup_rs_runner::Phase;
 
 use super::{Builtin, key_rotation, rotation_marker};
 use crate::certificate::{CaRotation, RotateCaRequest, RotationScope};
@@ -20,6 +21,8 @@ const CHECK: &str = "certificate-rotate-ca-check.yml";
 const TRUST: &str = "certificate-rotate-ca-trust.yml";
 const SIGN: &str = "certificate-rotate-ca-sign.yml";
 const DROP: &str = "certificate-rotate-ca-drop.yml";
+
+const CHECK_PHASES: &[Phase] = &[Phase::ObserveCluster, Phase::FindToken, Phase::RequireAllNodes];
 
 #[async_trait(?Send)]
 impl Credentials for Builtin {
@@ -57,24 +60,27 @@ impl Credentials for Builtin {
                 "--path requires `distribution: k3s`: the built-in node generates its own CAs";
             return Err(Failure::new(ExitCode::BadInput, message));
         }
-        key_rotation::check_servers(context).await?;
-        if context.options.check {
-            PlaybookRun::maintenance(TRUST).run_to_success(context).await?;
-            return Ok(CaRotation::Checked);
-        }
-        let check = PlaybookRun::maintenance(CHECK).validation_only();
+        let check = PlaybookRun::with_phases(CHECK, CHECK_PHASES).validation_only();
         let checked = check.run_to_success(context).await.map_err(|failure| {
             failure
                 .hint("no key was changed; all nodes must take part, so remove those that are gone")
         })?;
+        key_rotation::check_servers(context).await?;
         let cluster = &inventory.cluster_name;
         if let Some(interrupted) = rotation_marker::read(&checked).await? {
             require_same_rotation(request, scope, interrupted)?;
             context.observer().notice(
-                "\nAn earlier rotation stopped in its last stage. This run completes it, and generates no new keys.",
+                "\nAn earlier rotation stopped in its last stage. This command completes it, and generates no new keys.",
             )?;
+            if context.options.check {
+                return Err(Failure::new(ExitCode::WouldChange, "a run would drop the old CAs"));
+            }
             context.confirm(&format!("Stop trusting the old CAs of cluster {cluster}?"))?;
             return drop_old_cas(context, &checked).await;
+        }
+        if context.options.check {
+            PlaybookRun::maintenance(TRUST).run_to_success(context).await?;
+            return Ok(CaRotation::Checked);
         }
         if scope == RotationScope::CasAndServiceAccountKey {
             context.confirm(&format!(

@@ -7,10 +7,9 @@
 use bytes::Bytes;
 use futures::future::try_join_all;
 use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::{Change, FileContent};
 
-use crate::certificate::RotationScope;
+use crate::certificate::{self, RotationScope};
 use crate::client::{ClientResult, HostClient, put_private_file};
 use crate::playbook_run::PlaybookOutcome;
 
@@ -25,13 +24,17 @@ pub(super) async fn read(cluster: &PlaybookOutcome) -> ClientResult<Option<Rotat
         if client.exists(format!("{tls_dir}/next")).await? {
             return Ok(None);
         }
-        match client.read_file(format!("{tls_dir}/{MARKER}")).await?.as_deref() {
-            Some(WITH_SERVICE_ACCOUNT_KEY) => scope = Some(RotationScope::CasAndServiceAccountKey),
-            Some(_) => scope = Some(RotationScope::Cas),
-            None => {}
-        }
+        let marker = client.read_file(format!("{tls_dir}/{MARKER}")).await?;
+        scope = marker.as_deref().map(parse).or(scope);
     }
     Ok(scope)
+}
+
+fn parse(marker: &[u8]) -> RotationScope {
+    match marker {
+        WITH_SERVICE_ACCOUNT_KEY => RotationScope::CasAndServiceAccountKey,
+        _ => RotationScope::Cas,
+    }
 }
 
 /// Writes the marker on all servers.
@@ -58,10 +61,21 @@ async fn change(cluster: &PlaybookOutcome, of_path: &dyn Fn(String) -> Change) -
 /// Returns a client of each server, with the directory of its keys.
 async fn connect(cluster: &PlaybookOutcome) -> ClientResult<Vec<(HostClient<'static>, String)>> {
     let servers = cluster.inventory.servers().map(async |host: &Host| {
-        let mut client = HostClient::connect(&cluster.reach, host).await?;
-        let facts = client.facts().await?;
-        let layout = Layout::on_host(cluster.inventory.distribution, Role::Server, &facts);
-        Ok((client, format!("{}/server/tls", layout.data_dir)))
+        let (client, data_dir) =
+            certificate::connect(&cluster.inventory, &cluster.reach, host).await?;
+        Ok((client, format!("{data_dir}/server/tls")))
     });
     try_join_all(servers).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_markers_are_read() {
+        assert_eq!(parse(include_bytes!("fixtures/last-stage")), RotationScope::Cas);
+        let with_key = parse(include_bytes!("fixtures/last-stage-with-key"));
+        assert_eq!(with_key, RotationScope::CasAndServiceAccountKey);
+    }
 }

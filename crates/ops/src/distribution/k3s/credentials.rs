@@ -14,6 +14,7 @@ use serde_json::json;
 use super::K3s;
 use crate::certificate::{CaRotation, RotateCaRequest, RotationScope};
 use crate::distribution::credentials::Credentials;
+use crate::maintenance::RESTART_PHASES;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, ensure_success};
 use crate::up::ClientCredentials;
 use crate::{Context, cluster_state, kubeconfig, token};
@@ -64,7 +65,8 @@ impl Credentials for K3s {
         let cluster = &inventory.cluster_name;
         context.confirm(&format!("Replace the CAs of cluster {cluster} and restart its nodes?"))?;
         // This also fails if a node is offline, whose token would still name the old CA.
-        run(&preconditions_only(context), ROTATE_CA).await?;
+        let check = PlaybookRun::with_phases(ROTATE_CA, RESTART_PHASES);
+        check.run_to_success(&preconditions_only(context)).await?;
         cluster_state::strip_ca_hash(cluster)?;
         run(context, ROTATE_CA).await?;
         run(context, "restart.yml").await?;
