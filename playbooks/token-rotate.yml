@@ -11,7 +11,6 @@
       command:
         argv: ["{{ layout.binary }}", token, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
         stdin: "{{ k3sup_cluster.token }}"
-      no_log: true
     - name: Write the token file
       copy:
         content: "{{ k3sup_cluster.token }}\n"

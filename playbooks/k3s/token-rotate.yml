@@ -38,7 +38,7 @@
     - name: Rotate the token
       token:
         value: "{{ k3sup_cluster.token }}"
-      run_once: true
+      when: inventory_hostname == (k3sup_ready_servers | select('in', ansible_play_hosts) | list + ansible_play_hosts) | first
 
 - name: Write the new token on all servers
   hosts: servers

@@ -15,13 +15,17 @@ use k3sup_rs_runner::token::{TokenState, TokenSurvey};
 pub(crate) use policy::{LocalTokens, RunToken};
 pub(crate) use store::TokenStore;
 
+use crate::maintenance::RESTART_PHASES;
 use crate::observer::Discard;
-use crate::playbook_run::{PlaybookRun, ensure_success};
+use crate::playbook_run::PlaybookRun;
 use crate::preflight::read_only_job;
-use crate::{Context, cluster_state, distribution};
+use crate::{Context, cluster_state, distribution, server};
 
 /// The playbook that gives all nodes the new token.
 pub(crate) const PLAYBOOK: &str = "token-rotate.yml";
+
+const UNCHANGED: &str = "the token is unchanged: repair these hosts as `k3sup-rs doctor` advises, \
+    or remove them, and rotate again";
 
 /// The result of a token rotation.
 #[derive(Debug, Default)]
@@ -63,29 +67,69 @@ pub async fn rotate(
     let is_consistent = survey.outdated.is_empty() && survey.misconfigured.is_empty();
     if let Some(current) = survey.token()
         && restarts
-        && !is_consistent
         && !survey.is_on_a_server(&next.password)
     {
-        // A server accepts a new token only if it was started with the current one.
-        context.warning("warning: an earlier token rotation is unfinished, and is finished first");
-        playbook(current.text()).run_to_success(context).await?;
+        if is_consistent {
+            restart_silent_servers(context, &inventory, &survey, current).await?;
+        } else {
+            // A server accepts a new token only if it was started with the current one.
+            context
+                .warning("warning: an earlier token rotation is unfinished, and is finished first");
+            playbook(current.text()).run_to_success(context).await?;
+        }
     }
     if inventory.token.is_some() {
         playbook(next.text()).run_to_success(context).await?;
         return Ok(TokenRotation::default());
     }
     // The token is stored before any host is changed, so that it survives an interrupted run.
+    let is_resumed = local.store.pending()?.is_some();
     local.store.set_pending(&next)?;
-    let summary = playbook(next.text()).run(context).await?.summary;
-    if let Err(failure) = ensure_success(&summary, false) {
-        if restarts {
+    match playbook(next.text()).run_to_success(context).await {
+        Ok(_) => {}
+        Err(failure) if failure.code == ExitCode::Interrupted => return Err(failure),
+        // The lock precedes all changes. Its holder may be the run that began this rotation.
+        Err(failure) if failure.code == ExitCode::Locked => {
+            if !is_resumed {
+                local.store.clear_pending()?;
+            }
             return Err(failure);
         }
-        return Err(end_without_failed_hosts(context, &inventory, &next, failure).await?);
+        Err(failure) => {
+            return Err(end_without_failed_hosts(context, &inventory, &next, failure).await?);
+        }
     }
     let old_token_file = local.store.set_current(&next)?;
     local.store.clear_pending()?;
     Ok(TokenRotation { old_token_file })
+}
+
+/// Shows that every server can start while the token is unchanged. Afterwards, one that cannot would
+/// keep the others from restarting with the new token.
+async fn restart_silent_servers(
+    context: &Context,
+    inventory: &Inventory,
+    survey: &TokenSurvey,
+    current: &Token,
+) -> Result<(), Failure> {
+    if survey.silent.is_empty() {
+        return Ok(());
+    }
+    let result = if survey.silent.len() == inventory.servers().count() {
+        server::wait_for_active(context, inventory, &context.connector(inventory)?).await.map(drop)
+    } else {
+        let context = context.with_options(|options| options.limit = Some(survey.silent.join(",")));
+        let restart = PlaybookRun::with_phases("restart.yml", RESTART_PHASES);
+        restart.with_token(current.text()).run_to_success(&context).await.map(drop)
+    };
+    result.map_err(|failure| failure.hint(UNCHANGED))
+}
+
+/// Returns the advice for the servers that keep a rotation from finishing.
+fn repair_hint(survey: &TokenSurvey) -> Option<String> {
+    let servers = survey.silent.join(",");
+    (!servers.is_empty())
+        .then(|| format!("if {servers} cannot start, first run `k3sup-rs up --limit {servers}`"))
 }
 
 /// Ends a rotation that hosts have missed, and adds its outcome to `failure`. An unfinished one
@@ -94,10 +138,19 @@ async fn end_without_failed_hosts(
     context: &Context,
     inventory: &Inventory,
     next: &Token,
-    failure: Failure,
+    mut failure: Failure,
 ) -> Result<Failure, Failure> {
     let survey = survey(context, inventory).await?;
     let Some(actual) = survey.token() else { return Ok(failure) };
+    // Nodes that read their token only at startup have yet to be restarted.
+    if distribution::describe(inventory.distribution).token_rotation_restarts
+        && (actual.password == next.password
+            || survey.is_on_a_server(&next.password)
+            || survey.silent.len() == inventory.servers().count())
+    {
+        failure.hints.extend(repair_hint(&survey));
+        return Ok(failure);
+    }
     let store = TokenStore::of(&inventory.cluster_name)?;
     store.set_current(actual)?;
     store.clear_pending()?;
@@ -105,8 +158,7 @@ async fn end_without_failed_hosts(
         "the cluster has the new token: run `k3sup-rs snapshot save`, and then `k3sup-rs up` to \
          update the hosts that missed it, or `k3sup-rs remove` for one that is gone"
     } else {
-        "the token is unchanged: repair these hosts as `k3sup-rs doctor` advises, or remove them, \
-         and rotate again"
+        UNCHANGED
     }))
 }
 

@@ -8,7 +8,7 @@ use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::token::{TokenPolicy, TokenState, TokenSurvey};
 
-use super::{TokenStore, generate, parse, unfinished_rotation};
+use super::{TokenStore, generate, parse, repair_hint, unfinished_rotation};
 use crate::distribution;
 use crate::playbook_run::Purpose;
 
@@ -126,10 +126,14 @@ impl RunToken {
 
     /// Refuses to change a cluster while nodes could be left with a token that it rejects.
     fn check_consistent(&self, survey: &TokenSurvey) -> Result<(), Failure> {
-        if self.local.unfinished(survey)?.is_some()
-            || (self.rotation_restarts && !survey.outdated.is_empty())
-        {
-            return Err(unfinished_rotation());
+        let is_unfinished = self.local.unfinished(survey)?.is_some()
+            || (self.rotation_restarts && !survey.outdated.is_empty());
+        // The rotation needs these servers, and their repair endangers no working node.
+        let is_repair = self.purpose == Purpose::Up && survey.targets_only_silent;
+        if is_unfinished && !is_repair {
+            let mut failure = unfinished_rotation();
+            failure.hints.extend(repair_hint(survey));
+            return Err(failure);
         }
         if let Some(configured) = &self.local.configured {
             survey.check_configured(configured)?;

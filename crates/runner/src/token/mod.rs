@@ -255,7 +255,16 @@ impl Run<'_> {
             Verdict::Unavailable
         };
         let has_external_datastore = self.cluster.has_external_datastore;
-        TokenSurvey { has_external_datastore, ..TokenSurvey::new(&servers, verdict) }
+        let is_silent = |it: &&HostRun| it.is_server() && self.cluster.view(it).is_none();
+        let silent = self.hosts.iter().filter(|it| !it.is_out).filter(is_silent);
+        let silent = silent.map(|it| it.name().to_owned()).collect();
+        let targets_only_silent = self.hosts.iter().all(|it| it.observe_only || is_silent(&it));
+        TokenSurvey {
+            silent,
+            targets_only_silent,
+            has_external_datastore,
+            ..TokenSurvey::new(&servers, verdict)
+        }
     }
 
     fn disk_of<'a>(&self, host: &'a HostRun) -> Option<&'a DiskView> {

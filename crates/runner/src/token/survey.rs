@@ -31,6 +31,10 @@ pub struct TokenSurvey {
     pub outdated: Vec<String>,
     /// The servers that are configured to start with another token than the cluster's.
     pub misconfigured: Vec<String>,
+    /// The reachable servers whose nodes do not respond.
+    pub silent: Vec<String>,
+    /// Whether the run is limited to such servers.
+    pub targets_only_silent: bool,
     /// Whether the data is in an external datastore, which outlives the servers.
     pub has_external_datastore: bool,
 }
