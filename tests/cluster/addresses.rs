@@ -58,6 +58,8 @@ fn members_keep_their_ids_and_writes_at_new_addresses() {
     let writer = Writer::start(&lab, &[1, 2], "moving");
     writer.wait_for_more(5);
     move_hosts(&lab, &[("server3", 13, 33)]);
+    let refusal = lab.refused("restart", &[], 6);
+    assert!(refusal.contains("server3: its node still has the address"), "{refusal}");
     lab.up(&["--limit", "server3"]);
     writer.wait_for_more(5);
     let written = writer.stop();
@@ -71,6 +73,9 @@ fn members_keep_their_ids_and_writes_at_new_addresses() {
 
     // All servers move, and one follows later. The agent keeps running.
     move_hosts(&lab, &[("server1", 12, 41), ("server2", 11, 42), ("server3", 33, 43)]);
+    assert_eq!(lab.operate(&["certificate", "rotate-ca"]).status.code(), Some(6));
+    let refusal = lab.refused("remove", &["agent1"], 4);
+    assert!(refusal.contains("server1: its node still has the address"), "{refusal}");
     lab.up(&["--limit", "!server3"]);
     let plan = crate::support::shown(&lab.operate(&["up", "--check"]));
     let change = format!("the address of server3 changes from {0}.33 to {0}.43", lab.net);

@@ -9,6 +9,7 @@ mod join;
 mod kubernetes;
 mod load_balancers;
 mod members;
+pub(crate) mod outages;
 mod restore;
 mod rotation;
 mod snapshots;

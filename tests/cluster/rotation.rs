@@ -315,6 +315,11 @@ fn ca_rotation_keeps_clients_working_and_retires_the_old_cas() {
     assert!(!previous(1).exists() && previous(3).exists());
     stop_last_stage_at(&lab, "agent1");
     assert!(!previous(3).exists());
+    let doctor = shown(&lab.run(["doctor", "-i", inventory]));
+    assert!(doctor.contains("a CA rotation is unfinished"), "{doctor}");
+    let check = lab.operate(&["certificate", "rotate-ca", "--check"]);
+    assert_eq!(check.status.code(), Some(7));
+    assert!(shown(&check).contains("stopped in its last stage"), "{}", shown(&check));
     let refused = shown(&lab.operate(&["certificate", "rotate-ca", "--until", "trust"]));
     assert!(refused.contains("without --until"), "{refused}");
     lab.operate_ok(&["certificate", "rotate-ca"]);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use k3sup_rs::node::http::{Connector, basic};
 use k3sup_rs::pki::{Token, tls};
 
+use crate::cluster::outages::lose_service;
 use crate::support::k3s::{self, state};
 use crate::support::{Lab, shown, wait_for};
 
@@ -108,6 +109,8 @@ fn token_rotation_survives_kills_and_invalidates_the_old_token() {
             lab.lab("start", "server2");
         }
     }
+    lose_service(&lab, "server1");
+    lab.up(&["--limit", "server1"]);
     let printed = lab.ok(rotate(&lab, &[]));
     assert!(printed.contains("Token rotated"), "{printed}");
     let new = token(&lab);
@@ -160,6 +163,10 @@ fn impossible_token_rotations_are_refused_before_any_change() {
     std::fs::write(&lab.inventory, inventory.replace(&address, &unreachable_host)).unwrap();
     refused(&[], 4, "cannot reach server3: nothing was changed");
     std::fs::write(&lab.inventory, inventory).unwrap();
+    // One server cannot start, and `up` must remain able to repair it.
+    lose_service(&lab, "server1");
+    refused(&[], 2, "the token is unchanged");
+    lab.up(&[]);
     assert!(state(&lab)["rotations"].is_null(), "no rotation was requested");
     assert!(!lab.bundle().join("token.next").exists());
     assert_eq!(token(&lab), old);

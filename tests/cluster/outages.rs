@@ -1,0 +1,57 @@
+//! Commands on a cluster whose only server is down.
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::support::store::{Store, retry_transient};
+use crate::support::{Lab, shown, wait_for};
+
+/// Boots `host` without its service.
+pub(crate) fn lose_service(lab: &Lab, host: &str) {
+    lab.lab("kill", host);
+    std::fs::remove_dir_all(lab.host_dir(host).join("etc/systemd/system")).unwrap();
+    lab.lab("start", host);
+}
+
+/// Interrupts a wait for the server, which would otherwise outlast the test.
+fn interrupt_a_wait(lab: &Lab) {
+    let (play, log) = (lab.dir.path().join("wait.yml"), lab.dir.path().join("wait.log"));
+    std::fs::write(&play, "- hosts: servers\n  tasks: [{ready: {timeout: 3600}}]\n").unwrap();
+    let file = std::fs::File::create(&log).unwrap();
+    let mut command = lab.command(lab.args("play", &["wait.yml"]));
+    let mut child = command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap();
+    wait_for("the wait", || std::fs::read_to_string(&log).unwrap().find("still waiting"));
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    assert_eq!(wait_for("the end of the run", || child.try_wait().unwrap()).code(), Some(130));
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn commands_name_the_server_that_is_down_and_its_data_outlives_its_identity() {
+    let lab = Lab::new(1, 1);
+    lab.up(&[]);
+    retry_transient("a write", || Store::of(&lab, &[1]).put("key", "value"));
+    lab.ok(["snapshot", "save", "-i", lab.inventory_path()]);
+    lose_service(&lab, "server1");
+    lab.lab("kill", "agent1");
+    for command in ["up --limit agent1", "restart --limit agent1", "certificate rotate-ca"] {
+        let output = lab.operate(&command.split(' ').collect::<Vec<_>>());
+        let text = shown(&output);
+        assert_eq!(output.status.code(), Some(6), "{text}");
+        assert!(text.contains("server1: its service is not running"), "{text}");
+    }
+    let text = shown(&lab.operate(&["token", "rotate"]));
+    assert!(text.contains(&lab.server_address(1)) && !text.contains("no_log"), "{text}");
+    interrupt_a_wait(&lab);
+    lab.up(&[]);
+
+    let identity = lab.host_dir("server1").join("var/lib/k3sup/server/db/etcd/identity.json");
+    for command in [&["recover"][..], &["restore", "--snapshot", "latest"]] {
+        lab.lab("kill", "server1");
+        std::fs::write(&identity, r#"{"format": 2}"#).unwrap();
+        assert!(shown(&lab.operate(command)).contains("has format 2"));
+        std::fs::write(&identity, "{").unwrap();
+        lab.operate_ok(command);
+        let value = retry_transient("a read", || Store::of(&lab, &[1]).get("key", false));
+        assert_eq!(value.as_deref(), Some("value"));
+    }
+}
