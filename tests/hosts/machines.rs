@@ -308,11 +308,11 @@ impl Network {
 
     /// Runs a shell script on a machine as root, over its SSH server.
     pub fn on(&self, machine: &Machine, script: &str) -> Output {
-        self.on_address(&machine.address, script)
+        self.ssh(&machine.address, script).output().expect("ssh runs")
     }
 
-    /// Like [`Self::on`], for any host in the network.
-    pub fn on_address(&self, address: &str, script: &str) -> Output {
+    /// Returns the command that runs a script as root on any host in the network.
+    pub fn ssh(&self, address: &str, script: &str) -> Command {
         let mut ssh = self.command("ssh");
         ssh.arg("-i").arg(self.key()).args(["-F", "none", "-o", "BatchMode=yes"]);
         ssh.args(["-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null"]);
@@ -320,7 +320,7 @@ impl Network {
         // The default, post-quantum key exchange takes most of a short command's CPU time.
         ssh.args(["-o", "KexAlgorithms=curve25519-sha256"]);
         ssh.arg(format!("root@{address}")).arg(script);
-        ssh.output().expect("ssh runs")
+        ssh
     }
 
     /// Like [`Self::on`], but asserts success and returns standard output.

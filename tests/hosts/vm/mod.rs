@@ -11,7 +11,7 @@ use crate::built_in_kubernetes::cluster::{Cluster, HOSTS, WEB, application};
 use crate::fleet::Fleet;
 use crate::pods::IMAGE;
 use crate::support::kubernetes::VERSION;
-use crate::support::{shown, wait_for};
+use crate::support::{prerequisites, shown, wait_for};
 
 const UFW: &str = "ufw allow 22/tcp; ufw --force enable";
 
@@ -24,23 +24,27 @@ const DOCKER: &str = "tar -cC /usr/bin busybox -C /etc debian_version | docker i
 #[test]
 #[ignore = "needs QEMU and root: run `cargo xtask vm`"]
 fn manual_pods_run_with_containerd_1() {
-    pods_run_beside_docker("true", "1.7");
+    pods_run_beside_docker("1.7", |_| ());
 }
 
 #[test]
 #[ignore = "needs QEMU and root: run `cargo xtask vm`"]
 fn manual_pods_run_with_containerd_2() {
-    pods_run_beside_docker(
-        "dpkg -i /root/containerd_*.deb; systemctl restart containerd docker",
-        "2.",
-    );
+    let dir = prerequisites::variable("K3SUP_TEST_CONTAINERD", "the programs of containerd 2");
+    pods_run_beside_docker("2.", |fleet| {
+        for name in ["containerd", "containerd-shim-runc-v2", "ctr"] {
+            qemu::install(fleet, dir.as_ref(), name);
+        }
+        run(fleet, "systemctl restart containerd docker");
+    });
 }
 
-fn pods_run_beside_docker(preparation: &str, containerd: &str) {
+fn pods_run_beside_docker(containerd: &str, prepare: impl Fn(&Fleet)) {
     let (machine, mut cluster);
     cluster = Cluster::boot(VERSION, &HOSTS[..1]);
     machine = VirtualMachine::boot(&mut cluster.fleet, "agents", "");
-    run(&cluster.fleet, &[preparation, UFW, SWAP, DOCKER].join("; "));
+    prepare(&cluster.fleet);
+    run(&cluster.fleet, &[UFW, SWAP, DOCKER].join("; "));
     std::fs::write(cluster.file("web.yaml"), application("web", WEB, 1).to_string()).unwrap();
     // None of the containers' adjustments apply.
     cluster.fleet.vars.insert("agents", json!({ "config": { "pause-image": IMAGE } }).to_string());
@@ -77,7 +81,7 @@ fn pods_run_beside_docker(preparation: &str, containerd: &str) {
 /// Runs a pod on the virtual machine that logs its cgroup v2 limits, and calls a Service by name.
 fn assert_pods_work(cluster: &Cluster) {
     let script = "cd /sys/fs/cgroup; /busybox cat memory.max memory.swap.max; \
-        until timeout 20 wget -qO- http://web.default.svc.cluster.local/ 2>/dev/null; do sleep 2; done";
+        until timeout 20 wget -qO- http://web.default.svc.cluster.local/; do sleep 2; done";
     let container = json!({
         "name": "client",
         "image": IMAGE,

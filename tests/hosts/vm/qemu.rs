@@ -1,7 +1,7 @@
 //! A virtual machine on the bridge of the test machines. It uses software emulation, which needs no
 //! support from the machine that runs the tests.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Child;
 
 use crate::fleet::Fleet;
@@ -69,13 +69,19 @@ impl Drop for VirtualMachine {
 
 /// Returns whether a script succeeds on the machine.
 pub fn succeeds(fleet: &Fleet, script: &str) -> bool {
-    fleet.network.on_address(ADDRESS, script).status.success()
+    fleet.network.ssh(ADDRESS, script).output().unwrap().status.success()
 }
 
 /// Runs a script whose commands must all succeed, and returns standard output.
 #[track_caller]
 pub fn run(fleet: &Fleet, script: &str) -> String {
-    let output = fleet.network.on_address(ADDRESS, &format!("set -e; {script}"));
+    let output = fleet.network.ssh(ADDRESS, &format!("set -e; {script}")).output().unwrap();
     assert!(output.status.success(), "{script}: {}", shown(&output));
     String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
+}
+
+/// Replaces the machine's program `name` by the one in `dir`.
+pub fn install(fleet: &Fleet, dir: &Path, name: &str) {
+    let mut ssh = fleet.network.ssh(ADDRESS, &format!("install /dev/stdin /usr/bin/{name}"));
+    assert!(ssh.stdin(std::fs::File::open(dir.join(name)).unwrap()).status().unwrap().success());
 }
