@@ -1,5 +1,6 @@
 //! Builds the Debian root file system from which the test hosts boot under systemd-nspawn.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
@@ -102,6 +103,11 @@ pub(crate) fn cache_packages(sh: &Shell, image: &Path, packages: &[&str]) -> Res
 fn extend_default(sh: &Shell, root: &Path, packages: &[String]) -> Result<()> {
     let default = install_default(sh)?;
     cmd!(sh, "cp --archive {default} {root}").run_to_stderr()?;
+    add_packages(sh, root, packages)
+}
+
+/// Installs `packages` in the tree at `root`.
+pub(super) fn add_packages(sh: &Shell, root: &Path, packages: &[impl AsRef<OsStr>]) -> Result<()> {
     // Without this policy, a package could start its service on this machine.
     let policy = root.join("usr/sbin/policy-rc.d");
     sh.write_file(&policy, "#!/bin/sh\nexit 101\n")?;

@@ -11,6 +11,7 @@ mod etcd_client;
 pub(crate) mod host_image;
 pub(crate) mod kubernetes;
 pub(crate) mod python;
+pub(crate) mod vm_image;
 
 use std::path::{Path, PathBuf};
 
