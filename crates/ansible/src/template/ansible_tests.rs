@@ -176,3 +176,11 @@ fn address_filters_match_ansible_utils() {
         ("'8.8.8.8' | ansible.utils.ipaddr('public')", json!("8.8.8.8")),
     ]);
 }
+
+#[test]
+fn an_error_in_an_imported_macro_names_its_file() {
+    let macros = "{% macro show(a) %}\n\n{{ a.b }}{% endmacro %}";
+    let engine = Engine::with_loader(move |_| Ok(Some(macros.to_owned())));
+    let error = engine.render("{% from 'm.j2' import show %}{{ show({}) }}", &vars()).unwrap_err();
+    assert_eq!((error.line, error.message.as_str()), (None, "m.j2:3: `a.b` is undefined"));
+}

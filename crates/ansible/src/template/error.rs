@@ -157,9 +157,23 @@ impl RenderError {
     /// Converts a minijinja error. With `secret`, its detail is omitted because it may quote a
     /// value.
     pub(super) fn from_jinja(error: &minijinja::Error, secret: bool) -> Self {
+        let converted = Self::from_jinja_in_file(error, secret);
+        // The line of an imported macro is not a line of the rendered template, whose name is
+        // `<string>` or `<expression>`.
+        match error.name().filter(|name| !name.starts_with('<')).zip(converted.line) {
+            Some((name, line)) => {
+                let name = if secret { "an imported template" } else { name };
+                Self { line: None, message: format!("{name}:{line}: {converted}"), ..converted }
+            }
+            None => converted,
+        }
+    }
+
+    /// Like [`Self::from_jinja`], with the line in the template that `error` names.
+    fn from_jinja_in_file(error: &minijinja::Error, secret: bool) -> Self {
         let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref());
         if let (Jinja::BadInclude | Jinja::EvalBlock, Some(cause)) = (error.kind(), cause) {
-            let inner = Self::from_jinja(cause, secret);
+            let inner = Self::from_jinja_in_file(cause, secret);
             let name = cause.name().filter(|name| !secret && Some(*name) != error.name());
             let location = name.zip(inner.line).map(|(name, line)| format!("{name}:{line}: "));
             return Self {
