@@ -19,7 +19,7 @@ use super::header::{Overrides, Syntax};
 use super::json::to_json;
 use super::lenient::{NeededRewrites, rewrite_lenient};
 use super::scope::{RenderState, TemplateScope};
-use super::syntax_compat::rewrite_jinja_syntax;
+use super::syntax_compat::{rewrite_jinja_syntax, with_ascii_spaces};
 use super::trust::Trust;
 use super::vars::Vars;
 use super::{interpolate, lookups};
@@ -214,6 +214,7 @@ impl Engine {
         }
         let (overrides, text) = Overrides::from_header(text, Syntax::default())?;
         let syntax = overrides.config(self.env.syntax())?;
+        let text = &*with_ascii_spaces(text, false, &syntax);
         let checked = guard_template(text, &syntax, true).map(drop);
         checked.map_err(|error| RenderError::from_jinja(&error, false).into())
     }
@@ -223,6 +224,7 @@ impl Engine {
         if has_template(expression) {
             return self.check_text(expression);
         }
+        let expression = &*with_ascii_spaces(expression, true, self.env.syntax());
         let checked = guard_expression(expression)
             .and_then(|guarded| self.env.compile_expression(&guarded).map(drop));
         checked.map_err(|error| RenderError::from_jinja(&error, false).into())
@@ -241,6 +243,7 @@ impl Engine {
 /// rewrites are applied up front.
 pub(super) fn rewrite_for_include(text: &str, syntax: &SyntaxConfig) -> Result<String, Error> {
     let rewrites = NeededRewrites { mutation: true, passed_undefined: true };
+    let text = &*with_ascii_spaces(text, false, syntax);
     let text = rewrite_jinja_syntax(text, syntax).unwrap_or_else(|| text.to_owned());
     let text = rewrite_lenient(&text, false, rewrites, syntax).unwrap_or(text);
     Ok(guard_template(&text, syntax, true)?.into_owned())

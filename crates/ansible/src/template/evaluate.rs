@@ -20,6 +20,7 @@ use super::limits::{self, OUTPUT_BYTES_MAX};
 use super::missing_else::is_missing_else;
 use super::python::printed_text;
 use super::scope::TemplateScope;
+use super::syntax_compat::with_ascii_spaces;
 
 /// Returns whether `json` contains a string to render or a tagged value.
 pub(super) fn is_template(json: &Json) -> bool {
@@ -95,9 +96,11 @@ fn evaluate_text(scope: &TemplateScope, text: &str) -> Result<Value, RenderError
     if text.starts_with(HEADER) {
         let (overrides, body) = Overrides::from_header(text, Syntax::default())?;
         let scope = overrides.apply(scope.clone())?;
+        let body = &*with_ascii_spaces(body, false, scope.env.syntax());
         let escaped = double_backslashes(body, scope.env.syntax());
         return overrides.render(&scope, escaped.as_deref().unwrap_or(body)).map(Value::from);
     }
+    let text = &*with_ascii_spaces(text, false, scope.env.syntax());
     let escaped = double_backslashes(text, scope.env.syntax());
     let text = escaped.as_deref().unwrap_or(text);
     let Some(value) = evaluate_single_expression(scope, text) else {
@@ -208,6 +211,7 @@ fn retry_with_rewrites<T>(
     is_expression: bool,
     operation: impl Fn(&TemplateScope, &str) -> Result<T, RenderError>,
 ) -> Result<T, RenderError> {
+    let text = &*with_ascii_spaces(text, is_expression, scope.env.syntax());
     let mut scope = Cow::Borrowed(scope);
     let mut undefined_error = None;
     let mut rewritten: Option<(NeededRewrites, String)> = None;

@@ -6,6 +6,7 @@ use serde_json::Value as Json;
 
 use super::evaluate::is_template;
 use super::header::{Overrides, Syntax};
+use super::syntax_compat::with_ascii_spaces;
 use super::tokens::{KEYWORDS, SpannedToken, identifier_at, spanned_tokens};
 use super::trust::unsafe_content;
 
@@ -29,6 +30,7 @@ impl Reference {
         let scan = || {
             let (overrides, text) = Overrides::from_header(text, syntax).ok()?;
             let config = overrides.config(&SyntaxConfig::default()).ok()?;
+            let text = &*with_ascii_spaces(text, false, &config);
             Some(Scanner { text, tokens: spanned_tokens(text, false, &config)? }.references())
         };
         scan().unwrap_or_default()
@@ -37,6 +39,7 @@ impl Reference {
     /// Returns the references of a condition, which may be written with or without braces.
     pub fn in_expression(text: &str) -> Vec<Self> {
         let mut references = Self::in_template(text, Syntax::default());
+        let text = &*with_ascii_spaces(text, true, &SyntaxConfig::default());
         if let Some(tokens) = spanned_tokens(text, true, &SyntaxConfig::default()) {
             references.extend(Scanner { text, tokens }.references());
         }

@@ -1,5 +1,7 @@
-//! Rewrites Jinja syntax that the engine does not accept: `{% if a: %}`, `{% print a %}`, and tuples
-//! without parentheses.
+//! Rewrites Jinja syntax that the engine does not accept: `{% if a: %}`, `{% print a %}`, tuples
+//! without parentheses, and whitespace that is not ASCII.
+
+use std::borrow::Cow;
 
 use minijinja::machinery::Token;
 use minijinja::syntax::SyntaxConfig;
@@ -21,6 +23,42 @@ pub(super) fn rewrite_jinja_syntax(text: &str, syntax: &SyntaxConfig) -> Option<
     apply_edits(text, colons.chain(tuples.chain(prints).flatten()).collect())
 }
 
+/// Replaces Unicode whitespace between the tokens of a tag with spaces. Jinja accepts it, and some
+/// keyboard layouts easily produce a no-break space after `{` or `|`.
+pub(super) fn with_ascii_spaces<'a>(
+    text: &'a str,
+    is_expression: bool,
+    syntax: &SyntaxConfig,
+) -> Cow<'a, str> {
+    let is_unicode_space = |c: char| !c.is_ascii() && c.is_whitespace();
+    if text.is_ascii() {
+        return text.into();
+    }
+    // One space per byte keeps the offsets of the tokens valid for `text`.
+    let spaces = || {
+        text.match_indices(is_unicode_space).map(|(start, space)| TextEdit {
+            start,
+            end: start + space.len(),
+            text: " ".repeat(space.len()),
+        })
+    };
+    let rewritten = apply_edits(text, spaces().collect()).and_then(|all_replaced| {
+        let tokens = spanned_tokens(&all_replaced, is_expression, syntax)?;
+        let is_between_tokens = |space: &TextEdit| {
+            let count = tokens.partition_point(|token| token.start <= space.start);
+            tokens.get(..count).and_then(<[_]>::last).map_or(is_expression, |previous| {
+                previous.end <= space.start && !is_followed_by_text(previous)
+            })
+        };
+        apply_edits(text, spaces().filter(is_between_tokens).collect())
+    });
+    rewritten.map_or(text.into(), Cow::Owned)
+}
+
+fn is_followed_by_text(piece: &SpannedToken<'_>) -> bool {
+    matches!(piece.token, Token::TemplateData(_) | Token::VariableEnd | Token::BlockEnd)
+}
+
 /// Removes the line comments from `text`, but not their newlines, which the engine would drop.
 /// Returns `None` if there are none.
 pub(super) fn without_line_comments(text: &str, syntax: &SyntaxConfig) -> Option<String> {
@@ -29,14 +67,8 @@ pub(super) fn without_line_comments(text: &str, syntax: &SyntaxConfig) -> Option
     for line in text.split_inclusive('\n') {
         let is_outside_tags = |code: &&str| {
             let so_far = format!("{out}{code}");
-            spanned_tokens(&so_far, false, syntax).is_some_and(|tokens| {
-                tokens.last().is_none_or(|last| {
-                    matches!(
-                        last.token,
-                        Token::TemplateData(_) | Token::VariableEnd | Token::BlockEnd
-                    )
-                })
-            })
+            spanned_tokens(&so_far, false, syntax)
+                .is_some_and(|tokens| tokens.last().is_none_or(is_followed_by_text))
         };
         let code =
             line.match_indices(prefix).filter_map(|(at, _)| line.get(..at)).find(is_outside_tags);
