@@ -4,10 +4,10 @@ use k3sup_rs_cluster::protocol::{Change, CommandSpec, DownloadTarget, HttpReques
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::package::{PackageArgs, conclude};
+use super::package::{PackageArgs, conclude, is_changed};
 use super::{apt_lists, dpkg};
 use crate::modules::coerce::CoercingDeserializer;
-use crate::modules::host_commands::change_command;
+use crate::modules::host_commands::{change_command, run, text};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
@@ -175,7 +175,8 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 }
 
 fn reads(names: &[&str]) -> impl Iterator<Item = Read> + use<> {
-    apt_lists::reads().chain((!names.is_empty()).then(|| dpkg::query(names)))
+    let packages = (!names.is_empty()).then(|| [dpkg::query(names), dpkg::automatic_query()]);
+    apt_lists::reads().chain(packages.into_iter().flatten())
 }
 
 /// Returns the packages of `request` without `*`, which stands for those that are installed.
@@ -186,6 +187,7 @@ fn named_packages(request: &PackageArgs<State>) -> Vec<&str> {
 /// Builds the `apt-get` commands of a task.
 struct AptPlan<'a> {
     input: &'a ModuleInput,
+    host_state: &'a HostState,
     args: &'a Args,
     lists_updated: bool,
     plan: ModulePlan,
@@ -202,7 +204,30 @@ impl AptPlan<'_> {
         self.plan.change(Change::Run(CommandSpec { env, ..command }), reason);
     }
 
-    fn install_file(&mut self, host_state: &HostState, deb: &str) -> Result<(), PlanError> {
+    /// Like [`Self::run`], where only apt knows whether anything would change. Check mode asks it.
+    fn run_if_needed(
+        &mut self,
+        subcommand: &[&str],
+        names: &[&str],
+        reason: impl Into<String>,
+    ) -> Result<(), PlanError> {
+        if self.input.check {
+            let base = self.args.base_argv();
+            let base: Vec<&str> = base.iter().map(String::as_str).collect();
+            let argv = [&base[..], &["--simulate"], subcommand, names].concat();
+            // On a slow host it takes longer than the timeout of a query.
+            let read = Read::Command(CommandSpec { strict: false, ..change_command(&argv) });
+            let output = self.host_state.output(&read)?;
+            // A failure counts as a change: an earlier task may add the repository.
+            if output.status == 0 && is_changed(&text(&output.stdout)) == Some(false) {
+                return Ok(());
+            }
+        }
+        self.run(subcommand, names, reason);
+        Ok(())
+    }
+
+    fn install_file(&mut self, deb: &str) -> Result<(), PlanError> {
         if deb.contains("://") {
             let path = DOWNLOAD_PATH.to_owned();
             let request = HttpRequest {
@@ -226,20 +251,15 @@ impl AptPlan<'_> {
             self.plan.changes.push(Change::Remove { path });
             return Ok(());
         }
-        let path = host_state.expand_path(self.input, deb)?;
-        if !dpkg::is_deb_installed(host_state, &path)? {
+        let path = self.host_state.expand_path(self.input, deb)?;
+        if !dpkg::is_deb_installed(self.host_state, &path)? {
             self.run(&["install"], &[&path], format!("{deb} is not installed"));
         }
         Ok(())
     }
 
-    fn set_state(
-        &mut self,
-        host_state: &HostState,
-        names: &[&str],
-        state: State,
-    ) -> Result<(), PlanError> {
-        let entries = dpkg::installed(host_state, names)?;
+    fn set_state(&mut self, names: &[&str], state: State) -> Result<(), PlanError> {
+        let entries = dpkg::installed(self.host_state, names)?;
         let has = |name: &str, status| entries.iter().any(|entry| entry.matches(name, status));
         let mut names = names.to_vec();
         match state {
@@ -249,21 +269,26 @@ impl AptPlan<'_> {
                     |name: &str| name.split('=').next().is_some_and(|name| name.contains('*'));
                 names.retain(|name| !has(name, "installed") || is_pattern(name));
                 if !names.is_empty() {
-                    self.run(
-                        &["install"],
-                        &names,
-                        format!("{} is not installed", names.join(", ")),
-                    );
+                    let reason = format!("{} is not installed", names.join(", "));
+                    self.run_if_needed(&["install"], &names, reason)?;
                 }
             }
             State::Present | State::Latest => {
-                self.run(&["install"], &names, "a newer version of the packages may be available");
+                self.run_if_needed(
+                    &["install"],
+                    &names,
+                    "a newer version of the packages may be available",
+                )?;
             }
             State::BuildDep => {
-                self.run(&["build-dep"], &names, "build dependencies may be missing");
+                self.run_if_needed(&["build-dep"], &names, "build dependencies may be missing")?;
             }
             State::Fixed => {
-                self.run(&["--fix-broken", "install"], &names, "dependencies may be broken");
+                self.run_if_needed(
+                    &["--fix-broken", "install"],
+                    &names,
+                    "dependencies may be broken",
+                )?;
             }
             State::Absent => {
                 names.retain(|name| {
@@ -293,27 +318,36 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
         0 => request.update_cache,
         seconds => updated_at + seconds <= now,
     };
-    let mut apt =
-        AptPlan { input, args: &args, lists_updated: update, plan: ModulePlan::default() };
+    let mut apt = AptPlan {
+        input,
+        host_state,
+        args: &args,
+        lists_updated: update,
+        plan: ModulePlan::default(),
+    };
     let upgrades_all = state == State::Latest && request.names().contains(&"*");
-    match args
+    let upgrade = args
         .upgrade
         .filter(|upgrade| *upgrade != Upgrade::No)
-        .or(upgrades_all.then_some(Upgrade::Safe))
-    {
-        Some(Upgrade::Dist) => apt.run(&["dist-upgrade"], &[], "packages may be outdated"),
-        Some(_) => apt.run(&["upgrade", "--with-new-pkgs"], &[], "packages may be outdated"),
+        .or(upgrades_all.then_some(Upgrade::Safe));
+    match upgrade {
+        Some(Upgrade::Dist) => {
+            apt.run_if_needed(&["dist-upgrade"], &[], "packages may be outdated")?;
+        }
+        Some(_) => {
+            apt.run_if_needed(&["upgrade", "--with-new-pkgs"], &[], "packages may be outdated")?;
+        }
         None => {}
     }
     if let Some(deb) = &args.deb {
-        apt.install_file(host_state, deb)?;
+        apt.install_file(deb)?;
     }
     if !names.is_empty() {
-        apt.set_state(host_state, &names, state)?;
+        apt.set_state(&names, state)?;
     } else if state == State::Fixed {
-        apt.run(&["--fix-broken", "install"], &[], "dependencies may be broken");
+        apt.run_if_needed(&["--fix-broken", "install"], &[], "dependencies may be broken")?;
     } else if args.autoremove {
-        apt.run(&["autoremove"], &[], "some packages may no longer be needed");
+        apt.run_if_needed(&["autoremove"], &[], "some packages may no longer be needed")?;
     }
     if args.clean || args.autoclean {
         let subcommand = if args.clean { "clean" } else { "autoclean" };
@@ -321,7 +355,17 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
     }
     let mut plan = apt.plan;
     // Updating the lists counts as a change only if the task asks for nothing else.
-    let is_incidental = plan.changes.is_empty() && (!names.is_empty() || args.deb.is_some());
+    let is_incidental =
+        plan.changes.is_empty() && (!names.is_empty() || args.deb.is_some() || upgrade.is_some());
+    if matches!(state, State::Present | State::Latest) && !names.is_empty() && !input.check {
+        // Otherwise `autoremove` could remove a package that the task asks for. As in Ansible,
+        // that is not a change.
+        let automatic = dpkg::automatic(host_state, &names)?;
+        if !automatic.is_empty() {
+            plan.changes.insert(0, run(&[&["apt-mark", "manual"], &automatic[..]].concat()));
+            plan.changed = is_incidental.then_some(false);
+        }
+    }
     if update && !(is_incidental && input.check) {
         plan.changes.insert(0, apt_lists::update(input, &[])?);
         plan.reasons.insert(0, "the package lists may be outdated".to_owned());

@@ -71,3 +71,23 @@ pub(super) fn is_deb_installed(host_state: &HostState, path: &str) -> Result<boo
     };
     Ok(installed(host_state, &[&name])?.iter().any(|package| package.matches(&name, "installed")))
 }
+
+/// Returns the read that lists the packages which apt installed only as dependencies.
+pub(super) fn automatic_query() -> Read {
+    // `apt-mark showauto` would load all package lists.
+    let script = "/^Package: /h; /^Auto-Installed: 1/{g;s/^Package: //p;}";
+    query_command(&["sed", "-n", script, "/var/lib/apt/extended_states"])
+}
+
+/// Returns the installed packages among `names` that are only dependencies, without versions.
+pub(super) fn automatic<'a>(
+    host_state: &HostState,
+    names: &[&'a str],
+) -> Result<Vec<&'a str>, PlanError> {
+    let listed = text(&host_state.output(&automatic_query())?.stdout);
+    let mut packages = installed(host_state, names)?;
+    packages.retain(|package| listed.lines().any(|name| name == package.name));
+    let is_automatic = |name: &&str| packages.iter().any(|it| it.matches(name, "installed"));
+    let names = names.iter().copied().filter_map(|name| name.split('=').next());
+    Ok(names.filter(|name| !name.contains('*')).filter(is_automatic).collect())
+}

@@ -143,7 +143,8 @@ pub(crate) fn conclude(
     }
 }
 
-fn is_changed(stdout: &str) -> Option<bool> {
+/// Returns whether a package manager's output reports changes, if it has a summary.
+pub(super) fn is_changed(stdout: &str) -> Option<bool> {
     // `1 upgraded, 2 newly installed, 0 to remove and 7 not upgraded.`
     let is_summary = |line: &&str| line.contains(" upgraded, ") && line.contains(" to remove");
     let summaries: Vec<&str> = stdout.lines().filter(is_summary).collect();

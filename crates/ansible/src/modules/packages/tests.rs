@@ -41,6 +41,35 @@ fn apt_changes_only_packages_whose_state_differs() {
 }
 
 #[test]
+fn apt_marks_a_requested_dependency_as_manually_installed() {
+    let host = debian().with_command("extended_states", "curl\nvim\n");
+    let plan = host.plan("apt", &json!({"name": "curl=7.88*"}));
+    assert_eq!((outline(&plan).as_str(), plan.changed), ("apt-mark manual curl", Some(false)));
+    let plan = host.plan("apt", &json!({"name": ["curl", "vim"]}));
+    assert!(outline(&plan).starts_with("apt-mark manual curl; ") && plan.changed.is_none());
+}
+
+#[test]
+fn apt_simulates_in_check_mode() {
+    for args in [
+        json!({"name": "curl", "state": "latest"}),
+        json!({"name": "a-virtual-package"}),
+        json!({"upgrade": "dist", "update_cache": true}),
+        json!({"autoremove": true}),
+    ] {
+        let mut task = input(args.clone());
+        task.check = true;
+        let changes = |host: TestHost| {
+            !complete_plan_with("apt", &task, |read| host.answer(read)).unwrap().changes.is_empty()
+        };
+        let with = |summary| changes(debian().with_command("--simulate", summary));
+        assert!(!with("0 upgraded, 0 newly installed, 0 to remove and 3 not upgraded."), "{args}");
+        assert!(with("1 upgraded, 0 newly installed, 0 to remove and 0 not upgraded."), "{args}");
+        assert!(changes(debian()), "{args}");
+    }
+}
+
+#[test]
 fn apt_arguments_and_results() {
     debian().assert_plans("apt", &[
         (json!({"update_cache": true}), "apt-update 5 12"),
