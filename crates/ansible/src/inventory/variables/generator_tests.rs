@@ -27,8 +27,9 @@ fn the_examples_in_a_new_inventory_are_valid() {
 #[test]
 fn the_schema_accepts_valid_inventories_only() {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../inventories");
-    for entry in std::fs::read_dir(directory).unwrap() {
-        let text = std::fs::read_to_string(entry.unwrap().path()).unwrap();
+    let paths = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    for path in paths.filter(|path| path.is_file()) {
+        let text = std::fs::read_to_string(path).unwrap();
         assert!(is_valid_inventory(&text), "{text}");
     }
     for (variables, is_valid) in [
