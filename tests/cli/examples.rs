@@ -10,6 +10,16 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 const SCRIPTS: [&str; 3] = ["vagrant/provision", "multipass/provision", "examples/lab-in-ci"];
 
+/// Runs every block of a Vagrantfile with as many arguments as Vagrant passes to it.
+const LOAD_VAGRANTFILE: &str = "
+class Settings
+  def provider(_name) = yield(self, self)
+  def method_missing(*) = block_given? ? yield(self) : self
+end
+Vagrant = Settings.new
+load ARGV[0]
+";
+
 /// Runs `k3sup-rs ARGUMENTS` with an empty home directory and returns its output.
 #[track_caller]
 fn run_k3sup(args: &[&str]) -> String {
@@ -85,7 +95,7 @@ fn scripts_pass_shellcheck_and_ruby() {
     for script in SCRIPTS {
         check("shellcheck", &[], script);
     }
-    check("ruby", &["-c"], "vagrant/Vagrantfile");
+    check("ruby", &["-e", LOAD_VAGRANTFILE], "vagrant/Vagrantfile");
 }
 
 #[test]
