@@ -5,6 +5,8 @@
 //! prompt. sudo is given a prompt that cannot be guessed. The password is sent once: a second
 //! prompt means that it was wrong, and a third failure could lock the account.
 
+mod unloadable;
+
 use k3sup_rs_cluster::protocol::COMMAND;
 use k3sup_rs_core::secret::Secret;
 use tokio::io::AsyncWriteExt as _;
@@ -338,6 +340,9 @@ pub(super) async fn launch_error(
     let _ = tokio::time::timeout(std::time::Duration::from_secs(2), exited).await;
     let status = pipe.stderr.borrow().status;
     let text = diagnostic_output(pipe, mode, launch_token);
+    if let Some(error) = unloadable::diagnose(&text) {
+        return error;
+    }
     let was_refused = |settings: &&TargetUser| {
         let is_custom = settings.method == Method::Su || !settings.command.program.is_empty();
         let program = settings.command.program.first().map_or(settings.program(), String::as_str);

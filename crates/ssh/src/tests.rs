@@ -83,6 +83,23 @@ async fn a_password_is_given_when_it_is_asked_for() {
 }
 
 #[tokio::test]
+async fn a_binary_that_does_not_fit_is_not_blamed_on_sudo_or_a_mount() {
+    for (output, status, expected) in [
+        ("sh: 1: exec: /c/k3sup-rs-0: Exec format error", 126, "architecture"),
+        ("sudo: unable to execute /c/k3sup-rs-0: Exec format error", 1, "architecture"),
+        ("/c/k3sup-rs-0: /c/k3sup-rs-0: cannot execute binary file", 126, "architecture"),
+        ("/c/k3sup-rs-0: 1: Syntax error: word unexpected", 2, "architecture"),
+        ("/c/k3sup-rs-0: /lib/libc.so.6: version `GLIBC_2.34' not found", 1, "too old"),
+        ("sh: 1: exec: /c/k3sup-rs-0: Permission denied", 126, "not permitted"),
+        ("sudo: /etc/sudoers: syntax error", 1, "cannot become"),
+    ] {
+        let script = format!("echo {} >&2; exit {status}", shell_words::quote(output));
+        let error = run_with_sudo(&script).await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{output}: {error}");
+    }
+}
+
+#[tokio::test]
 async fn a_wrong_password_is_given_once_only() {
     let wrong = "printf %s \"$p\" >&2; read -r one; echo 'Sorry, try again.' >&2; \
                  printf %s \"$p\" >&2; read -r two; echo \"$two\" >&2; exit 1";
