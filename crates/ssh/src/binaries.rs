@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use k3sup_rs_cluster::protocol::has_protocol_fingerprint;
 use parking_lot::Mutex;
 
 use super::RemoteError;
@@ -77,10 +78,15 @@ impl Binaries {
             let executor = self.executor_at(&path);
             let loaded = executor.load().await?;
             match check_compatible(loaded, platform) {
-                Ok(()) if loaded.is_this_version() => return Ok(executor),
-                Ok(()) => {
+                Ok(()) if !loaded.is_this_version() => {
                     reasons.push(format!("{} is a different version of k3sup-rs", path.display()));
                 }
+                // Builds between two releases have the same version.
+                Ok(()) if !has_protocol_fingerprint(&loaded.bytes) => reasons.push(format!(
+                    "{} and this program were built from different sources",
+                    path.display()
+                )),
+                Ok(()) => return Ok(executor),
                 Err(reason) => reasons.push(format!("{} {reason}", path.display())),
             }
         }
@@ -137,7 +143,7 @@ fn owner(path: &Path) -> Option<u32> {
 /// Returns a hint with one command that puts a static binary for `machine` into `directory`.
 fn advice(machine: &str, sources: Option<&Path>, directory: &Path) -> String {
     let quoted = |path: &Path| shell_words::quote(&path.to_string_lossy()).into_owned();
-    let build = format!("cargo xtask dist {machine} --bin-dir {}", quoted(directory));
+    let build = format!("cargo xtask dist {machine} --quick --bin-dir {}", quoted(directory));
     let version = k3sup_rs_core::version::current_version();
     match sources {
         Some(dir) => format!("build a static binary: `(cd {} && {build})`", quoted(dir)),
@@ -145,8 +151,9 @@ fn advice(machine: &str, sources: Option<&Path>, directory: &Path) -> String {
             let package = format!("k3sup-rs-{version}-{machine}-linux");
             let path = quoted(&directory.join(format!("k3sup-rs-{machine}")));
             format!(
-                "download the release's {package}.tar.gz, then: `tar -xzOf {package}.tar.gz \
-                 {package}/bin/k3sup-rs | install -D /dev/stdin {path}`"
+                "download the release's {package}.tar.gz, then: `mkdir -p {} && tar -xzOf \
+                 {package}.tar.gz {package}/bin/k3sup-rs > {path}`",
+                quoted(directory)
             )
         }
         None => format!("get the sources of k3sup-rs {version}, and run there: `{build}`"),
@@ -177,6 +184,7 @@ mod tests {
     fn for_aarch64(path: &Path) {
         let mut bytes = std::fs::read("/proc/self/exe").unwrap();
         bytes[18] = 183;
+        bytes.extend(k3sup_rs_cluster::protocol::PROTOCOL_FINGERPRINT);
         std::fs::write(path, bytes).unwrap();
     }
 
@@ -221,6 +229,18 @@ mod tests {
         assert!(hint.unwrap().contains(dir.path().to_str().unwrap()));
     }
 
+    #[tokio::test]
+    async fn a_build_of_this_version_with_another_protocol_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut stale = std::fs::read("/bin/sh").unwrap();
+        stale[18] = 183;
+        stale.extend(concat!("k3sup-rs build ", env!("CARGO_PKG_VERSION"), ";").bytes());
+        std::fs::write(dir.path().join("k3sup-rs-aarch64"), stale).unwrap();
+        let (binaries, own) = (Binaries::new(vec![dir.path().into()]), Executor::current_program());
+        let error = binaries.choose("one", &own, platform("aarch64", "-")).await.unwrap_err();
+        assert!(error.to_string().contains("built from different sources"), "{error}");
+    }
+
     #[test]
     fn a_package_is_searched_below_its_prefix() {
         let prefix = tempfile::tempdir().unwrap();
@@ -235,9 +255,9 @@ mod tests {
     #[test]
     fn the_advice_works_outside_the_source_tree() {
         let hint = advice("aarch64", Some(Path::new("/my sources")), Path::new("/cache"));
-        assert!(
-            hint.ends_with("`(cd '/my sources' && cargo xtask dist aarch64 --bin-dir /cache)`")
-        );
+        assert!(hint.ends_with(
+            "`(cd '/my sources' && cargo xtask dist aarch64 --quick --bin-dir /cache)`"
+        ));
 
         let dir = tempfile::tempdir().unwrap();
         let cache = dir.path().join("my cache");
