@@ -73,7 +73,9 @@ impl Binaries {
 
 fn target(arch: &str) -> String {
     match arch {
-        "armv7l" => "armv7-unknown-linux-musleabihf".to_owned(),
+        "armv6l" => "arm-unknown-linux-musleabihf".to_owned(),
+        "armv7l" | "armv8l" => "armv7-unknown-linux-musleabihf".to_owned(),
+        "ppc64le" => "powerpc64le-unknown-linux-musl".to_owned(),
         "riscv64" => "riscv64gc-unknown-linux-musl".to_owned(),
         _ => format!("{arch}-unknown-linux-musl"),
     }
@@ -109,7 +111,8 @@ pub(crate) fn build_into(
     quick: bool,
     dir: &Path,
 ) -> Result<()> {
-    sh.create_dir(output_dir(sh)?)?;
+    // The shell's working directory is the workspace, not the user's.
+    let dir = &std::path::absolute(dir)?;
     for binaries in Binaries::select(sh, architectures)? {
         binaries.build(sh, quick)?;
         install_for_hosts(sh, &binaries.program, dir)?;
@@ -119,7 +122,9 @@ pub(crate) fn build_into(
 
 /// Copies `program` into `dir` as data: the control node only uploads it.
 fn install_for_hosts(sh: &Shell, program: &Path, dir: &Path) -> Result<()> {
-    Ok(cmd!(sh, "install -D --mode 0644 --target-directory {dir} {program}").quiet().run()?)
+    sh.create_dir(dir)?;
+    // macOS has only the short options.
+    Ok(cmd!(sh, "install -m 0644 {program} {dir}").quiet().run()?)
 }
 
 /// Writes a tarball, a Debian package and a wheel for each architecture, and their checksums.
