@@ -45,6 +45,12 @@ xflags::xflags! {
             optional --timeout seconds: String
         }
 
+        /// Run the tests that need a virtual machine. Needs root.
+        cmd vm {
+            /// Also test the containerd 2 whose programs are in this directory.
+            optional --containerd dir: PathBuf
+        }
+
         /// Run everything that CI runs. Needs root.
         cmd ci {}
 
@@ -103,6 +109,18 @@ xflags::xflags! {
         cmd try-packages {
             /// Also try the result of `cargo xtask install`.
             optional --cargo-install
+        }
+
+        /// Download a K3s release, and run up, a snapshot, a restore and reset with it.
+        cmd try-k3s {
+            /// A release such as v1.36.3+k3s1, or a channel such as v1.36 or stable.
+            required release: String
+            /// A disposable machine without K3s, as [USER@]ADDRESS[:PORT].
+            required --host host: String
+            /// The program to test. Default: the result of `cargo xtask install`.
+            optional --program path: PathBuf
+            /// Passed to each command, such as k3s_artifact_url=URL for a mirror.
+            repeated -e, --extra-vars vars: String
         }
 
         /// Check that the archives for crates.io contain every compiled file.

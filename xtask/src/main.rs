@@ -18,6 +18,8 @@ mod rustdoc;
 mod schemas;
 mod test;
 mod tools;
+mod try_k3s;
+mod vm;
 mod workspace;
 
 use std::env;
@@ -46,6 +48,7 @@ fn run(flags: Xtask) -> Result<()> {
         XtaskCmd::Check(_) => check::run(sh),
         XtaskCmd::Test(args) => test::install_tools_and_run(sh, args.soak),
         XtaskCmd::Chaos(options) => chaos::run(sh, options),
+        XtaskCmd::Vm(args) => vm::run(sh, args.containerd.as_deref()),
         XtaskCmd::Ci(_) => ci::run(sh),
         XtaskCmd::Api(args) if args.list => api::list(sh, &Compilation::check_libraries(sh)?),
         XtaskCmd::Api(_) => api::check(sh, &Compilation::check_libraries(sh)?),
@@ -65,6 +68,7 @@ fn run(flags: Xtask) -> Result<()> {
             dist::package(sh, &Binaries::select(sh, &args.arch)?, args.quick)
         }
         XtaskCmd::TryPackages(args) => dist::smoke_test::run(sh, args.cargo_install),
+        XtaskCmd::TryK3s(options) => try_k3s::run(sh, options),
         XtaskCmd::Crates(_) => crates::check(sh, &Compilation::check_libraries(sh)?),
         XtaskCmd::Schemas(args) => schemas::generate(sh, &args.api, &args.apimachinery),
         XtaskCmd::Cross(args) => cross::run(sh, &args.target, &args.args),
