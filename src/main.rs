@@ -5,6 +5,8 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: k3sup_rs_allocator::Allocator = k3sup_rs_allocator::Allocator;
 
+k3sup_rs_allocator::support_older_glibc!();
+
 fn main() -> ExitCode {
     ExitCode::from(k3sup_rs::cli::main())
 }

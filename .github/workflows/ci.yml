@@ -61,6 +61,18 @@ jobs:
           apt-get install -qq --yes python3-venv qemu-user-static
       - run: cargo xtask dist --quick aarch64
 
+  # A program that is built on a newer system must still start on older hosts.
+  newer-glibc:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    container:
+      image: rust:trixie
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: cargo test --locked --test integration cli::portability
+
   # The `rust-version` of Cargo.toml.
   oldest-rust:
     runs-on: ubuntu-latest

@@ -8,6 +8,7 @@ mod http_proxy;
 mod kubeconfig;
 mod logs;
 mod options;
+mod portability;
 mod preflight;
 mod project;
 mod render;

@@ -1,5 +1,5 @@
-//! The mimalloc allocator and the tuning that a member needs. This is the only unsafe code in the
-//! workspace.
+//! The mimalloc allocator, the tuning that a member needs, and support for older versions of glibc.
+//! This is the only unsafe code in the workspace.
 //!
 //! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
 //!
@@ -7,6 +7,8 @@
 //! size class for most exact fits: 64 bytes for 48, 384 for 320. mimalloc also returns freed memory
 //! to the OS only after 10 s, and only if it is active at that time: a member that had read its
 //! checkpoint held twice the memory it used.
+
+mod glibc;
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;

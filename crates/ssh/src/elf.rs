@@ -94,6 +94,15 @@ fn version(text: &str) -> Option<Glibc> {
     Some(Glibc(major, parts.next()?.parse().ok()?))
 }
 
+/// Returns the first glibc that defines a symbol version such as `GLIBC_2.34`.
+fn first_release_with(symbol_version: &str) -> Option<Glibc> {
+    match symbol_version.strip_prefix("GLIBC_")? {
+        // Packed relocations, which some distributions' linkers write by default.
+        "ABI_DT_RELR" => Some(Glibc(2, 36)),
+        number => version(number),
+    }
+}
+
 /// Returns the C library that the binary requires, or `None` if it is not a valid ELF file.
 pub(super) fn required_libc(bytes: &[u8]) -> Option<LibcRequirement> {
     match object::FileKind::parse(bytes).ok()? {
@@ -121,8 +130,7 @@ fn parse_requirement<Header: FileHeader<Endian = Endianness>>(
         while let Some((_, mut versions)) = libraries.next().ok()? {
             while let Some(needed) = versions.next().ok()? {
                 let name = String::from_utf8_lossy(needed.name(endian, strings).ok()?);
-                newest =
-                    newest.max(name.strip_prefix("GLIBC_").and_then(version).unwrap_or(newest));
+                newest = newest.max(first_release_with(&name).unwrap_or(newest));
             }
         }
     }
@@ -163,6 +171,13 @@ mod tests {
                 "{needs}"
             );
         }
+    }
+
+    #[test]
+    fn symbol_versions_name_a_release() {
+        assert_eq!(first_release_with("GLIBC_2.2.5"), Some(Glibc(2, 2)));
+        assert_eq!(first_release_with("GLIBC_ABI_DT_RELR"), Some(Glibc(2, 36)));
+        assert_eq!(first_release_with("GCC_3.0"), None);
     }
 
     #[test]
