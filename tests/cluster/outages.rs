@@ -31,6 +31,11 @@ fn commands_name_the_server_that_is_down_and_its_data_outlives_its_identity() {
     lab.up(&[]);
     retry_transient("a write", || Store::of(&lab, &[1]).put("key", "value"));
     lab.ok(["snapshot", "save", "-i", lab.inventory_path()]);
+    std::fs::remove_file(lab.host_dir("agent1").join("etc/k3sup/token")).unwrap();
+    for (command, more) in [("restart", &[][..]), ("reboot", &["--all"])] {
+        let text = lab.refused(command, more, 6);
+        assert!(text.contains("agent1/etc/k3sup/token is missing"), "{text}");
+    }
     lose_service(&lab, "server1");
     lab.lab("kill", "agent1");
     for command in ["up --limit agent1", "restart --limit agent1", "certificate rotate-ca"] {

@@ -1,10 +1,13 @@
 //! Rolling maintenance: restarts, reboots and package upgrades, one server at a time.
 
+use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::Phase;
+use k3sup_rs_runner::{Phase, RestartKind, require_files};
 
 use crate::Context;
-use crate::playbook_run::PlaybookRun;
+use crate::observer::Discard;
+use crate::playbook_run::{PlaybookRun, has_work};
+use crate::preflight::read_only_job;
 
 /// The phases of an operation that restarts every targeted node.
 pub(crate) const RESTART_PHASES: &[Phase] = &[
@@ -14,6 +17,7 @@ pub(crate) const RESTART_PHASES: &[Phase] = &[
     Phase::CheckConfiguration,
     Phase::RequireServers,
     Phase::RequireAddresses,
+    Phase::RequireFiles,
 ];
 
 /// Unlike a restart, a reboot may give a host its address back.
@@ -53,6 +57,14 @@ pub async fn restart(context: &Context) -> Result<(), Failure> {
 /// Reboots the hosts that need it.
 pub async fn reboot(context: &Context, request: RebootRequest) -> Result<(), Failure> {
     let mut inventory = context.inventory()?;
+    inventory.set_extra("reboot_all", request.all);
+    let phases = if request.all { REBOOT_PHASES } else { Phase::MAINTENANCE };
+    let playbook = PlaybookRun::with_phases("reboot.yml", phases);
+    if let Err(refusal) = check_files(context, &inventory, RestartKind::Reboot).await
+        && has_work(&playbook, context, &inventory, &context.connector(&inventory)?).await?
+    {
+        return Err(refusal);
+    }
     if !context.options.check {
         let targets = context.options.limit.as_deref().unwrap_or("hosts");
         let qualifier = if request.all { "" } else { " that need it" };
@@ -61,18 +73,15 @@ pub async fn reboot(context: &Context, request: RebootRequest) -> Result<(), Fai
             format!("Reboot the {targets} of cluster {name}{qualifier}, one after another?");
         context.confirm(&question)?;
     }
-    inventory.set_extra("reboot_all", request.all);
-    let phases = if request.all { REBOOT_PHASES } else { Phase::MAINTENANCE };
-    PlaybookRun::with_phases("reboot.yml", phases)
-        .on(inventory)
-        .run_to_success(context)
-        .await
-        .map(drop)
+    playbook.on(inventory).run_to_success(context).await.map(drop)
 }
 
 /// Upgrades the packages and kernels of the hosts.
 pub async fn upgrade_os(context: &Context, request: OsUpgradeRequest) -> Result<(), Failure> {
     let mut inventory = context.inventory()?;
+    if !request.no_reboot {
+        check_files(context, &inventory, RestartKind::Reboot).await?;
+    }
     if !context.options.check {
         let targets = context.options.limit.as_deref().unwrap_or("hosts");
         let reboot = if request.no_reboot { "" } else { ", with reboots where they are needed" };
@@ -82,4 +91,15 @@ pub async fn upgrade_os(context: &Context, request: OsUpgradeRequest) -> Result<
     }
     inventory.set_extra("reboot_never", request.no_reboot);
     PlaybookRun::maintenance("os-upgrade.yml").on(inventory).run_to_success(context).await.map(drop)
+}
+
+/// Fails if a working node within `--limit` would not start again.
+pub(crate) async fn check_files(
+    context: &Context,
+    inventory: &Inventory,
+    kind: RestartKind,
+) -> Result<(), Failure> {
+    let connector = context.connector(inventory)?;
+    let job = read_only_job(inventory, context.options.limit.as_deref(), &connector);
+    require_files(job, kind, &mut Discard).await
 }

@@ -7,7 +7,7 @@ use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{Phase, Requirement, require_nodes};
+use k3sup_rs_runner::{Phase, Requirement, RestartKind, require_files, require_nodes};
 
 use crate::membership::refused;
 use crate::observer::Discard;
@@ -81,8 +81,12 @@ pub async fn upgrade(
         kubernetes::removed_apis::check(context, &inventory, &connector, version).await?;
     }
     let playbook = PlaybookRun::with_phases(PLAYBOOK, PHASES);
-    let job = read_only_job(&inventory, options.limit.as_deref(), &connector);
-    if let Err(refusal) = require_nodes(job, Requirement::Addresses, &mut Discard).await
+    let job = || read_only_job(&inventory, options.limit.as_deref(), &connector);
+    let can_restart = async {
+        require_nodes(job(), Requirement::Addresses, &mut Discard).await?;
+        require_files(job(), RestartKind::NewBinary, &mut Discard).await
+    };
+    if let Err(refusal) = can_restart.await
         && has_work(&playbook, context, &inventory, &connector).await?
     {
         return Err(refusal);

@@ -78,7 +78,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 pub use listing::{ListedPlay, ListedTask, list};
 use parking_lot::Mutex;
 pub use phases::Phase;
-pub use phases::outages::{Requirement, require_nodes};
+pub use phases::outages::{Requirement, RestartKind, require_files, require_nodes};
 pub use preflight::{SurveyPurpose, examine};
 pub use preview::{Preview, PreviewRequest, preview, preview_with_warnings};
 use serde_json::{Value as Json, json};

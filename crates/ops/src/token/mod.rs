@@ -11,11 +11,12 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::{Token, files, token};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::RestartKind;
 use k3sup_rs_runner::token::{TokenState, TokenSurvey};
 pub(crate) use policy::{LocalTokens, RunToken};
 pub(crate) use store::TokenStore;
 
-use crate::maintenance::RESTART_PHASES;
+use crate::maintenance::{RESTART_PHASES, check_files};
 use crate::observer::Discard;
 use crate::playbook_run::PlaybookRun;
 use crate::preflight::read_only_job;
@@ -70,6 +71,10 @@ pub async fn rotate(
         && !survey.is_on_a_server(&next.password)
     {
         if is_consistent {
+            // `up` is the repair, and an unfinished rotation blocks it.
+            if local.store.pending()?.is_none() {
+                check_files(context, &inventory, RestartKind::NewToken).await?;
+            }
             restart_silent_servers(context, &inventory, &survey, current).await?;
         } else {
             // A server accepts a new token only if it was started with the current one.

@@ -23,7 +23,7 @@ use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_core::error::Failure;
 
-use self::outages::Requirement;
+use self::outages::{Requirement, RestartKind};
 use crate::Run;
 use crate::variables::vars::PlayVars;
 
@@ -59,6 +59,8 @@ pub enum Phase {
     RequireAddresses,
     /// Refuses to continue while a node is down.
     RequireAllNodes,
+    /// Refuses to restart working nodes that lack a file with which they start.
+    RequireFiles,
 }
 
 impl Phase {
@@ -174,6 +176,7 @@ impl Run<'_> {
             Phase::RequireServers => self.require(Requirement::ServersForTargets).await?,
             Phase::RequireAddresses => self.require(Requirement::Addresses).await?,
             Phase::RequireAllNodes => self.require(Requirement::AllNodes).await?,
+            Phase::RequireFiles => self.require_files(RestartKind::Service).await?,
             Phase::Preflight => {
                 self.warn_about_cluster_dns();
                 self.check_virtual_ip().await?;

@@ -1,0 +1,108 @@
+//! Refuses to stop a working node that could not start again from its files.
+
+use futures::future::LocalBoxFuture;
+use k3sup_rs_cluster::checks::{FileFault, FileKind};
+use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::{is_agent, service_of, service_read};
+use crate::event::EventSink;
+use crate::hosts::host::HostRun;
+use crate::phases::no_plays;
+use crate::survey::SurveyDepth;
+use crate::{Job, Run};
+
+/// The way in which an operation restarts nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestartKind {
+    /// With the files that they have.
+    Service,
+    /// By a reboot, which starts only an enabled service.
+    Reboot,
+    /// After it has replaced the binary.
+    NewBinary,
+    /// After it has written the token file.
+    NewToken,
+}
+
+/// Checks that the working nodes of `job` would start again, without changing anything.
+///
+/// # Errors
+/// Names each host and file, with advice.
+pub fn require_files<'a>(
+    job: Job<'a>,
+    kind: RestartKind,
+    sink: &'a mut dyn EventSink,
+) -> LocalBoxFuture<'a, Result<(), Failure>> {
+    Box::pin(async move {
+        let mut run = Run::new(job, sink)?;
+        run.gather(&no_plays()).await?;
+        run.require_files(kind).await
+    })
+}
+
+impl RestartKind {
+    /// Returns the path and the state of a file with which the node certainly does not start.
+    fn obstacle(self, fault: &FileFault) -> Option<(&String, String)> {
+        match fault {
+            // A node that has joined needs the token file, but may not need its content.
+            FileFault::Damaged(_, FileKind::Token | FileKind::Runtime, _) => None,
+            FileFault::Damaged(_, FileKind::Binary, _) if self == Self::NewBinary => None,
+            FileFault::Missing(_, FileKind::Token) if self == Self::NewToken => None,
+            FileFault::Damaged(path, _, reason) => Some((path, format!("damaged: {reason}"))),
+            FileFault::Missing(path, _) => Some((path, "missing".to_owned())),
+            FileFault::Masked(path) => Some((path, "masked".to_owned())),
+            _ => None,
+        }
+    }
+}
+
+impl Run<'_> {
+    pub(crate) async fn require_files(&mut self, kind: RestartKind) -> Result<(), Failure> {
+        let depth = |it: &HostRun| {
+            let works = (it.is_server() || is_agent(it)) && !it.observe_only && !self.is_silent(it);
+            SurveyDepth { basics: works, node: works, ..SurveyDepth::default() }
+        };
+        let depths: Vec<SurveyDepth> = self.hosts.iter().map(depth).collect();
+        let inspections = self.inspect_hosts(&depths).await;
+        if kind == RestartKind::Reboot {
+            self.read_all(self.hosts.iter().map(|host| vec![service_read(host)]).collect()).await;
+        }
+        let (mut lines, mut hints) = (Vec::new(), Vec::new());
+        for host in &self.hosts {
+            let Some((name, found)) = inspections.get_key_value(host.name()) else { continue };
+            for (path, state) in found.file_faults.iter().filter_map(|it| kind.obstacle(it)) {
+                lines.push(self.context.masker.mask(&format!("{name}: {path} is {state}")));
+                if found.is_adopted || found.foreign_drop_ins.contains(path) {
+                    hints.push(format!("repair {path} on {name}, which is not from the inventory"));
+                }
+            }
+            // A lab host is not really rebooted.
+            let reboots = kind == RestartKind::Reboot && host.lab_root().is_empty();
+            if reboots && service_of(host).is_some_and(|it| it.exists && !it.enabled) {
+                lines.push(format!("{name}: its service does not start at boot"));
+            }
+        }
+        if lines.is_empty() {
+            return Ok(());
+        }
+        let message = format!("these nodes would not start again\n{}", lines.join("\n"));
+        let failure = Failure { hints, ..Failure::new(ExitCode::Refused, message) };
+        Err(failure.hint("run `k3sup-rs up` first; no node was stopped"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_the_operation_replaces_is_no_obstacle() {
+        let token = FileFault::Missing(String::new(), FileKind::Token);
+        let binary = FileFault::Damaged(String::new(), FileKind::Binary, String::new());
+        let stops = |kind: RestartKind| [&token, &binary].map(|it| kind.obstacle(it).is_some());
+        assert_eq!(stops(RestartKind::Reboot), [true, true]);
+        assert_eq!(stops(RestartKind::NewToken), [false, true]);
+        assert_eq!(stops(RestartKind::NewBinary), [true, false]);
+    }
+}
