@@ -71,8 +71,11 @@ impl Run<'_> {
             if host.is_server() && host_hazards.clone().any(stops) {
                 stopping.push(*host_index);
             }
+            let reconfigures = changes.iter().any(|change| {
+                matches!(change, Change::PutFile { path, .. } if *path == location.layout.config_file)
+            });
             restarts_agent |= host.fleet.role == Some(Role::Agent)
-                && host_hazards.clone().any(|hazard| hazard == QuorumHazard::Restarts);
+                && (reconfigures || host_hazards.clone().any(|it| it == QuorumHazard::Restarts));
             let node = self.cluster.node_name(host.name());
             hazards.extend(
                 host_hazards.filter(|_| host.is_server()).map(|hazard| (node.to_owned(), hazard)),
