@@ -275,4 +275,12 @@ fn a_server_with_unreadable_data_is_not_taken_for_a_new_one() {
     lab.wait_for_status();
     lab.operate_ok(&["replace", "server3"]);
     lab.wait_until_healthy(3, 3);
+
+    // A restore sets such data aside, so the server joins anew in its rollback.
+    lab.ok(["snapshot", "save", "-i", lab.inventory_path()]);
+    lab.lab("stop", "server3");
+    std::fs::remove_file(&identity).unwrap();
+    lab.operate_ok(&["restore", "--snapshot", "latest"]);
+    lab.operate_ok(&["restore", "--rollback"]);
+    lab.wait_until_healthy(3, 3);
 }

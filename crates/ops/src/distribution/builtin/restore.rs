@@ -209,6 +209,9 @@ impl RestoreSteps for Builtin {
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
     ) -> Result<PlaybookOutcome, Failure> {
+        if execution.intent.operation == FenceOperation::Rollback {
+            start_members_first(execution, servers).await?;
+        }
         let outcome = execution.bring_up(servers, execution.participants_pattern(), None).await?;
         let intent = execution.intent;
         if intent.operation == FenceOperation::Restore && kubernetes::is_enabled(&outcome.inventory)
@@ -237,6 +240,22 @@ impl RestoreSteps for Builtin {
         let delete = api.map(|api| Change::Kubernetes { api, action });
         Ok(server.client.apply([forget].into_iter().chain(delete).collect()).await?)
     }
+}
+
+/// Starts the servers that have data if others have none: only a running cluster shows the stale
+/// members that must be removed before those can join.
+async fn start_members_first(
+    execution: &Execution<'_>,
+    servers: &mut RestoreServers<'_>,
+) -> Result<(), Failure> {
+    let mut states = servers.observe(Some(execution.intent)).await?;
+    states.retain(|it| execution.intent.servers.contains(&it.name));
+    let members: Vec<&str> =
+        states.iter().filter(|it| it.disk.is_some()).map(|it| it.name.as_str()).collect();
+    if !members.is_empty() && members.len() < states.len() {
+        execution.bring_up(servers, Some(members.join(",")), None).await?;
+    }
+    Ok(())
 }
 
 /// Refuses a server with an incomplete set of CAs, on which the reset would fail. Without any, the
