@@ -123,7 +123,7 @@ impl Applier<'_> {
         mut pending: Vec<&'d Desired<'d>>,
         timeout: Duration,
     ) -> Result<Vec<&'d Desired<'d>>, ApiError> {
-        releases.create_namespaces().await?;
+        releases.start().await?;
         let mut has_changed = true;
         for release in &releases.set.releases {
             if has_changed {

@@ -23,6 +23,8 @@ use crate::manifests::{parse_as_kubectl, set_default_namespace, text};
 
 const WAIT: Duration = Duration::from_millis(HELM_WAIT_MS);
 
+const RUN_FILE: &str = "executor.pid";
+
 /// The exclusive use of the server's Helm.
 pub(super) struct Helm<'a> {
     set: &'a HelmReleaseSet,
@@ -38,6 +40,25 @@ fn program(set: &HelmReleaseSet) -> PathBuf {
 
 pub(super) fn is_installed(set: &HelmReleaseSet) -> bool {
     program(set).is_file()
+}
+
+/// Records that this process belongs to the latest run.
+pub(super) fn register_run(set: &HelmReleaseSet) -> Result<(), ApiError> {
+    if !is_installed(set) {
+        return Ok(());
+    }
+    let path = program(set).with_file_name(RUN_FILE);
+    std::fs::write(&path, std::process::id().to_string()).map_err(|error| io_error(&path, &error))
+}
+
+/// Fails if a later run has started. The executor outlives a run that was killed, and would go on to
+/// apply an outdated inventory.
+pub(super) fn check_run(set: &HelmReleaseSet) -> Result<(), ApiError> {
+    let latest = std::fs::read_to_string(program(set).with_file_name(RUN_FILE));
+    if is_installed(set) && latest.is_ok_and(|id| id != std::process::id().to_string()) {
+        return Err(ApiError::other("a later run has taken over the charts"));
+    }
+    Ok(())
 }
 
 fn io_error(path: &Path, error: &io::Error) -> ApiError {

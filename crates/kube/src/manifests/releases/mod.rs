@@ -51,8 +51,10 @@ impl<'a> Releases<'a> {
         Ok(Self { client, set, ledger: retry(|| Ledger::read(client, LEDGER)).await? })
     }
 
-    /// Creates the releases' namespaces, in which manifests may put what a chart needs.
-    pub(super) async fn create_namespaces(&self) -> Result<(), ApiError> {
+    /// Takes over from earlier runs, and creates the releases' namespaces, in which manifests may
+    /// put what a chart needs.
+    pub(super) async fn start(&self) -> Result<(), ApiError> {
+        helm::register_run(self.set)?;
         for HelmRelease { namespace, .. } in &self.set.releases {
             let path = format!("/api/v1/namespaces/{}", escape(namespace));
             let object = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": namespace } });
@@ -84,7 +86,8 @@ impl<'a> Releases<'a> {
             return Ok(false);
         }
         // The verdict comes later, because the pods may need what follows in the inventory.
-        readiness::wait(self.client, &name, timeout).await.map(|_| true)
+        readiness::wait(self.client, &name, timeout).await?;
+        helm::check_run(self.set).map(|()| true)
     }
 
     async fn run_helm(
@@ -95,6 +98,7 @@ impl<'a> Releases<'a> {
         warnings: &mut Vec<String>,
     ) -> Result<(), ApiError> {
         let (name, helm) = (name_of(release), Helm::lock(self.set, timeout).await?);
+        helm::check_run(self.set)?;
         // The Helm of an interrupted run may have finished meanwhile.
         let mut history = self.history(&name).await?;
         warnings.extend(check_state(release, &history)?);
@@ -116,6 +120,7 @@ impl<'a> Releases<'a> {
 
     /// Reports the releases whose workloads have not been ready since their last change.
     pub(super) async fn check_ready(&mut self, warnings: &mut Vec<String>) -> Result<(), ApiError> {
+        helm::check_run(self.set)?;
         let mut failures = Vec::new();
         for release in &self.set.releases {
             if self.was_ready(release) {
@@ -124,7 +129,7 @@ impl<'a> Releases<'a> {
             let name = name_of(release);
             match readiness::wait(self.client, &name, Duration::ZERO).await? {
                 Readiness::Ready => {
-                    self.record(&name, State::Current, Some(digest(release))).await?
+                    self.record(&name, State::Current, Some(digest(release))).await?;
                 }
                 Readiness::Starting(message) => warnings.push(format!("{name}: {message}")),
                 Readiness::Failing(message) => failures.push(format!("{name}: {message}")),
