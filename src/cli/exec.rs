@@ -1,6 +1,6 @@
 //! `k3sup-rs exec`: runs one command or module on many hosts in parallel, without a playbook.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::ValidationLevel;
@@ -134,13 +134,25 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     {
         let hosts: Vec<&str> = with_code(code).map(|result| result.host.as_str()).collect();
         if !hosts.is_empty() {
-            return Err(Failure::new(code, format!("{description} {}", hosts.join(", "))));
+            let failure = Failure::new(code, format!("{description} {}", hosts.join(", ")));
+            return Err(hints(&events.lock()).into_iter().fold(failure, Failure::hint));
         }
     }
     if args.run.check && summary.changed {
         return Err(Failure::new(ExitCode::WouldChange, "a run would change something"));
     }
     Ok(())
+}
+
+/// Returns the advice for the hosts that failed, without repetitions.
+fn hints(events: &[Event]) -> BTreeSet<String> {
+    let hint = |event: &Event| match event {
+        Event::Result(result) if matches!(result.status, Status::Unreachable | Status::Failed) => {
+            result.hint.clone()
+        }
+        _ => None,
+    };
+    events.iter().filter_map(hint).collect()
 }
 
 /// Extracts the result of each host from the events of the run.

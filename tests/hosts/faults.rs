@@ -55,6 +55,8 @@ fn wrong_machines(fleet: &Fleet) {
             &format!("printf '#!/bin/sh\\necho {says}\\n' > {path}; chmod 755 {path}"),
         );
         let output = up(fleet, &["--limit", "agent1"]);
+        let exec = fleet.run(&["exec", "agent1", "-i", &fleet.inventory(), "--", "true"]);
+        refused(&exec, 4, &["nothing was pushed", "hint: "]);
         fleet.on("agent1", &format!("rm {path}"));
         output
     };
