@@ -12,3 +12,4 @@
           - ansible_devices is mapping and ansible_lsb is mapping
           - ansible_loadavg['5m'] is number
           - ansible_product_uuid is string
+          - ansible_distribution_file_path is file and ansible_distribution_file_parsed

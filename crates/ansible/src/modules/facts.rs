@@ -53,6 +53,7 @@ fn system_facts(facts: &Facts) -> Json {
     let name = file_name_word(&facts.hostname);
     let version = if machine.release.is_empty() { &facts.os_version } else { &machine.release };
     let fqdn = if machine.fqdn.is_empty() { name.clone() } else { file_name_word(&machine.fqdn) };
+    let (release_file, variety) = distribution_file(facts);
     json!({
         "ansible_hostname": name.split('.').next(),
         "ansible_nodename": name,
@@ -70,7 +71,9 @@ fn system_facts(facts: &Facts) -> Json {
         "ansible_distribution_major_version": file_name_word(major_version(&facts.os_version)),
         "ansible_distribution_release": file_name_word(&machine.codename),
         "ansible_distribution_minor_version": file_name_word(version.split('.').nth(1).unwrap_or("0")),
-        "ansible_distribution_file_variety": os_family(facts),
+        "ansible_distribution_file_path": release_file,
+        "ansible_distribution_file_variety": variety,
+        "ansible_distribution_file_parsed": true,
         "ansible_userspace_bits": if facts.architecture.contains("64") { "64" } else { "32" },
         "ansible_is_chroot": machine.is_chroot,
         "ansible_os_family": os_family(facts),
@@ -372,6 +375,22 @@ fn distribution(id: &str) -> String {
         }
     };
     name.to_owned()
+}
+
+/// Returns the file by which Ansible identifies the distribution, and its name for that format.
+fn distribution_file(facts: &Facts) -> (&'static str, &'static str) {
+    match (facts.os_id.as_str(), os_family(facts).as_str()) {
+        ("ol", _) => ("/etc/oracle-release", "OracleLinux"),
+        ("centos", _) if facts.os_name.contains("Stream") => ("/etc/centos-release", "CentOS"),
+        ("amzn", _) => ("/etc/os-release", "Amazon"),
+        ("flatcar", _) => ("/etc/os-release", "Flatcar"),
+        (_, "RedHat") => ("/etc/redhat-release", "RedHat"),
+        (_, "Alpine") => ("/etc/alpine-release", "Alpine"),
+        (_, "Archlinux") => ("/etc/arch-release", "Archlinux"),
+        (_, "Suse") => ("/etc/os-release", "SUSE"),
+        (_, "Debian") => ("/etc/os-release", "Debian"),
+        _ => ("/etc/os-release", "NA"),
+    }
 }
 
 /// Returns the part of a version before the first dot.
