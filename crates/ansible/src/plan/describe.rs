@@ -25,9 +25,7 @@ pub fn describe(change: &Change) -> String {
             format!("copy {path} to {to} with revision {revision}")
         }
         Change::Move { from, to } => format!("move {from} to {to}"),
-        Change::Run(command) => {
-            format!("run {}", shell_words::join(command.argv.iter().map(String::as_str)))
-        }
+        Change::Run(command) => describe_command(&command.argv),
         Change::Service { name, action, .. } => format!("{} {name}", action.verb()),
         Change::ReloadUnits => "reload the service units".to_owned(),
         Change::HardLink { path, target } => format!("hard-link {path} to {target}"),
@@ -56,6 +54,18 @@ pub fn describe(change: &Change) -> String {
         Change::MaintainStore { .. } => "free space in the store".to_owned(),
         Change::Lock { path, .. } => format!("take the lock {path}"),
         Change::Unlock { path, .. } => format!("release the lock {path}"),
+    }
+}
+
+fn describe_command(argv: &[String]) -> String {
+    match argv {
+        // Unlike the line of a `shell` task, a module's own script has arguments. They say enough.
+        [shell, flag, script, arguments @ ..]
+            if flag == "-c" && script.starts_with('\n') && !arguments.is_empty() =>
+        {
+            format!("run {shell} -c … {}", shell_words::join(arguments))
+        }
+        _ => format!("run {}", shell_words::join(argv)),
     }
 }
 
