@@ -4,7 +4,7 @@
 //! response status of -1 means that no HTTP response was received.
 
 use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, DownloadTarget, PathFacts, PathKind, Read, ReadResult,
+    Change, ChangeResult, DownloadTarget, HttpRequest, PathFacts, PathKind, Read, ReadResult,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -65,7 +65,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     plan.set_result("elapsed", 0);
     let digest = digest(input, host_state, &http_args, &args.checksum)?;
     if let (Some(existing), false) = (existing, http_args.force) {
-        let checksum_matches = if let Some((algorithm, wanted)) = &digest {
+        let is_current = if let Some((algorithm, wanted)) = &digest {
             let read = Read::Digest { path: path.clone(), algorithm: algorithm.clone() };
             match host_state.get(&read)? {
                 ReadResult::Text(actual) => actual == wanted,
@@ -74,9 +74,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         } else {
             let since = http_date(existing.inode.modified_ns);
             request.headers.push(("If-Modified-Since".to_owned(), since));
-            false
+            input.check && input.is_user_playbook() && is_not_modified(host_state, &request)?
         };
-        if checksum_matches {
+        if is_current {
             attributes.plan_correction(&mut plan, &path, existing);
             set_file_fields(&mut plan.result, existing);
             if let Some(mode) = &attributes.mode {
@@ -113,6 +113,15 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     }
     plan.change(Change::Http(Box::new(request)), reason);
     Ok(plan)
+}
+
+/// Sends a conditional `request` as HEAD, and returns whether the server has nothing newer.
+fn is_not_modified(host_state: &HostState, request: &HttpRequest) -> Result<bool, PlanError> {
+    let head = HttpRequest { method: "HEAD".to_owned(), ..request.clone() };
+    match host_state.get(&Read::Http(Box::new(head)))? {
+        ReadResult::Http(response) => Ok(response.status == 304),
+        other => Err(unexpected_response(other)),
+    }
 }
 
 /// Parses `checksum` into an algorithm and a hash. It is a prefix such as `sha256:` followed by a

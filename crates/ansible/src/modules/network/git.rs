@@ -1,6 +1,6 @@
 //! The `git` module: checks out a version of a repository, using the host's git.
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -75,6 +75,27 @@ fi
 printf '%s\n%s\n' "$before" "$(git rev-parse HEAD)"
 "#;
 
+/// Prints what [`SCRIPT`] would print for the same arguments, without writing or fetching.
+const CHECK_SCRIPT: &str = r#"
+repo=$1 dest=$2 version=$3 remote=$4 update=$7 bare=${10} before=
+dir=$dest/.git
+[ "$bare" = 1 ] && dir=$dest
+if [ -e "$dir/HEAD" ] || [ -f "$dir" ]; then
+  cd "$dest" && before=$(git rev-parse HEAD) || exit 1
+  [ "$update" = 1 ] || { printf '%s\n%s\n' "$before" "$before"; exit 0; }
+  [ "$bare" = 1 ] || [ -z "$(GIT_OPTIONAL_LOCKS=0 git status --porcelain --untracked-files=no)" ] || echo reset
+  [ "$(git config --get "remote.$remote.url")" = "$repo" ] || echo moved
+fi
+set -- "refs/heads/$version" "refs/tags/$version^{}" "refs/tags/$version" "$version"
+refs=$(git ls-remote -- "$repo" "$@") || exit 1
+for ref; do
+  after=$(echo "$refs" | awk -v ref="$ref" '$2 == ref { print $1 }')
+  [ -z "$after" ] || break
+done
+[ -n "$after" ] || case $before in "$version"*) after=$before ;; *) after=$version ;; esac
+printf '%s\n%s\n' "$before" "$after"
+"#;
+
 pub(crate) static GIT: ModuleSpec = ModuleSpec {
     conclude,
     ..module_spec(
@@ -138,10 +159,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     };
     let flag = |enabled: bool| if enabled { "1" } else { "0" };
     let depth = args.depth.map(|depth| depth.to_string()).unwrap_or_default();
-    let argv = [
-        "/bin/sh",
-        "-c",
-        SCRIPT,
+    let arguments = [
         "git",
         &args.repo,
         &dest,
@@ -171,15 +189,35 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let defaults =
         [("GIT_SSH_COMMAND", ssh), ("GIT_TERMINAL_PROMPT", "0".into()), ("LC_ALL", "C".into())];
     let defaults = defaults.into_iter().map(|(name, value)| (name.to_owned(), value));
-    let env = defaults.chain(input.environment.iter().cloned()).collect();
+    let env: Vec<_> = defaults.chain(input.environment.iter().cloned()).collect();
+    let command = |script: &str| CommandSpec {
+        env: env.clone(),
+        ..change_command(&[&["/bin/sh", "-c", script], &arguments[..]].concat())
+    };
     let mut plan = ModulePlan::default();
+    if input.check {
+        let read = Read::Command(CommandSpec { strict: false, ..command(CHECK_SCRIPT) });
+        let output = host_state.output(&read)?;
+        // A failure counts as a change: an earlier task may install git or its key.
+        if output.status == 0 {
+            set_result(&mut plan.result, output);
+            if plan.result.get("changed") == Some(&Json::Bool(false)) {
+                return Ok(plan);
+            }
+        }
+    }
     let reason = format!("{} may have new commits", args.repo);
-    plan.change(Change::Run(CommandSpec { env, ..change_command(&argv) }), reason);
+    plan.change(Change::Run(command(SCRIPT)), reason);
     Ok(plan)
 }
 
 fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
-    let Some(output) = outputs(change_results).next_back() else { return };
+    if let Some(output) = outputs(change_results).next_back() {
+        set_result(result, output);
+    }
+}
+
+fn set_result(result: &mut Map<String, Json>, output: &Output) {
     let stdout = text(&output.stdout);
     let mut lines = stdout.lines().rev();
     let (after, before) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());

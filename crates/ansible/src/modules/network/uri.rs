@@ -85,6 +85,10 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let args: Args = input.decode()?;
     let http_args: HttpArgs = input.decode()?;
     let mut plan = ModulePlan { changed: Some(false), ..ModulePlan::default() };
+    if input.check && input.is_user_playbook() {
+        plan.skipped = Some("`uri` does not support check mode".to_owned());
+        return Ok(plan);
+    }
     for (path, must_exist) in [(&args.creates, false), (&args.removes, true)] {
         let Some(path) = path else { continue };
         if host_state.path(&host_state.expand_path(input, path)?, false)?.is_some() != must_exist {

@@ -34,9 +34,10 @@ impl ItemRunner<'_, '_> {
             let runs_command = changes.iter().any(|it| matches!(it, Change::Run(_)));
             outcome.unknown = may_be_unknown && runs_command;
             let has_conditions = task.changed_when.is_some() || task.failed_when.is_some();
-            let is_plain_command =
-                matches!(task.module.name, "command" | "shell" | "raw" | "script")
-                    && !["creates", "removes"].iter().any(|key| input.args.contains_key(*key));
+            let runs_tar = planned.plan.result.get("handler").is_some_and(|it| it == "TgzArchive");
+            let is_plain_command = (runs_tar
+                || matches!(task.module.name, "command" | "shell" | "raw" | "script"))
+                && !["creates", "removes"].iter().any(|key| input.args.contains_key(*key));
             if is_plain_command && !may_be_unknown {
                 skip_command(&mut outcome);
             } else if outcome.unknown && has_conditions {
