@@ -119,7 +119,7 @@ xflags::xflags! {
             required --host host: String
             /// The program to test. Default: the result of `cargo xtask install`.
             optional --program path: PathBuf
-            /// Passed to each command, such as k3s_artifact_url=URL for a mirror.
+            /// Passed to each command, such as k3s_artifact_url=URL. Paths must be absolute.
             repeated -e, --extra-vars vars: String
         }
 

@@ -45,7 +45,8 @@ pub(crate) fn run(sh: &Shell, options: TryK3s) -> Result<()> {
     }
     let inventory = dir.join("inventory.yaml");
     sh.set_var("K3SUP_INVENTORY", &inventory);
-    sh.change_dir(std::env::current_dir()?);
+    // In the workspace, `playbooks/` would override those of the program.
+    sh.change_dir(&dir);
     cmd!(sh, "{program} init --distribution k3s --servers server={host} --file {inventory}")
         .ignore_stdout()
         .run()?;
