@@ -47,8 +47,10 @@ pub(super) fn a_release_with_a_claim_is_kept(lab: &Lab) {
             "meta.helm.sh/release-namespace": "default",
             "helm.sh/resource-policy": policy,
         });
-        create(lab, &claim);
+        super::send(lab, "create --field-manager=helm", &claim);
     }
+    // Helm would delete the claim despite this.
+    kubectl(lab, "annotate --overwrite pvc wiki helm.sh/resource-policy=keep");
     assert_contains(
         &up(lab, "manifests: []", &[], 0),
         "would delete PersistentVolumeClaim default/wiki",

@@ -23,11 +23,21 @@ pub(super) struct Metadata {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) annotations: BTreeMap<String, String>,
     pub(super) owner_references: Vec<Json>,
+    managed_fields: Vec<Json>,
 }
 
 impl Metadata {
     fn annotation(&self, key: &str) -> &str {
         self.annotations.get(key).map_or("", String::as_str)
+    }
+
+    /// `helm uninstall` keeps an object only if the chart says so. It ignores an annotation that
+    /// somebody has added in the cluster.
+    fn is_kept_by_its_chart(&self) -> bool {
+        let field = "/fieldsV1/f:metadata/f:annotations/f:helm.sh~1resource-policy";
+        let mut writers = self.managed_fields.iter().filter(|it| it.pointer(field).is_some());
+        self.annotation(HELM_POLICY) == "keep"
+            && writers.any(|entry| text(entry, "/manager").starts_with("helm"))
     }
 }
 
@@ -110,7 +120,7 @@ pub(super) fn of<'a>(owner: &Json, owned: &'a [PartialObject]) -> Vec<&'a Partia
     let is_uninstalled = |object: &Metadata| {
         let namespace = object.annotation("meta.helm.sh/release-namespace");
         release == Some((namespace, object.annotation(HELM_RELEASE)))
-            && object.annotation(HELM_POLICY) != "keep"
+            && !object.is_kept_by_its_chart()
     };
     let mut uids = BTreeSet::from([text(owner, "/metadata/uid")]);
     let mut dependents = Vec::new();
