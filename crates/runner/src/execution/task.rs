@@ -10,6 +10,7 @@ use futures::StreamExt;
 use k3sup_rs_ansible::plan::keywords;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Setting, VarLayer};
+use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_core::error::Failure;
 
@@ -230,6 +231,14 @@ impl Run<'_> {
                         JobPhase::Plan => plan_job(context, host, job, step).await,
                         JobPhase::Execute { .. } => execute_job(context, host, job, step).await,
                     }
+                    // The other jobs of a delegate may edit the same file, so they are planned
+                    // when they are executed.
+                    if matches!(phase, JobPhase::Plan)
+                        && context.library.is_user_playbook()
+                        && job.changes().any(writes_file)
+                    {
+                        break;
+                    }
                 }
                 jobs
             };
@@ -268,6 +277,10 @@ impl<'c> Run<'c> {
             is_speculative: false,
         }
     }
+}
+
+fn writes_file(change: &Change) -> bool {
+    matches!(change, Change::PutFile { .. } | Change::PutFileOrOverwrite(_))
 }
 
 /// The operation to perform on jobs.
