@@ -21,6 +21,7 @@ use super::progress::change_with_progress;
 use crate::context::RunContext;
 use crate::event::Status;
 use crate::hosts::host::HostRun;
+use crate::hosts::invalidation::altered_by;
 use crate::hosts::reconnect::ChangeOutcome;
 use crate::phases::repair::previous_files;
 
@@ -78,7 +79,7 @@ impl ItemRunner<'_, '_> {
         let mut earlier_changes: Vec<Change> = Vec::new();
         for item in items {
             let ItemStage::Ready(input) = &item.stage else { continue };
-            if depends_on(self.step.task.module, input, &earlier_changes) {
+            if depends_on(self.step.task.module, input, &earlier_changes, &self.host.host_state) {
                 continue;
             }
             self.plan_item(item).await?;
@@ -235,13 +236,19 @@ fn needs_reads(spec: &ModuleSpec, input: &ModuleInput) -> bool {
 }
 
 /// Returns whether the plan for `input` may depend on `changes`.
-fn depends_on(spec: &ModuleSpec, input: &ModuleInput, changes: &[Change]) -> bool {
+fn depends_on(
+    spec: &ModuleSpec,
+    input: &ModuleInput,
+    changes: &[Change],
+    state: &HostState,
+) -> bool {
     if changes.is_empty() {
         return false;
     }
     let reads = (spec.observe)(&input.args);
     // The reads for a relative path, for example, are not known in advance.
     (reads.is_empty() && needs_reads(spec, input))
+        || (input.ones_own && reads.iter().any(altered_by(changes, state)))
         || reads.iter().any(|read| changes.iter().any(|change| affects(change, read)))
 }
 

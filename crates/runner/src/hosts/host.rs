@@ -14,6 +14,7 @@ use k3sup_rs_ssh::{RemoteError, Session};
 use serde_json::{Map, Value as Json};
 
 use super::fleet::FleetHost;
+use super::invalidation::altered_by;
 use super::reconnect::{ChangeOutcome, LockEffect};
 use super::run_files::HostRunFiles;
 use crate::context::RunContext;
@@ -472,7 +473,12 @@ impl HostRun {
 
     /// Invalidates the observations that `changes` affect, so that the next request rereads them.
     pub(crate) fn invalidate(&mut self, changes: &[Change]) {
-        self.invalidate_where(|read| changes.iter().any(|change| affects(change, read)));
+        if self.play.is_some() {
+            let is_stale = altered_by(changes, &self.host_state);
+            self.invalidate_where(is_stale);
+        } else {
+            self.invalidate_where(|read| changes.iter().any(|change| affects(change, read)));
+        }
     }
 
     /// Invalidates the observations that change on their own while a node starts.

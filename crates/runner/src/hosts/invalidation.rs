@@ -4,8 +4,10 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use k3sup_rs_ansible::modules::HostState;
+use k3sup_rs_ansible::plan::{affects, reads_files};
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_cluster::protocol::{Change, PathKind, Read, ReadResult};
 
 use super::host::HostRun;
 use crate::Run;
@@ -15,6 +17,39 @@ use crate::inspect::is_local_host;
 static LOCAL_MACHINE_ID: LazyLock<String> = LazyLock::new(|| {
     std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned()
 });
+
+/// Returns a test for the reads that `changes` may alter in a user's playbook, whose paths may lead
+/// through any symbolic links. `state` is the host before the changes.
+pub(crate) fn altered_by<'c>(
+    changes: &'c [Change],
+    state: &HostState,
+) -> impl Fn(&Read) -> bool + use<'c> {
+    let redirects_paths = changes.iter().any(|change| match change {
+        Change::Link { .. } | Change::Move { .. } => true,
+        Change::Remove { path } => !matches!(
+            state.peek(&Read::Path { path: path.clone(), follow: false, hash: false }),
+            Some(ReadResult::Path(Some(facts))) if facts.kind == PathKind::File
+        ),
+        _ => false,
+    });
+    move |read| {
+        (redirects_paths && reads_files(read))
+            || changes.iter().any(|it| affects(it, read) || affects_other_name(it, read))
+    }
+}
+
+/// Returns whether `read` may see `change` in a directory that it knows by another name.
+fn affects_other_name(change: &Change, read: &Read) -> bool {
+    match (change, read) {
+        (Change::Lock { .. } | Change::Unlock { .. }, _) => false,
+        (_, Read::Directory { .. } | Read::Glob { .. } | Read::Tree { .. }) => true,
+        // Missing parents are created too.
+        (Change::MakeDirectory { path: created, .. }, Read::Path { path, .. }) => {
+            created.split('/').any(|name| path.rsplit('/').next() == Some(name))
+        }
+        _ => false,
+    }
+}
 
 impl HostRun {
     /// Returns the machine ID, which is the same under all of the machine's inventory names.

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::modules::{self, HostState};
-use k3sup_rs_ansible::plan::{PlannedTask, affects};
+use k3sup_rs_ansible::plan::PlannedTask;
 use k3sup_rs_ansible::playbook::Setting;
 use k3sup_rs_ansible::playbook::program::{
     FailureOutcome, HostFlow, PlayProgram, ProgramStep, TaskStep,
@@ -25,6 +25,7 @@ use crate::execution::job::{ItemStage, Job, JobItem, TaskContext};
 use crate::execution::perform::send_together;
 use crate::execution::play::PlayState;
 use crate::hosts::host::HostRun;
+use crate::hosts::invalidation::altered_by;
 
 /// The modules that set no variables, and succeed if their changes do.
 const MODULES: [&str; 7] =
@@ -60,7 +61,8 @@ struct PredictedHost {
 
 impl PredictedHost {
     fn record(&mut self, step: &TaskStep, item: &JobItem) {
-        self.state.forget(|read| item.changes().iter().any(|change| affects(change, read)));
+        let is_stale = altered_by(item.changes(), &self.state);
+        self.state.forget(is_stale);
         if item.stage.input().is_some() {
             self.flow.record_task_run(step);
         }
