@@ -82,9 +82,12 @@ impl Attributes {
 
     /// Returns the change that creates the directory `path` and its parents with these attributes.
     pub(super) fn make_directory(&self, path: &str) -> Change {
+        let keeps_setgid = |mode: &Mode| mode.apply(0o2755, true) != mode.apply(0o755, true);
+        let flag =
+            if self.mode.as_ref().is_none_or(keeps_setgid) { Change::INHERIT_SETGID } else { 0 };
         Change::MakeDirectory {
             path: path.to_owned(),
-            mode: self.mode.as_ref().map_or(0o755, |mode| mode.for_new(true)),
+            mode: self.mode.as_ref().map_or(0o755, |mode| mode.for_new(true)) | flag,
             owner: self.owner(),
             group: self.group(),
         }

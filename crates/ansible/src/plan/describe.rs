@@ -16,7 +16,9 @@ pub fn describe(change: &Change) -> String {
         }
         Change::PutFileOrOverwrite(change) => describe(change),
         Change::Inspect { path } => format!("inspect {path}"),
-        Change::MakeDirectory { path, mode, .. } => format!("create {path} (mode {mode:04o})"),
+        Change::MakeDirectory { path, mode, .. } => {
+            format!("create {path} (mode {:04o})", mode & 0o7777)
+        }
         Change::Link { path, target } => format!("link {path} to {target}"),
         Change::SetAttributes { path, .. } => format!("set the mode and owner of {path}"),
         Change::Remove { path } => format!("remove {path}"),

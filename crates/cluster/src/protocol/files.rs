@@ -18,3 +18,9 @@ pub struct PathDetails {
     /// The character set, such as `us-ascii` or `binary`.
     pub charset: String,
 }
+
+impl super::Change {
+    /// A flag in the `mode` of [`Self::MakeDirectory`]: a new directory keeps the setgid bit that it
+    /// inherits from its parent.
+    pub const INHERIT_SETGID: u32 = 1 << 16;
+}

@@ -28,7 +28,7 @@ pub(crate) use inspect::{
     stat_with_cache, tail, tree,
 };
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{HostError, HostErrorKind};
+use k3sup_rs_cluster::protocol::{Change, HostError, HostErrorKind};
 use k3sup_rs_core::fs::remove_dir_all;
 pub(crate) use put::put;
 use rustix::fs::{AtFlags, CWD, Gid, RenameFlags, Timespec, Timestamps, Uid};
@@ -212,7 +212,11 @@ fn make_with_parents(path: &Path, mode: u32, owner: Owner) -> HostResult<()> {
                 return Err(HostError::io("create directory", directory.display(), &error));
             }
         }
-        apply_mode_and_owner(directory, Some(mode), owner)?;
+        let inherited = match mode & Change::INHERIT_SETGID {
+            0 => 0,
+            _ => lstat(directory)?.map_or(0, |metadata| metadata.mode() & 0o2000),
+        };
+        apply_mode_and_owner(directory, Some(mode | inherited), owner)?;
         sync_directory(parent(directory).unwrap_or(directory))?;
     }
     Ok(())

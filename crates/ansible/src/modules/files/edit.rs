@@ -5,7 +5,7 @@
 //! returns the file's SHA-256 hash.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, PathKind, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{PathKind, Read, ReadResult};
 use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
@@ -198,10 +198,7 @@ impl EditableFile {
         let mut plan = content::plan(input, host_state, desired)?;
         plan.result.clear();
         if is_new && host_state.path(parent(&path), false)?.is_none() {
-            let path = parent(&path).to_owned();
-            let create_directory =
-                Change::MakeDirectory { path, mode: 0o755, owner: None, group: None };
-            plan.changes.insert(0, create_directory);
+            plan.changes.insert(0, Attributes::default().make_directory(parent(&path)));
         }
         Ok(plan)
     }

@@ -163,8 +163,12 @@ impl DesiredMount<'_> {
                 plan.reasons.push(format!("{mount_point} is not mounted"));
                 if host_state.path(mount_point, false)?.is_none() {
                     let path = mount_point.to_owned();
-                    let create =
-                        Change::MakeDirectory { path, mode: 0o755, owner: None, group: None };
+                    let create = Change::MakeDirectory {
+                        path,
+                        mode: 0o755 | Change::INHERIT_SETGID,
+                        owner: None,
+                        group: None,
+                    };
                     plan.changes.insert(0, create);
                 }
             }
