@@ -152,8 +152,8 @@ impl Run<'_> {
         first_jobs: &[Job],
     ) -> BTreeMap<usize, Vec<(Arc<TaskStep>, Job)>> {
         let mut scope = self.scope(&position.play_state.vars);
-        Arc::make_mut(&mut scope.extra)
-            .extend(UNKNOWN_AHEAD.map(|it| (it.to_owned(), Var::Unknown)));
+        // Only the run's own variables override the play's host lists.
+        Arc::make_mut(&mut scope.run).extend(UNKNOWN_AHEAD.map(|it| (it.to_owned(), Var::Unknown)));
         let context = TaskContext { is_speculative: true, ..self.task_context(&scope) };
         let predict = |job: &Job| {
             let host = self.hosts.get(job.owner)?;
