@@ -13,7 +13,8 @@ pub const NAME: &str = "vm";
 
 const ADDRESS: &str = "10.77.0.31";
 
-const HARDWARE: &str = "-accel tcg,thread=multi -cpu Westmere -smp 2 -m 3G -nodefaults -display none \
+/// There is one CPU, because several spin while they wait for each other on a busy machine.
+const HARDWARE: &str = "-accel tcg -cpu Westmere -m 3G -nodefaults -display none \
     -drive file=disk.img,format=raw,if=virtio,snapshot=on -kernel rootfs/vmlinuz -initrd rootfs/initrd.img \
     -netdev tap,id=net,ifname=tap0,script=no,downscript=no -device virtio-net-pci,netdev=net \
     -device virtio-rng-pci";
@@ -35,7 +36,7 @@ impl VirtualMachine {
         network.ip(&["link", "set", "tap0", "master", "br0", "up"]);
         let key = std::fs::read_to_string(network.key().with_extension("pub")).unwrap();
         let arguments = format!(
-            "root=/dev/vda rw console=ttyS0 mitigations=off no_timer_check net.ifnames=0 \
+            "root=/dev/vda rw console=ttyS0 mitigations=off no_timer_check cryptomgr.notests net.ifnames=0 \
              systemd.hostname={NAME} ip={ADDRESS}::{NET}.1:255.255.255.0:{NAME}:eth0:off:{NET}.1 \
              systemd.set_credential=\"ssh.authorized_keys.root:{}\" {kernel_arguments}",
             key.trim()
