@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use russh::client::Handle;
 use russh::{ChannelMsg, ChannelReadHalf, Pty};
 use tokio::sync::{mpsc, watch};
@@ -12,7 +11,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
 
 use super::client::Client;
-use super::pacing::{Backlog, PacedWriter};
 use super::proxy::{ProxyProcess, ProxyStderr};
 use crate::RemoteError;
 use crate::pipe::{CapturedStderr, Pipe};
@@ -77,10 +75,9 @@ impl Connection {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let (stderr, stderr_receiver) = watch::channel(CapturedStderr::default());
         let proxy = self.proxy.as_ref().map(|proxy| proxy.stderr.clone());
-        let backlog = Arc::default();
-        tokio::spawn(dispatch_messages(from_host, sender, stderr, proxy, Arc::clone(&backlog)));
+        tokio::spawn(dispatch_messages(from_host, sender, stderr, proxy));
         Ok(Pipe {
-            input: Box::new(PacedWriter::new(Box::pin(to_host.make_writer()), backlog)),
+            input: Box::new(Box::pin(to_host.make_writer())),
             output: Box::new(StreamReader::new(ReceiverStream::new(receiver))),
             stderr: stderr_receiver,
             preamble: String::new(),
@@ -96,7 +93,6 @@ async fn dispatch_messages(
     output: mpsc::Sender<io::Result<Bytes>>,
     stderr: watch::Sender<CapturedStderr>,
     proxy: Option<ProxyStderr>,
-    backlog: Arc<Mutex<Backlog>>,
 ) {
     let mut output = Some(output);
     while let Some(message) = from_host.wait().await {
@@ -112,7 +108,6 @@ async fn dispatch_messages(
             ChannelMsg::ExtendedData { data, ext: STANDARD_ERROR } => {
                 stderr.send_modify(|stderr| stderr.add(&data));
             }
-            ChannelMsg::WindowAdjusted { new_size } => backlog.lock().record_window(new_size),
             ChannelMsg::Eof => output = None,
             ChannelMsg::ExitStatus { exit_status } => {
                 stderr.send_modify(|stderr| stderr.status = Some(exit_status));

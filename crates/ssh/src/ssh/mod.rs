@@ -9,7 +9,6 @@ mod greeting;
 pub mod hops;
 pub mod keys;
 mod offers;
-mod pacing;
 pub(crate) mod proxy;
 mod public;
 mod quick_ack;
