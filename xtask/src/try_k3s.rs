@@ -16,7 +16,7 @@ const IS_UNUSED: &str = "test ! -e /var/lib/rancher/k3s && test ! -e /etc/ranche
 
 /// Waits for the packaged components. Helm's jobs come first, because they create Deployments.
 const COMPONENTS_RUN: &str = r#"
-kube() { /usr/local/bin/k3s kubectl --namespace kube-system "$@"; }
+kube() { kubectl --namespace kube-system "$@"; }
 available() {
     charts=$(kube get helmcharts --output name) || return
     [ -z "$charts" ] || kube wait jobs --all --for condition=Complete --timeout 0 || return
@@ -26,8 +26,9 @@ for _ in $(seq 120); do available 2>/dev/null && exit; sleep 5; done
 kube get pods; exit 1
 "#;
 
-/// The path is absolute, because sudo's `PATH` lacks the directory on some systems.
-const KUBECTL: &str = "/usr/local/bin/k3s kubectl";
+/// sudo's `PATH` may lack K3s's directory, and the host may have a kubectl of its own.
+const ENVIRONMENT: &str =
+    r#"export PATH="/usr/local/bin:$PATH" KUBECONFIG=/etc/rancher/k3s/k3s.yaml"#;
 
 /// Runs the trial. After a failure, the host is left as it is.
 pub(crate) fn run(sh: &Shell, options: TryK3s) -> Result<()> {
@@ -76,16 +77,16 @@ struct Trial<'a> {
 impl Trial<'_> {
     fn up(&self) -> Result<()> {
         self.command(&["up", "--yes"]).run()?;
-        self.on_host("/usr/local/bin/k3s --version")?;
+        self.on_host("k3s --version && kubectl get nodes")?;
         self.check_health()
     }
 
     fn restore(&self) -> Result<()> {
-        self.on_host(&format!("{KUBECTL} create configmap trial --from-literal state=saved"))?;
+        self.on_host("kubectl create configmap trial --from-literal state=saved")?;
         self.command(&["snapshot", "save"]).run()?;
-        self.on_host(&format!("{KUBECTL} delete configmap trial"))?;
+        self.on_host("kubectl delete configmap trial")?;
         self.command(&["restore", "--snapshot", "latest", "--yes"]).run()?;
-        self.on_host(&format!("{KUBECTL} get configmap trial"))
+        self.on_host("kubectl get configmap trial")
             .context("the restore did not bring back a deleted object")?;
         self.check_health()
     }
@@ -99,6 +100,7 @@ impl Trial<'_> {
     }
 
     fn on_host(&self, script: &str) -> Result<()> {
+        let script = &format!("{ENVIRONMENT}; {script}");
         Ok(self.command(&["exec", "all", "--become"]).args(["--", script]).quiet().run()?)
     }
 
