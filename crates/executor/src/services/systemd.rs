@@ -18,6 +18,9 @@ const PROPERTIES: &str =
 /// cleared on boot.
 const FINGERPRINT_FILE: &str = "/run/k3sup-rs-units";
 
+/// A reload runs all generators, which takes long on a slow host while its node starts.
+const RELOAD_TIMEOUT_MS: u64 = 180_000;
+
 /// The suffixes of unit types other than services (systemd.unit(5)).
 const KINDS: &[&str] = &[
     "automount",
@@ -135,14 +138,15 @@ pub(super) async fn reload_if_changed() -> HostResult<()> {
 
 async fn reload() -> HostResult<()> {
     let current_fingerprint = sources_fingerprint().await;
-    let output = query(&["systemctl", "daemon-reload"]).await?;
+    let output = run(&["systemctl", "daemon-reload"], RELOAD_TIMEOUT_MS).await?;
     if output.status == 0 {
         // If this write fails, the next run simply reloads again.
         let _ = std::fs::write(FINGERPRINT_FILE, current_fingerprint.unwrap_or_default());
         return Ok(());
     }
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    let message = format!("systemd cannot reload its units: {stderr}");
+    let reason = if output.timed_out { "timed out" } else { &stderr };
+    let message = format!("systemd cannot reload its units: {reason}");
     Err(HostError::new(HostErrorKind::Service, message))
 }
 
