@@ -44,7 +44,11 @@ impl Binaries {
     /// Searches `bin_dir` (`--bin-dir`), if given, this program's package, and then
     /// `~/.cache/k3sup-rs/bin`.
     pub fn with_default_dirs(bin_dir: Option<&Path>) -> Arc<Self> {
-        let packaged = std::env::current_exe().ok().and_then(|program| packaged_dir(&program));
+        let own = std::env::current_exe().ok().and_then(|program| packaged_dir(&program));
+        // On a control node that is also a node, its copy in /usr/local/bin comes first in PATH.
+        let system =
+            packaged_dir(Path::new("/usr/bin/k3sup-rs")).filter(|dir| own.as_ref() != Some(dir));
+        let packaged = own.into_iter().chain(system);
         let directories =
             bin_dir.map(Path::to_owned).into_iter().chain(packaged).chain(user_dir()).collect();
         Arc::new(Self {
