@@ -9,7 +9,8 @@ use crate::modules::types::{HostState, ModuleInput, PlanError, path_read};
 /// Updates the lists in at most `$1` attempts. The delay between them doubles, up to `$2` seconds.
 /// If all fail, it removes the files that the other arguments name.
 const UPDATE_SCRIPT: &str = r#"
-left=$1 delay=1
+stamp() { stat -c %y /var/lib/apt/periodic/update-success-stamp 2>/dev/null || stat -c %y /var/lib/apt/lists; }
+left=$1 delay=1 before=$(stamp)
 until apt-get --quiet update; do
   left=$((left - 1))
   [ "$left" -gt 0 ] || { shift 2; rm -f -- "$@"; exit 1; }
@@ -17,7 +18,11 @@ until apt-get --quiet update; do
   sleep "$delay"
   delay=$((delay * 2))
 done
+[ "$(stamp)" != "$before" ] || echo "The package lists are unchanged."
 "#;
+
+/// The last line of an update that left the time of the lists as it was.
+pub(super) const UNCHANGED: &str = "The package lists are unchanged.";
 
 /// The paths whose modification time tells when the lists were updated, in order of preference.
 const STAMPS: [&str; 2] = ["/var/lib/apt/periodic/update-success-stamp", "/var/lib/apt/lists"];

@@ -134,6 +134,10 @@ pub(crate) fn conclude(
         if let Some(output_changed) = is_changed(&stdout) {
             changed = Some(changed.unwrap_or(false) || output_changed);
         }
+        if stdout.ends_with(super::apt_lists::UNCHANGED) {
+            result.insert("cache_updated".to_owned(), false.into());
+            changed = (change_results.len() == 1).then_some(false);
+        }
         result.insert("stdout".to_owned(), stdout.into());
         result.insert("stderr".to_owned(), text(&output.stderr).into());
         result.insert("rc".to_owned(), output.status.into());

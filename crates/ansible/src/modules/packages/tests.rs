@@ -100,6 +100,9 @@ fn apt_arguments_and_results() {
     let expected =
         json!({"cache_updated": true, "cache_update_time": 100, "stdout": "Hit", "stderr": ""});
     assert_fields(&debian().result("apt", &args, &["Hit"]), &expected);
+    let result =
+        debian().result("apt", &json!({"update_cache": true}), &[super::apt_lists::UNCHANGED]);
+    assert_fields(&result, &json!({"changed": false, "cache_updated": false}));
 }
 
 #[test]
