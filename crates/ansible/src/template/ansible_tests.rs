@@ -138,7 +138,7 @@ fn lookups_and_plugins_use_the_control_node() {
     assert_eq!(with("items", json!(["{{ nums }}", 7])), json!([3, 1, 2, 1, 7]));
     assert_eq!(with("dict", json!("{{ {'a': 1} }}")), json!([{"key": "a", "value": 1}]));
     assert_eq!(
-        with("subelements", json!(["{{ users }}", "keys", {"skip_missing": true}])),
+        with("subelements", json!(["{{ users }}", "keys", {"flags": null, "skip_missing": true}])),
         json!([[{"name": "ann", "id": 2}, "k1"], [{"name": "ann", "id": 2}, "k2"]])
     );
     assert_eq!(with("nested", json!([[1, 2], ["a"]])), json!([[1, "a"], [2, "a"]]));

@@ -96,8 +96,10 @@ pub(super) fn subelements(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
     let (elements, path) = match call.terms.as_slice() {
         [elements, path] => (elements, path),
         [elements, path, flags] if flags.kind() == ValueKind::Map => {
+            // Roles put an empty `flags:` beside `skip_missing`. It sets nothing.
             pairs_of(flags)?
                 .into_iter()
+                .filter(|(_, flag)| !flag.is_none())
                 .try_for_each(|(name, flag)| options.set(&name.to_string(), flag))?;
             (elements, path)
         }
