@@ -41,6 +41,18 @@ pub(crate) fn read(text: &str, is_command: bool) -> Result<InlineArgs, &'static 
     Ok(line)
 }
 
+/// Removes each unquoted backslash that stands alone, as Ansible does: it continued a line that
+/// YAML has folded. A command keeps those before a newline, which it handles itself.
+pub(super) fn without_continuations(text: &str, is_command: bool) -> String {
+    let starts: Vec<usize> = split(text).into_iter().flatten().map(|word| word.start).collect();
+    let is_continuation = |at: usize| {
+        let rest = text.get(at..).unwrap_or_default();
+        (rest.starts_with("\\ ") || (!is_command && rest.starts_with("\\\n")))
+            && starts.binary_search(&at).is_ok()
+    };
+    text.char_indices().filter(|(at, _)| !is_continuation(*at)).map(|(_, c)| c).collect()
+}
+
 /// Splits `key=value`. The key consists of the characters of a name, and of templates.
 fn split_pair(word: &str) -> Option<(&str, &str)> {
     let mut rest = word;

@@ -235,6 +235,8 @@ impl TaskParser<'_> {
     ) -> Vec<Entry> {
         let spec = task.module;
         let is_command = COMMANDS.contains(&spec.name);
+        let joined = inline_args::without_continuations(text, is_command);
+        let text = joined.as_str();
         let inline_args::InlineArgs { mut args, rest } = match inline_args::read(text, is_command) {
             Ok(line) => line,
             // A shell has its own quoting rules.
