@@ -3,7 +3,7 @@
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{ChangeResult, HostAction, HostAnswer, HostQuery, ReadResult};
 
-use crate::{Host, NodeAdmin, blocking, files};
+use crate::{Host, NodeAdmin, blocking, files, umask};
 
 pub(crate) async fn answer(
     host: &Host,
@@ -16,6 +16,7 @@ pub(crate) async fn answer(
             Ok(HostAnswer::FileTail(tail).into())
         }
         HostQuery::Log(query) => Ok(HostAnswer::Log(host.manager.log_page(*query).await?).into()),
+        HostQuery::LoginUmask => Ok(HostAnswer::Umask(umask::login()).into()),
         _ => node.read(query.into()).await,
     }
 }

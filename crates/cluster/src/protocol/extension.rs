@@ -41,6 +41,8 @@ pub enum HostQuery {
         /// The absolute path of `server/db/etcd`, or of a backup of it.
         store_dir: String,
     },
+    /// The umask with which the executor was started: [`HostAnswer::Umask`].
+    LoginUmask,
 }
 
 /// An instruction that changes the host. It converts into a [`Change`].
@@ -75,6 +77,8 @@ pub enum HostAnswer {
     PeerUrl(Option<String>),
     /// The lines of the log.
     Log(LogPage),
+    /// The permission bits that new files do not get.
+    Umask(u32),
 }
 
 impl fmt::Display for HostAction {
