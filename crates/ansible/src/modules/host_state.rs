@@ -3,11 +3,11 @@
 use std::collections::{HashMap, HashSet};
 
 use k3sup_rs_cluster::protocol::{
-    Facts, HostError, Output, PackageFacts, PathFacts, PathKind, Read, ReadResult, ServiceFacts,
-    UserFacts,
+    Facts, HostAnswer, HostError, HostQuery, Output, PackageFacts, PathFacts, PathKind, Read,
+    ReadResult, ServiceFacts, UserFacts,
 };
 
-use super::types::PlanError;
+use super::types::{ModuleInput, PlanError};
 
 /// The observed state of a host: the results of reads.
 #[derive(Clone, Debug, Default)]
@@ -150,6 +150,23 @@ impl HostState {
         match self.get(&Read::Packages { names: names.to_vec() })? {
             ReadResult::Packages(facts) => Ok(facts),
             other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// Returns the name of the user that the task runs as.
+    pub(super) fn task_user<'a>(&'a self, input: &'a ModuleInput) -> Result<&'a str, PlanError> {
+        match &input.user {
+            Some(user) => Ok(user),
+            None => Ok(&self.facts()?.user),
+        }
+    }
+
+    /// Returns the umask that the login and the privilege escalation give to the task's user.
+    pub(super) fn login_umask(&self) -> Result<u32, PlanError> {
+        let observed = self.get(&HostQuery::LoginUmask.into())?;
+        match observed.host_answer() {
+            Some(HostAnswer::Umask(umask)) => Ok(*umask),
+            _ => Err(unexpected_response(observed)),
         }
     }
 

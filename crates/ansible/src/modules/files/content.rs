@@ -63,6 +63,11 @@ impl DesiredContent {
         })
     }
 
+    /// Returns whether the `existing` file has this content.
+    pub(crate) fn is_in(&self, existing: Option<&PathFacts>) -> bool {
+        existing.and_then(|facts| facts.sha256.as_ref()).is_some_and(|hash| *hash == self.sha256())
+    }
+
     fn sha256(&self) -> String {
         match self {
             Self::Bytes(bytes) | Self::Secret(bytes) => hex::encode(sha2::Sha256::digest(bytes)),
@@ -115,7 +120,6 @@ pub(crate) fn plan_over(
     existing: Option<&PathFacts>,
 ) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
-    let sha256 = desired.content.sha256();
     if existing.is_some_and(|facts| facts.kind == PathKind::Directory) {
         return Err(PlanError::failed(format!(
             "{} is a directory, but a file is expected",
@@ -129,9 +133,7 @@ pub(crate) fn plan_over(
         (None, _) => desired.mode_new,
     };
     set_file_result(&mut plan, &desired, existing, mode);
-    let is_same_content =
-        existing.is_some_and(|facts| facts.sha256.as_deref() == Some(sha256.as_str()));
-    if is_same_content || (existing.is_some() && !desired.force) {
+    if desired.content.is_in(existing) || (existing.is_some() && !desired.force) {
         if let Some(facts) = existing.filter(|_| desired.force) {
             desired.attributes.plan_correction(&mut plan, &desired.path, facts);
         }

@@ -14,6 +14,7 @@ use serde_json::{Map, Value as Json};
 use super::content::{self, DesiredContent, DesiredFile, parse_validate_command};
 use super::mode::Mode;
 use super::paths::{file_name, join, normalize_path, observe_path, trim_trailing_slashes};
+use super::remote_copy;
 use super::results::{conclude_path, diff_field};
 use super::tree::{self, TreeCopyOptions, TreeSource};
 use crate::modules::args::{Attributes, file_keys, flag, text};
@@ -130,7 +131,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         }
         (None, Some(src), Some(tree), ..) => {
             let source = TreeSource::from_local(tree, false, secret);
-            return plan_tree(input, host_state, &args, &source, src, &dest);
+            return plan_tree(input, host_state, &args, source, src, &dest);
         }
         (None, _, _, Some(bytes), _) => DesiredContent::from_bytes(bytes.clone(), secret),
         (None, _, _, None, Some(file)) => DesiredContent::Local(file.clone()),
@@ -145,7 +146,7 @@ fn plan_tree(
     input: &ModuleInput,
     host_state: &HostState,
     args: &Args,
-    source: &TreeSource,
+    source: TreeSource,
     src: &str,
     dest: &str,
 ) -> Result<ModulePlan, PlanError> {
@@ -165,7 +166,11 @@ fn plan_tree(
     // A trailing slash selects the directory's contents instead of the directory itself.
     let name = if src.ends_with('/') { "" } else { file_name(src) };
     let root = normalize_path(join(dest, name));
-    let mut plan = tree::plan(input, host_state, &options, source, &root)?;
+    let mut plan = if args.remote_src && input.is_user_playbook() {
+        remote_copy::plan_directory(input, host_state, options, source, dest, &root)?
+    } else {
+        tree::plan(input, host_state, &options, &source, &root)?
+    };
     plan.set_result("src", src);
     Ok(plan)
 }
@@ -205,13 +210,21 @@ fn plan_file(
         )));
     }
     let directory = Attributes { mode: args.directory_mode.clone(), ..attributes.clone() };
+    let force = args.force.unwrap_or(true);
+    if matches!(content, DesiredContent::CopyOf { .. }) && input.is_user_playbook() {
+        let existing = host_state.path(&path, true)?;
+        if existing.is_none() || (force && !content.is_in(existing)) {
+            attributes =
+                remote_copy::file_attributes(input, host_state, attributes, &path, mode_new)?;
+        }
+    }
     let wanted = DesiredFile {
         path: path.clone(),
         content: content.clone(),
         attributes,
         mode_new,
         backup: args.backup,
-        force: args.force.unwrap_or(true),
+        force,
         validate: parse_validate_command(args.validate.as_deref())?,
     };
     let mut plan = content::plan(input, host_state, wanted)?;
@@ -275,7 +288,7 @@ fn plan_remote_copy(
     match (facts.kind, facts.sha256.clone()) {
         (PathKind::Directory, _) => {
             let source = TreeSource::on_host(host_state, &path, args.local_follow)?;
-            plan_tree(input, host_state, args, &source, &src, dest)
+            plan_tree(input, host_state, args, source, &src, dest)
         }
         (_, Some(sha256)) => {
             let input = ModuleInput { local_mode: Some(facts.mode), ..input.clone() };

@@ -15,6 +15,7 @@ pub(crate) mod lineinfile;
 pub(crate) mod links;
 pub(crate) mod mode;
 pub(crate) mod paths;
+mod remote_copy;
 pub(crate) mod replace;
 pub(crate) mod results;
 pub(crate) mod rsync_filter;

@@ -27,6 +27,8 @@ pub(crate) struct TreeCopyOptions<'a> {
     pub(crate) directory_mode: Option<Mode>,
     /// Whether existing files are left as they are.
     pub(crate) keeps_existing: bool,
+    /// Whether the source's modes apply only to the paths that are written.
+    pub(crate) keeps_existing_modes: bool,
     pub(crate) backup: bool,
     /// The command that validates each new file, or empty for no validation.
     pub(crate) validate: Vec<String>,
@@ -98,6 +100,23 @@ impl TreeSource {
         Ok(Self { entries, keeps_modes: true })
     }
 
+    /// Returns the permission bits of the root directory.
+    pub(crate) fn root_mode(&self) -> u32 {
+        match self.entries.first() {
+            Some((name, SourceEntry::Directory(mode))) if name.is_empty() => *mode,
+            _ => 0o755,
+        }
+    }
+
+    /// Sets the permission bits of the root directory, if it is part of the source.
+    pub(crate) fn set_root_mode(&mut self, bits: u32) {
+        if let Some((name, SourceEntry::Directory(mode))) = self.entries.first_mut()
+            && name.is_empty()
+        {
+            *mode = bits;
+        }
+    }
+
     /// Retains only the paths that `filter` selects.
     pub(crate) fn retain(&mut self, filter: PathFilter<'_>) {
         self.entries
@@ -130,12 +149,15 @@ pub(crate) fn plan(
         let (path, existing) = (join(dest, name), existing_paths.get(name).copied());
         match entry {
             SourceEntry::Directory(mode) => {
-                let mode = source.keeps_modes.then_some(*mode);
+                let is_kept = options.keeps_existing_modes && existing.is_some();
+                let mode = (source.keeps_modes && !is_kept).then_some(*mode);
                 plan_directory(&mut plan, options, &path, mode, existing)?;
             }
             SourceEntry::File(mode, content) => {
                 let mut attributes = options.attributes.clone();
-                if attributes.mode.as_ref().map_or(source.keeps_modes, |it| *it == Mode::Preserve) {
+                let is_kept = options.keeps_existing_modes && content.is_in(existing);
+                let by_default = source.keeps_modes && !is_kept;
+                if attributes.mode.as_ref().map_or(by_default, |it| *it == Mode::Preserve) {
                     attributes.mode = Some(Mode::Bits(*mode));
                 }
                 let desired = DesiredFile {
