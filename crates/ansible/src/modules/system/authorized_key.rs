@@ -15,7 +15,8 @@ use crate::modules::types::{
 };
 
 /// Key type prefixes, which mark the end of the options in a line (sshd(8)).
-const KEY_TYPE_PREFIXES: &[&str] = &["ssh-", "ecdsa-", "sk-ssh-", "sk-ecdsa-"];
+const KEY_TYPE_PREFIXES: &[&str] =
+    &["ssh-", "rsa-sha2-", "ecdsa-", "sk-ssh-", "sk-ecdsa-", "webauthn-sk-"];
 
 pub(crate) static AUTHORIZED_KEY: ModuleSpec = module_spec(
     "authorized_key",
@@ -53,7 +54,7 @@ struct Args {
 }
 
 /// A key entry in an `authorized_keys` file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 struct AuthorizedKey {
     options: String,
     /// The key type and the key data.
@@ -84,20 +85,26 @@ impl AuthorizedKey {
             }
         }
         let (options, rest) = line.split_at(kind?);
-        let mut words = rest.splitn(3, char::is_whitespace);
+        let mut words = rest.split_whitespace();
         let (kind, key) = (words.next()?, words.next()?);
         Some(Self {
             options: options.trim().to_owned(),
             type_and_data: format!("{kind} {key}"),
-            comment: words.next().unwrap_or_default().trim().to_owned(),
+            comment: words.collect::<Vec<_>>().join(" "),
         })
     }
 
+    /// Returns whether both entries are the same apart from the spaces between their words.
+    fn is_equivalent(&self, other: &Self) -> bool {
+        self.type_and_data == other.type_and_data
+            && self.options == other.options
+            && self.comment.split_whitespace().eq(other.comment.split_whitespace())
+    }
+
+    /// Formats the entry. As in Ansible, a space follows the key even if it has no comment.
     fn to_line(&self) -> String {
-        let parts = [&self.options, &self.type_and_data, &self.comment];
-        let parts: Vec<&str> =
-            parts.into_iter().map(String::as_str).filter(|part| !part.is_empty()).collect();
-        format!("{}\n", parts.join(" "))
+        let separator = if self.options.is_empty() { "" } else { " " };
+        format!("{}{separator}{} {}\n", self.options, self.type_and_data, self.comment)
     }
 }
 
@@ -152,8 +159,12 @@ fn plan_write(
     let editable = EditableFile::open(host_state, path)?;
     let is_new = editable.content.is_none();
     // The user controls the link, so the file that it points to is written only on request.
-    let replaces_link = !args.follow
-        && host_state.path(path, true)?.is_some_and(|facts| facts.kind == PathKind::Link);
+    let is_link = host_state.path(path, true)?.is_some_and(|facts| facts.kind == PathKind::Link);
+    let replaces_link = is_link && !args.follow;
+    // Only root can give a file to another user. The target of a link may be anyone's file.
+    let sets_owner = is_new
+        || replaces_link
+        || (!is_link && ["root", &args.user].contains(&host_state.task_user(input)?));
     let mut plan =
         editable.plan_write(input, host_state, &EditArgs::for_path(path), content.clone())?;
     if replaces_link {
@@ -171,9 +182,7 @@ fn plan_write(
     let manages_directory = args.manage_dir.unwrap_or(true);
     for change in &mut plan.changes {
         match change {
-            Change::PutFile { mode, owner: new_owner, group: new_group, .. }
-                if is_new || replaces_link =>
-            {
+            Change::PutFile { mode, owner: new_owner, group: new_group, .. } if sets_owner => {
                 (*mode, *new_owner, *new_group) = (0o600, owner.clone(), group.clone());
             }
             Change::MakeDirectory { mode, owner: new_owner, group: new_group, .. }
@@ -196,7 +205,7 @@ fn plan_write(
     Ok(plan)
 }
 
-/// Parses the keys in the `key` argument, downloading them first if it is a URL.
+/// Parses the keys in the `key` argument, reading them first if it is a URL.
 fn keys(
     input: &ModuleInput,
     host_state: &HostState,
@@ -226,10 +235,13 @@ fn keys(
             }
             other => return Err(unexpected_response(other)),
         }
+    } else if let Some(path) = args.key.strip_prefix("file://") {
+        let content = EditableFile::open(host_state, path)?.content;
+        content.ok_or_else(|| PlanError::failed(format!("the key file {path} does not exist")))?
     } else {
         args.key.clone()
     };
-    let mut keys = Vec::new();
+    let mut keys: Vec<AuthorizedKey> = Vec::new();
     for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
         let Some(mut key) = AuthorizedKey::parse(line) else {
             let truncated_line: String = line.chars().take(40).collect();
@@ -241,39 +253,39 @@ fn keys(
         if let Some(comment) = &args.comment {
             key.comment.clone_from(comment);
         }
+        keys.retain(|earlier| earlier.type_and_data != key.type_and_data);
         keys.push(key);
     }
     Ok(keys)
 }
 
+/// Returns the new content of the file. It is `text` unless an entry is added or removed; otherwise
+/// all entries are formatted again, and the new and changed ones come last.
 fn apply_edit(text: &str, wanted: &[AuthorizedKey], args: &Args, present: bool) -> String {
     let mut lines = lines(text);
     ensure_final_newline(&mut lines);
-    let find = |key: &AuthorizedKey| {
-        wanted.iter().find(|wanted| wanted.type_and_data == key.type_and_data)
-    };
-    let mut seen: Vec<&AuthorizedKey> = Vec::new();
-    let mut out: Vec<String> = Vec::new();
-    for line in lines {
-        match AuthorizedKey::parse(&line) {
-            None if args.exclusive && present => {}
-            None => out.push(line),
-            Some(existing) => match find(&existing) {
-                Some(key) if present && !seen.contains(&key) => {
-                    seen.push(key);
-                    out.push(if *key == existing { line } else { key.to_line() });
-                }
-                Some(_) => {}
-                None if args.exclusive && present => {}
-                None => out.push(line),
-            },
+    let count = lines.len();
+    let mut entries: Vec<_> =
+        lines.into_iter().map(|line| (AuthorizedKey::parse(&line), line)).collect();
+    entries.retain(|(existing, _)| {
+        let pair = existing.as_ref().and_then(|existing| {
+            let key = wanted.iter().find(|key| key.type_and_data == existing.type_and_data)?;
+            Some((existing, key))
+        });
+        match pair {
+            Some((existing, key)) => present && existing.is_equivalent(key),
+            None => !(present && args.exclusive),
         }
+    });
+    let is_listed = |key: &AuthorizedKey| {
+        entries.iter().filter_map(|(entry, _)| entry.as_ref()).any(|entry| entry.is_equivalent(key))
+    };
+    let missing: Vec<_> = wanted.iter().filter(|key| present && !is_listed(key)).collect();
+    if missing.is_empty() && entries.len() == count {
+        return text.to_owned();
     }
-    if present {
-        let missing = wanted.iter().filter(|key| !seen.contains(key));
-        out.extend(missing.map(AuthorizedKey::to_line));
-    }
-    out.concat()
+    let kept = entries.into_iter().map(|(key, line)| key.map_or(line, |key| key.to_line()));
+    kept.chain(missing.into_iter().map(AuthorizedKey::to_line)).collect()
 }
 
 #[cfg(test)]
@@ -300,7 +312,7 @@ mod tests {
             (json!({"key": "ssh-rsa AAA x", "comment": "ada@home"}), text.to_owned()),
             (json!({"key": "ssh-ed25519 BBB bob"}), format!("{text}ssh-ed25519 BBB bob\n")),
             (json!({"key": "ssh-rsa AAA", "state": "absent"}), "# team\n".to_owned()),
-            (json!({"key": "ssh-ed25519 BBB", "exclusive": true}), "ssh-ed25519 BBB\n".to_owned()),
+            (json!({"key": "ssh-ed25519 BBB", "exclusive": true}), "ssh-ed25519 BBB \n".to_owned()),
             (
                 json!({"key": "ssh-rsa AAA x", "key_options": "no-pty,command=\"a b\""}),
                 "# team\nno-pty,command=\"a b\" ssh-rsa AAA x\n".to_owned(),

@@ -111,7 +111,7 @@ fn authorized_key_arguments_and_results() {
             ),
             (
                 json!({"user": "ada", "key": key, "path": "/keys/ada", "exclusive": true}),
-                "644: ssh-rsa NEW\n",
+                "644: ssh-rsa NEW \n",
             ),
             (
                 json!({"user": "ada", "key": key, "path": "/keys/ada"}),
