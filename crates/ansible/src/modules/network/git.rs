@@ -9,65 +9,101 @@ use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-/// The checkout script. Its arguments are the repository, directory, version, remote name and
-/// depth, then a flag (`1` for on) for each of clone, update, force, submodules, bare and single
-/// branch. It prints `reset` if it discarded local modifications and `moved` if it changed the
-/// remote's URL, and then the commits before and after.
-const SCRIPT: &str = r#"
+/// The start of both scripts. Their arguments are the repository, directory, version, remote name
+/// and depth, then a flag (`1` for on) for each of clone, update, force, submodules, bare and single
+/// branch.
+const PRELUDE: &str = r#"
 repo=$1 dest=$2 version=$3 remote=$4 depth=$5 clone=$6 update=$7 force=$8 modules=$9
 shift 9
-bare=$1 single=$2
+bare=$1 single=$2 before= branch= tag= tip=
 fail() { echo "$1" >&2; exit 1; }
 command -v git >/dev/null || fail "git is not installed on the host"
 dir=$dest/.git
 [ "$bare" = 1 ] && dir=$dest
-if [ ! -e "$dir/HEAD" ] && [ ! -f "$dir" ]; then
-  if [ "$clone" != 1 ]; then
-    after=$(git ls-remote "$repo" "$version" | head -n1 | cut -f1) || exit 1
-    printf '\n%s\n' "$after"; exit 0
-  fi
-  set -- --origin "$remote"
+is_cloned() { [ -e "$dir/HEAD" ] || [ -f "$dir" ]; }
+has_ref() { git show-ref --quiet --verify "$1"; }
+has_url() {
+  have=$(git config --get "remote.$remote.url") want=${repo#file://}
+  have=${have#file://}
+  [ "${have%/}" = "${want%/}" ]
+}
+# In a checkout, the version HEAD means its current branch, or else the remote's default branch.
+head_branch() {
+  ref=$(git symbolic-ref --quiet HEAD || git symbolic-ref --quiet "refs/remotes/$remote/HEAD" ||
+    git ls-remote --symref -- "$repo" HEAD | awk '$1 == "ref:" { print $2; exit }')
+  ref=${ref#refs/heads/}
+  printf '%s\n' "${ref#"refs/remotes/$remote/"}"
+}
+# Sets `tip` to the remote's commit for $1, and `branch` or `tag` to $1 if it is one.
+look_up() {
+  name=$1
+  set -- "refs/heads/$name" "refs/tags/$name^{}" "refs/tags/$name" "$name"
+  refs=$(git ls-remote -- "$repo" "$@") || exit 1
+  for ref; do
+    tip=$(echo "$refs" | awk -v ref="$ref" '$2 == ref { print $1 }')
+    [ -n "$tip" ] || continue
+    case $ref in "refs/heads/$name") branch=$name ;; "refs/tags/$name"*) tag=$name ;; esac
+    break
+  done
+}
+"#;
+
+/// The checkout script. It prints `reset` if it discarded local modifications and `moved` if it
+/// changed the remote's URL, and then the commits before and after.
+const SCRIPT: &str = r#"
+if ! is_cloned; then
+  [ "$version" = HEAD ] && [ "$clone" = 1 ] || look_up "$version"
+  [ "$clone" = 1 ] || { printf '\n%s\n' "${tip:-$version}"; exit 0; }
+  # A shallow clone may not contain a commit that is named by its hash.
+  [ "$version" = HEAD ] || [ -n "$branch$tag" ] || depth=
+  if [ "$bare" = 1 ]; then set -- --bare; else set -- --origin "$remote"; fi
   [ -n "$depth" ] && set -- "$@" --depth "$depth"
-  [ "$bare" = 1 ] && set -- "$@" --bare
   [ "$single" = 1 ] && set -- "$@" --single-branch
-  if [ "$version" != HEAD ] && git ls-remote --exit-code "$repo" "refs/heads/$version" "refs/tags/$version" >/dev/null; then
-    set -- "$@" --branch "$version" -c advice.detachedHead=false
-    known=1
-  fi
+  [ -n "$branch$tag" ] && [ "$depth$single" != 0 ] && set -- "$@" --branch "$version"
   mkdir -p "$(dirname "$dest")"
-  git clone --quiet "$@" -- "$repo" "$dest" || exit 1
-  before=
-elif [ "$update" != 1 ]; then
-  now=$(git --git-dir "$dir" rev-parse HEAD) || exit 1
-  printf '%s\n%s\n' "$now" "$now"; exit 0
-fi
-cd "$dest" || exit 1
-if [ -z "${before+new}" ]; then
-  before=$(git rev-parse HEAD) || exit 1
+  git -c advice.detachedHead=false clone --quiet "$@" -- "$repo" "$dest" && cd "$dest" || exit 1
+  [ "$bare" != 1 ] || [ "$remote" = origin ] || git remote add "$remote" "$repo" || exit 1
+  [ "$version" != HEAD ] || branch=$(head_branch)
+else
+  cd "$dest" && before=$(git rev-parse HEAD) || exit 1
+  [ "$update" = 1 ] || { printf '%s\n%s\n' "$before" "$before"; exit 0; }
   if [ "$bare" != 1 ] && [ -n "$(git status --porcelain --untracked-files=no)" ]; then
     [ "$force" = 1 ] || fail "Local modifications exist in the destination: $dest (force=no)."
     git reset --quiet --hard || exit 1
     echo reset
   fi
-  [ "$(git config --get "remote.$remote.url")" = "$repo" ] || { git remote set-url "$remote" "$repo" && echo moved; } || exit 1
-  set -- --force --tags --quiet
-  [ -n "$depth" ] && set -- "$@" --depth "$depth"
-  set -- "$@" "$remote"
-  [ "$bare" = 1 ] && set -- "$@" '+refs/heads/*:refs/heads/*'
-  git fetch "$@" || exit 1
-  [ -n "$depth" ] && [ "$version" != HEAD ] && git fetch --quiet --depth "$depth" "$remote" "$version:refs/remotes/$remote/$version" 2>/dev/null
+  has_url || { git remote set-url "$remote" "$repo" && echo moved; } || exit 1
+  if [ "$version" = HEAD ] && [ "$bare" != 1 ]; then
+    look_up "$(head_branch)"
+    [ -n "$branch" ] || fail "$dest is on the branch $name, which $repo does not have"
+  else
+    look_up "$version"
+  fi
+  if [ "$bare" = 1 ]; then
+    set -- ${depth:+--depth "$depth"} "$remote" '+refs/heads/*:refs/heads/*' '+refs/tags/*:refs/tags/*'
+  elif [ -n "$depth" ] && [ -n "$branch" ]; then
+    set -- --depth "$depth" "$remote" "+refs/heads/$branch:refs/remotes/$remote/$branch"
+    has_ref "refs/heads/$branch" || set -- "$@" "+refs/heads/$branch:refs/heads/$branch"
+  elif [ -n "$depth" ] && [ -n "$tag" ]; then
+    set -- --depth "$depth" "$remote" "+refs/tags/$tag:refs/tags/$tag"
+  else
+    set -- --tags "$remote"
+  fi
+  git fetch --quiet --force "$@" || exit 1
+  # A clone of a single branch does not fetch the others.
+  if [ "$bare" != 1 ] && [ -n "$branch" ] && [ "$(git rev-parse --quiet --verify "refs/remotes/$remote/$branch")" != "$tip" ]; then
+    git fetch --quiet "$remote" "+refs/heads/$branch:refs/remotes/$remote/$branch" || exit 1
+  fi
 fi
-if [ "$bare" != 1 ] && [ -z "$known" ]; then
-  branch=$version
-  if [ "$version" = HEAD ]; then
-    git remote set-head "$remote" --auto >/dev/null 2>&1
-    branch=$(git symbolic-ref --short "refs/remotes/$remote/HEAD" 2>/dev/null | sed "s,^$remote/,,")
-  fi
-  if [ -n "$branch" ] && git show-ref --quiet --verify "refs/remotes/$remote/$branch"; then
-    git checkout --quiet --force -B "$branch" "refs/remotes/$remote/$branch" || exit 1
-  elif ! git checkout --quiet --force "$version" 2>/dev/null; then
-    git fetch --quiet ${depth:+--depth "$depth"} "$remote" "$version" && git checkout --quiet --force FETCH_HEAD || exit 1
-  fi
+if [ "$bare" = 1 ]; then
+  :
+elif [ -z "$branch" ]; then
+  git checkout --quiet --force "$version" -- 2>/dev/null ||
+    { git fetch --quiet ${depth:+--depth "$depth"} "$remote" "$version" && git checkout --quiet --force FETCH_HEAD; } || exit 1
+elif has_ref "refs/heads/$branch"; then
+  git checkout --quiet --force "$branch" -- && git reset --quiet --hard "refs/remotes/$remote/$branch" -- || exit 1
+else
+  git checkout --quiet -b "$branch" "refs/remotes/$remote/$branch" -- || exit 1
 fi
 if [ "$bare" != 1 ] && [ "$modules" = 1 ] && [ -f .gitmodules ]; then
   git submodule --quiet sync --recursive && git submodule --quiet update --init --recursive --force || exit 1
@@ -77,23 +113,16 @@ printf '%s\n%s\n' "$before" "$(git rev-parse HEAD)"
 
 /// Prints what [`SCRIPT`] would print for the same arguments, without writing or fetching.
 const CHECK_SCRIPT: &str = r#"
-repo=$1 dest=$2 version=$3 remote=$4 update=$7 bare=${10} before=
-dir=$dest/.git
-[ "$bare" = 1 ] && dir=$dest
-if [ -e "$dir/HEAD" ] || [ -f "$dir" ]; then
+if is_cloned; then
   cd "$dest" && before=$(git rev-parse HEAD) || exit 1
   [ "$update" = 1 ] || { printf '%s\n%s\n' "$before" "$before"; exit 0; }
   [ "$bare" = 1 ] || [ -z "$(GIT_OPTIONAL_LOCKS=0 git status --porcelain --untracked-files=no)" ] || echo reset
-  [ "$(git config --get "remote.$remote.url")" = "$repo" ] || echo moved
+  has_url || echo moved
+  [ "$version" != HEAD ] || version=$(head_branch)
 fi
-set -- "refs/heads/$version" "refs/tags/$version^{}" "refs/tags/$version" "$version"
-refs=$(git ls-remote -- "$repo" "$@") || exit 1
-for ref; do
-  after=$(echo "$refs" | awk -v ref="$ref" '$2 == ref { print $1 }')
-  [ -z "$after" ] || break
-done
-[ -n "$after" ] || case $before in "$version"*) after=$before ;; *) after=$version ;; esac
-printf '%s\n%s\n' "$before" "$after"
+look_up "$version"
+[ -n "$tip" ] || case $before in "$version"*) tip=$before ;; *) tip=$version ;; esac
+printf '%s\n%s\n' "$before" "$tip"
 "#;
 
 pub(crate) static GIT: ModuleSpec = ModuleSpec {
@@ -158,10 +187,16 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         None => "/nonexistent".to_owned(),
     };
     let flag = |enabled: bool| if enabled { "1" } else { "0" };
-    let depth = args.depth.map(|depth| depth.to_string()).unwrap_or_default();
+    let depth = args.depth.filter(|depth| *depth > 0);
+    let depth = depth.map(|depth| depth.to_string()).unwrap_or_default();
+    // For a plain path, git ignores `--depth` and makes hard links to the source's objects.
+    let repo = match args.repo.chars().next() {
+        Some('/' | '~') => format!("file://{}", host_state.expand_user(input, &args.repo)?),
+        _ => args.repo.clone(),
+    };
     let arguments = [
         "git",
-        &args.repo,
+        &repo,
         &dest,
         args.version.as_deref().unwrap_or("HEAD"),
         args.remote.as_deref().unwrap_or("origin"),
@@ -192,7 +227,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let env: Vec<_> = defaults.chain(input.environment.iter().cloned()).collect();
     let command = |script: &str| CommandSpec {
         env: env.clone(),
-        ..change_command(&[&["/bin/sh", "-c", script], &arguments[..]].concat())
+        ..change_command(
+            &[&["/bin/sh", "-c", &format!("{PRELUDE}{script}")], &arguments[..]].concat(),
+        )
     };
     let mut plan = ModulePlan::default();
     if input.check {
