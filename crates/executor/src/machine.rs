@@ -66,8 +66,9 @@ pub(super) fn machine(release: &HashMap<String, String>) -> MachineFacts {
 
 /// Returns the readable files for [`MachineFacts::files`].
 fn files() -> std::collections::BTreeMap<String, String> {
-    const PATTERNS: [&str; 15] = [
+    const PATTERNS: [&str; 16] = [
         "/etc/lsb-release",
+        "/etc/resolv.conf",
         "/etc/ssh/ssh_host_*_key.pub",
         "/proc/loadavg",
         "/proc/meminfo",

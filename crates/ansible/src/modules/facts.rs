@@ -143,10 +143,7 @@ fn network_facts(facts: &Facts) -> Json {
         "ansible_all_ipv4_addresses": v4,
         "ansible_all_ipv6_addresses": files::with_link_local(facts, &v6),
         "ansible_interfaces": machine.nics.iter().map(|nic| sanitize_word(&nic.name)).collect::<Vec<_>>(),
-        "ansible_dns": {
-            "nameservers": machine.dns.0.iter().filter(|text| is_address(text)).collect::<Vec<_>>(),
-            "search": machine.dns.1.iter().map(|text| sanitize_word(text)).collect::<Vec<_>>(),
-        },
+        "ansible_dns": files::resolver(facts),
     })
 }
 

@@ -6,7 +6,9 @@ use std::net::Ipv6Addr;
 use k3sup_rs_cluster::protocol::Facts;
 use serde_json::{Map, Value as Json, json};
 
-use super::{distribution, major_version, plain_text, sanitize_word, strip_control_chars};
+use super::{
+    distribution, is_address, major_version, plain_text, sanitize_word, strip_control_chars,
+};
 
 type Files = BTreeMap<String, String>;
 
@@ -70,6 +72,37 @@ pub(super) fn with_link_local(facts: &Facts, addresses: &[&str]) -> Vec<String> 
         .map(ToString::to_string)
         .chain(local.map(|address| address.to_string()))
         .collect()
+}
+
+/// Returns the settings of resolv.conf(5). Roles test which of them are defined, so one that the
+/// file lacks is left out.
+pub(super) fn resolver(facts: &Facts) -> Map<String, Json> {
+    let (servers, search) = &facts.machine.dns;
+    let servers: Vec<&str> =
+        servers.iter().map(String::as_str).filter(|it| is_address(it)).collect();
+    let search: Vec<String> = search.iter().map(|domain| sanitize_word(domain)).collect();
+    let mut settings = Map::new();
+    if !servers.is_empty() {
+        settings.insert("nameservers".to_owned(), servers.into());
+    }
+    if !search.is_empty() {
+        settings.insert("search".to_owned(), search.into());
+    }
+    let option = |word: &str| match word.split_once(':') {
+        Some((name, value)) => (sanitize_word(name), Json::from(sanitize_word(value))),
+        None => (sanitize_word(word), Json::Bool(true)),
+    };
+    for line in text(&facts.machine.files, "/etc/resolv.conf").lines() {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let (name, value): (&str, Json) = match words.as_slice() {
+            ["domain", domain, ..] => ("domain", sanitize_word(domain).into()),
+            ["sortlist", list @ ..] => ("sortlist", list.iter().copied().map(plain_text).collect()),
+            ["options", list @ ..] => ("options", list.iter().copied().map(option).collect()),
+            _ => continue,
+        };
+        settings.insert(name.to_owned(), value);
+    }
+    settings
 }
 
 fn text<'a>(files: &'a Files, path: &str) -> &'a str {
@@ -177,5 +210,19 @@ mod tests {
         assert_eq!(all["ansible_system_vendor"], "QEMU");
         assert_eq!(all["ansible_board_name"], "NA");
         assert_eq!(all["ansible_ssh_host_key_rsa_public"], "AAAA=");
+    }
+
+    #[test]
+    fn the_resolver_has_only_the_settings_of_its_file() {
+        let mut facts = Facts::default();
+        assert!(resolver(&facts).is_empty());
+        facts.machine.dns.0.push("10.0.0.1".into());
+        let file = "# domain old\ndomain home.lan\noptions edns0 ndots:2\nsortlist 10.0.0.0/8";
+        facts.machine.files.insert("/etc/resolv.conf".into(), file.into());
+        let expected = json!({
+            "nameservers": ["10.0.0.1"], "domain": "home.lan", "sortlist": ["10.0.0.0/8"],
+            "options": {"edns0": true, "ndots": "2"},
+        });
+        assert_eq!(Json::from(resolver(&facts)), expected);
     }
 }
