@@ -49,6 +49,10 @@ xflags::xflags! {
         cmd vm {
             /// Also test the containerd 2 whose programs are in this directory.
             optional --containerd dir: PathBuf
+            /// Run only the tests whose names start with this, such as manual_pods.
+            optional --only name: String
+            /// The program to test. Default: the result of `cargo xtask install`.
+            optional --program path: PathBuf
         }
 
         /// Run everything that CI runs. Needs root.

@@ -48,7 +48,7 @@ fn run(flags: Xtask) -> Result<()> {
         XtaskCmd::Check(_) => check::run(sh),
         XtaskCmd::Test(args) => test::install_tools_and_run(sh, args.soak),
         XtaskCmd::Chaos(options) => chaos::run(sh, options),
-        XtaskCmd::Vm(args) => vm::run(sh, args.containerd.as_deref()),
+        XtaskCmd::Vm(options) => vm::run(sh, options),
         XtaskCmd::Ci(_) => ci::run(sh),
         XtaskCmd::Api(args) if args.list => api::list(sh, &Compilation::check_libraries(sh)?),
         XtaskCmd::Api(_) => api::check(sh, &Compilation::check_libraries(sh)?),

@@ -1,16 +1,18 @@
 //! Runs the tests that need a host with its own kernel.
 
-use std::path::Path;
-
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use xshell::{Shell, cmd};
 
+use crate::flags::Vm;
 use crate::{install, process, tools};
 
-/// Builds the images and an optimised program, because emulation is slow, and runs the tests.
-pub(crate) fn run(sh: &Shell, containerd: Option<&Path>) -> Result<()> {
+/// Builds the images and runs the tests. The default program is optimised, because emulation is slow.
+pub(crate) fn run(sh: &Shell, options: Vm) -> Result<()> {
+    let Vm { containerd, only, program } = options;
     ensure!(process::is_root(sh)?, "the virtual machine's network needs root");
-    let mut tests = cmd!(sh, "cargo test --locked --test hosts vm:: -- --ignored --test-threads=1");
+    let filter = format!("vm::{}", only.unwrap_or_default());
+    let mut tests =
+        cmd!(sh, "cargo test --locked --test hosts {filter} -- --ignored --test-threads=1");
     if let Some(dir) = containerd {
         ensure!(dir.join("containerd").is_file(), "{} has no containerd", dir.display());
         tests = tests.env("K3SUP_TEST_CONTAINERD", dir.canonicalize()?);
@@ -18,11 +20,16 @@ pub(crate) fn run(sh: &Shell, containerd: Option<&Path>) -> Result<()> {
         eprintln!("note: without --containerd, only Debian's containerd is tested");
         tests = tests.args(["--skip", "containerd_2"]);
     }
+    let program = if let Some(path) = program {
+        path.canonicalize().with_context(|| format!("cannot find {}", path.display()))?
+    } else {
+        install::run(sh)?;
+        install::program(sh)?
+    };
     tools::install(sh, &["kubernetes".to_owned()])?;
-    install::run(sh)?;
     Ok(tests
         .env("K3SUP_TEST_HOSTS", tools::kubernetes::install_hosts(sh)?)
         .env("K3SUP_TEST_VM", tools::vm_image::install(sh)?)
-        .env("K3SUP_TEST_PROGRAM", install::program(sh)?)
+        .env("K3SUP_TEST_VM_PROGRAM", program)
         .run()?)
 }

@@ -26,9 +26,13 @@ pub struct VirtualMachine {
 }
 
 impl VirtualMachine {
-    /// Boots the machine, and adds it to the inventory's `group`.
+    /// Boots the machine, and adds it to the inventory's `group`. The fleet switches to the program
+    /// in `K3SUP_TEST_VM_PROGRAM`, if that is set.
     pub fn boot(fleet: &mut Fleet, group: &'static str, kernel_arguments: &str) -> Self {
         let image = prerequisites::variable("K3SUP_TEST_VM", "the image of `cargo xtask vm`");
+        if let Some(program) = std::env::var_os("K3SUP_TEST_VM_PROGRAM") {
+            fleet.use_build(program.as_ref());
+        }
         fleet.other_hosts.insert(NAME.to_owned(), ADDRESS.to_owned());
         fleet.groups.entry(group).or_default().push(NAME.to_owned());
         let network = &fleet.network;
