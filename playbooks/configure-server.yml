@@ -15,6 +15,8 @@
     state: directory
     mode: "0700"
   when: config is defined and config['etcd-snapshot-dir'] is defined
+- name: Create the binary directory
+  import_tasks: bin-directory.yml
 - name: Install the binary
   binary:
     path: "{{ layout.binary }}"

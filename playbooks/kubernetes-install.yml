@@ -1,5 +1,7 @@
 # Puts the programs of `kubernetes_source` and the packages that pods need on the host. This disturbs no running node.
 
+- name: Create the binary directory
+  import_tasks: bin-directory.yml
 - name: Install the packages for pods
   when: kubernetes_node.runs_pods
   block:

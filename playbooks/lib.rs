@@ -13,6 +13,7 @@ macro_rules! embed {
 /// The playbooks of the built-in node.
 pub static BUILT_IN: &[(&str, &str)] = embed![
     "agent-token.yml",
+    "bin-directory.yml",
     "certificate-rotate-ca-check.yml",
     "certificate-rotate-ca-drop.yml",
     "certificate-rotate-ca-sign.yml",

@@ -14,6 +14,8 @@
         - "{{ layout.config_dir }}"
         - "{{ layout.config_dir }}/config.yaml.d"
         - "{{ layout.data_dir }}"
+    - name: Create the binary directory
+      import_tasks: bin-directory.yml
     - name: Install the binary
       binary:
         path: "{{ layout.binary }}"

@@ -12,9 +12,7 @@
     - "{{ layout.data_dir }}"
   when: not k3s_adopted
 - name: Create the binary directory
-  file:
-    path: "{{ layout.bin_dir }}"
-    state: directory
+  import_tasks: bin-directory.yml
 
 - name: Set up SELinux
   import_tasks: k3s/selinux.yml

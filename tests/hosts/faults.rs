@@ -100,6 +100,8 @@ fn taken_port(fleet: &Fleet) {
     let output = up(fleet, &[]);
     fleet.on("server1", "systemctl stop thief");
     refused(&output, 2, &["server1: port 2379 is taken by"]);
+    // Minimal systems lack the binary's directory.
+    fleet.on("agent1", "rm -r /usr/local/bin");
     fleet.ok("up", &["--yes"]);
     fleet.wait_ready(2);
 }

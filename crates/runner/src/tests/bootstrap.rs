@@ -328,8 +328,9 @@ fn reset_leaves_nothing_behind() {
         let world = stage.world.lock();
         for (name, host) in &world.hosts {
             assert!(!host.running && !host.enabled && host.disk.is_none(), "{name}");
-            let left: Vec<_> =
-                host.files.keys().filter(|path| !path.contains("/k3sup-rs")).collect();
+            // Other programs may use the binary's directory, even if `up` has created it.
+            let may_stay = |path: &str| path.contains("/k3sup-rs") || path.ends_with("/local/bin");
+            let left: Vec<_> = host.files.keys().filter(|path| !may_stay(path)).collect();
             assert!(left.is_empty(), "{name}: {left:?}");
         }
     });
