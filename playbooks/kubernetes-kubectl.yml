@@ -1,9 +1,10 @@
 # Gives a server the command `kubectl`, unless it has one from another source.
 
+# It is kept outside the release's directory, because the next release may come without a kubectl.
 - name: Copy kubectl
   copy:
     src: "{{ kubernetes_source.kubectl }}"
-    dest: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}/kubectl"
+    dest: "{{ kubernetes_node.releases_dir }}/kubectl.bin"
     mode: "0755"
 - name: Write the script that runs kubectl
   copy:
@@ -11,7 +12,7 @@
       #!/bin/sh
       # Written by k3sup-rs. A user without a kubeconfig gets the administrator's, which only root can read.
       [ -n "$KUBECONFIG" ] || [ -e "$HOME/.kube/config" ] || export KUBECONFIG={{ (layout.data_dir ~ '/kubernetes/admin.kubeconfig') | quote }}
-      exec {{ (kubernetes_node.releases_dir ~ '/current/kubectl') | quote }} "$@"
+      exec {{ (kubernetes_node.releases_dir ~ '/kubectl.bin') | quote }} "$@"
     dest: "{{ kubernetes_node.releases_dir }}/kubectl"
     mode: "0755"
 - name: Look for another kubectl

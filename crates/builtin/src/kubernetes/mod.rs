@@ -169,7 +169,7 @@ pub(crate) async fn prepare(
         });
     }
     if let Some(error) = &releases.kubectl_error {
-        run.warn(format!("kubectl is not installed on the servers: {}", error.message));
+        run.warn(format!("the servers' kubectl is not installed or updated: {}", error.message));
     }
     if releases.would_download() {
         run.warn("without --check, a run would download Kubernetes first".to_owned());
