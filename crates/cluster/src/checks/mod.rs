@@ -105,14 +105,7 @@ fn unreachable_finding(host: &HostObservation, reason: &str) -> Finding {
 
 /// Returns the recommended action for an unreachable host.
 fn unreachable_host_action(host: &HostObservation) -> String {
-    let name = &host.name;
-    match host.lost_hint.as_deref().unwrap_or("check that sshd runs") {
-        hint if hint.contains("k3sup-rs lab ") => hint.to_owned(),
-        hint => format!(
-            "make sure that {name} is switched on and connected to the network, and that its \
-             `ansible_host` in the inventory is current; {hint}"
-        ),
-    }
+    host.lost_hint.clone().unwrap_or_else(|| format!("check that `ssh {}` works", host.name))
 }
 
 /// Sorts findings by host in inventory order, with cluster-wide findings first, and then by check.

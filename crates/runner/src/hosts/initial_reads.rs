@@ -191,7 +191,7 @@ pub(crate) fn mark_host_lost(
     };
     host.mark_lost();
     host.lost_reason = Some(context.masker.mask(&error.to_string()));
-    host.lost_hint.clone_from(&hint);
+    host.lost_hint = recovery_advice(host.name(), error, hint.as_deref());
     // A host that responds but refuses privilege escalation has failed and is not unreachable.
     let is_become_error = matches!(error, RemoteError::Become { .. });
     if is_become_error {
@@ -214,4 +214,32 @@ pub(crate) fn mark_host_lost(
         hint,
         ..TaskResult::default()
     });
+}
+
+/// Returns the advice of `preflight` and `doctor` for a lost host. After any error other than a
+/// failed connection, the host has responded and is known to be running.
+fn recovery_advice(name: &str, error: &RemoteError, hint: Option<&str>) -> Option<String> {
+    let is_lab_hint = hint.is_some_and(|hint| hint.contains("k3sup-rs lab "));
+    if is_lab_hint || !matches!(error, RemoteError::Unreachable { .. }) {
+        return hint.map(str::to_owned);
+    }
+    Some(format!(
+        "make sure that {name} is switched on and connected to the network, and that its \
+         `ansible_host` in the inventory is current; {}",
+        hint.unwrap_or("check that sshd runs")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_silent_host_may_be_switched_off() {
+        let (message, hint) = (String::new(), None);
+        let silent = RemoteError::Unreachable { message: message.clone(), hint: hint.clone() };
+        assert!(recovery_advice("pi", &silent, None).unwrap().contains("pi is switched on"));
+        let no_binary = RemoteError::Executor { message, hint };
+        assert_eq!(recovery_advice("pi", &no_binary, Some("build it")).unwrap(), "build it");
+    }
 }
