@@ -23,10 +23,14 @@ impl Run<'_> {
         self.visit_planned_files(playbook, &is_changed, &VarLayer::new(), &mut |file| {
             let host = file.host.name();
             let location = self.cluster.locations.get(host);
-            if !location.is_some_and(|location| is_configuration(file, &location.layout)) {
+            let is_registries = file.is_private_registry();
+            if !is_registries && !location.is_some_and(|it| is_configuration(file, &it.layout)) {
                 return Ok(());
             }
             match file.content() {
+                Ok(Some(content)) if is_registries => {
+                    self.check_registries(host, &file.path, &content.text)?;
+                }
                 Ok(content) => {
                     let entry = content.map(|content| (file.path.clone(), content.text));
                     files.entry(host.to_owned()).or_default().extend(entry);
@@ -67,15 +71,18 @@ impl Run<'_> {
         if let Some((path, text)) =
             files.get_key_value(&format!("{}/registries.yaml", layout.config_dir))
         {
-            self.provisioner().check_registries(path, text).map_err(|errors| {
-                let reason = format!("`k3s_registries` is invalid:\n{}", yaml::report(&errors));
-                self.refusal(host.name(), &reason)
-            })?;
+            self.check_registries(host.name(), path, text)?;
         }
         let settings = files.iter().filter(|(path, _)| path.starts_with(&layout.config_file));
         let settings: Vec<(&str, &str)> =
             settings.map(|(path, text)| (path.as_str(), text.as_str())).collect();
         self.provisioner().check_config(role, &settings).map_err(refusal)
+    }
+
+    fn check_registries(&self, host: &str, path: &str, text: &str) -> Result<(), Failure> {
+        self.provisioner().check_registries(path, text).map_err(|errors| {
+            self.refusal(host, &format!("`k3s_registries` is invalid:\n{}", yaml::report(&errors)))
+        })
     }
 
     fn refusal(&self, host: &str, reason: &str) -> Failure {

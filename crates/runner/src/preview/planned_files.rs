@@ -127,6 +127,13 @@ impl PlannedFile<'_, '_> {
         self.step.task.module.name == "copy" && self.step.task.args.contains_key("src")
     }
 
+    /// Returns whether the task generates the file that `private-registry` in `config` names.
+    pub(super) fn is_private_registry(&self) -> bool {
+        let setting = Json::from("{{ config['private-registry'] }}");
+        let path = || self.context.engine.evaluate(&setting, &self.vars);
+        !self.is_copy_of_local_file() && path().is_ok_and(|it| it.value == *self.path)
+    }
+
     /// Evaluates the task's argument `name` as text.
     pub(super) fn argument(&self, name: &str) -> Result<Option<RenderedText>, ContentError> {
         let Some(argument) = self.step.task.args.get(name) else { return Ok(None) };
