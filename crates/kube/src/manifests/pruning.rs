@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::protocol::{ApiError, EmptySource, ObjectChange, ObjectChangeKind};
 use serde::Deserialize as _;
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use super::dependents::{self, HELM_POLICY, HELM_RELEASE, Metadata, PartialObject};
 use super::ledger::Ledger;
+use super::references::pod_that_needs;
 use super::{Desired, FIELD_MANAGER, items, text, uid};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
@@ -39,6 +40,9 @@ const TOOL_ANNOTATIONS: [(&str, &str); 4] = [
     ("kapp.k14s.io/identity", "kapp"),
     ("objectset.rio.cattle.io/owner-name", "K3s or Rancher"),
 ];
+
+/// The field manager to which Kubernetes assigns the fields whose writer it has not recorded.
+const UNKNOWN_MANAGER: &str = "before-first-apply";
 
 /// The field managers of deployment tools that may not use server-side apply.
 const TOOL_MANAGERS: [&str; 4] =
@@ -167,10 +171,15 @@ fn reason_to_keep(live: &Json) -> Option<String> {
     let writes_data = |entry: &&Json| {
         text(entry, "/manager") != FIELD_MANAGER && entry.pointer("/fieldsV1/f:data").is_some()
     };
-    if kind == "Secret"
-        && let Some(entry) = items(live, "/metadata/managedFields").iter().find(writes_data)
-    {
-        return Some(format!("it holds data that {} has written", text(entry, "/manager")));
+    let entries = items(live, "/metadata/managedFields");
+    if kind == "Secret" {
+        if let Some(entry) = entries.iter().find(writes_data) {
+            return Some(format!("it holds data that {} has written", text(entry, "/manager")));
+        }
+        // Kubernetes records no writers for an object that was applied without any field.
+        if entries.is_empty() && live.get("data").is_some() {
+            return Some("it holds data that its manifest did not have".to_owned());
+        }
     }
     let is_protected = PROTECTED_KINDS.contains(&kind.as_str());
     is_protected.then(|| "deleting it would delete its contents too".to_owned())
@@ -188,13 +197,15 @@ fn keep_mark(metadata: &Metadata) -> Option<&'static str> {
 fn other_manager<'a>(live: &'a Json, metadata: &'a Metadata) -> Option<&'a str> {
     let entries = items(live, "/metadata/managedFields");
     let is_ours = entries.iter().any(|entry| text(entry, "/manager") == FIELD_MANAGER);
+    let secret_defaults = json!({ "f:type": {} });
     let manager = entries.iter().find_map(|entry| {
         let name = text(entry, "/manager");
         let applies = text(entry, "/operation") == "Apply"
             && text(entry, "/subresource").is_empty()
             && name != FIELD_MANAGER
             && !FIELD_CONTROLLERS.contains(&name);
-        (!is_ours || applies || TOOL_MANAGERS.contains(&name)).then_some(name)
+        let is_default = name == UNKNOWN_MANAGER && entry.get("fieldsV1") == Some(&secret_defaults);
+        ((!is_ours && !is_default) || applies || TOOL_MANAGERS.contains(&name)).then_some(name)
     });
     let tool = TOOL_ANNOTATIONS.iter().find(|(key, _)| metadata.annotations.contains_key(*key));
     let is_controller = |owner: &&Json| owner.get("controller") == Some(&Json::Bool(true));
@@ -221,8 +232,6 @@ pub(super) fn fate_of_owner(dependents: &[&PartialObject], staying: &BTreeSet<St
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
