@@ -60,6 +60,7 @@ pub(crate) async fn apply(
     let Applier { mut ledger, warnings, charts, uids, .. } = applier;
     if let Some(releases) = &mut releases {
         releases.check_ready(warnings).await?;
+        releases.postpone_until_ready(&mut stale);
     }
     for object in stale.iter().rev() {
         if object.is_deleted() {

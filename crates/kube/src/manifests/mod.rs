@@ -13,6 +13,7 @@ mod ownership;
 mod parsing;
 mod planning;
 mod pruning;
+mod references;
 mod releases;
 mod resolving;
 mod services;

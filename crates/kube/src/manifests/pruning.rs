@@ -149,13 +149,32 @@ pub(super) async fn stale_objects(
         }
     }
     let listing = dependents::list_owned(client, &owners).await;
+    let mut leaving = BTreeSet::new();
     for object in stale.iter_mut().filter(|object| object.is_deleted()) {
-        object.fate = match &listing {
-            Ok(all) => fate_of_owner(&dependents::of(&object.live, all), &staying),
+        let owned = listing.as_ref().map(|all| dependents::of(&object.live, all));
+        object.fate = match &owned {
+            Ok(owned) => fate_of_owner(owned, &staying),
             Err(error) => Fate::Postpone(format!("cannot list the objects that it owns: {error}")),
         };
+        if object.is_deleted() {
+            leaving.extend(owned.iter().flatten().map(|it| it.metadata.uid.clone()));
+            leaving.insert(uid(&object.live));
+        }
+    }
+    // The old pods of a rollout keep serving until the new ones work, and may have to restart.
+    for object in stale.iter_mut().filter(|object| object.is_deleted()) {
+        if let Some(pod) = pod_that_needs(client, &ObjectName::of(&object.live), &leaving).await? {
+            object.fate = Fate::Postpone(format!("the pod {pod} still uses it"));
+        }
     }
     Ok(stale)
+}
+
+/// Leaves the deletions among `stale` to a later run.
+pub(super) fn postpone_deletions(stale: &mut [StaleObject], reason: &str) {
+    for object in stale.iter_mut().filter(|object| object.is_deleted()) {
+        object.fate = Fate::Postpone(reason.to_owned());
+    }
 }
 
 fn reason_to_keep(live: &Json) -> Option<String> {

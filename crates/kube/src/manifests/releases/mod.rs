@@ -24,7 +24,7 @@ pub(super) use self::planning::creation;
 use self::readiness::Readiness;
 use super::dependents::HELM_RELEASE;
 use super::ledger::{Entry, Ledger};
-use super::pruning::StaleObject;
+use super::pruning::{StaleObject, postpone_deletions};
 use crate::client::retry;
 use crate::discovery::ObjectName;
 use crate::{Client, escape};
@@ -138,6 +138,17 @@ impl<'a> Releases<'a> {
         if failures.is_empty() { Ok(()) } else { Err(ApiError::other(failures.join("\n"))) }
     }
 
+    /// Postpones all deletions while a release is not ready, because it may be their replacement.
+    pub(super) fn postpone_until_ready(&self, stale: &mut [StaleObject]) {
+        if let Some(release) = self.set.releases.iter().find(|it| !self.was_ready(it)) {
+            let reason = format!(
+                "{} may replace it, and is not ready; if it is in the way, delete it yourself",
+                name_of(release)
+            );
+            postpone_deletions(stale, &reason);
+        }
+    }
+
     /// Uninstalls the releases that have left the inventory.
     pub(super) async fn prune(
         &mut self,
@@ -145,7 +156,8 @@ impl<'a> Releases<'a> {
         timeout: Duration,
         warnings: &mut Vec<String>,
     ) -> Result<(), ApiError> {
-        let stale = self.stale(staying).await?;
+        let mut stale = self.stale(staying).await?;
+        self.postpone_until_ready(&mut stale);
         for release in &stale {
             if release.is_deleted() {
                 let result = Helm::lock(self.set, timeout).await?.uninstall(&release.name).await;
