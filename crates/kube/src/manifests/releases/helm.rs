@@ -162,7 +162,15 @@ impl<'a> Helm<'a> {
         }
         let mut command = self.chart_command(release, &arguments)?;
         command.args([&release.name, &release.chart]);
-        self.run(command, Some(release)).await
+        self.run(command, Some(release)).await.map_err(|mut error| {
+            if error.message.contains("invalid ownership metadata") {
+                error.message.push_str(
+                    "; to move an object into the release without deleting it, give it that label \
+                     and those annotations with kubectl, and remove it from `manifests`",
+                );
+            }
+            error
+        })
     }
 
     /// Returns a command that finds the chart, and lacks only its positional arguments.
