@@ -42,11 +42,15 @@ fn the_cluster_follows_the_manifests() {
         pruning::an_empty_source_deletes_nothing(fresh()),
         pruning::an_undefined_variable_deletes_nothing(fresh()),
         pruning::marked_and_shared_objects_are_kept(fresh()),
+        pruning::a_placeholder_secret_is_kept_once_it_is_filled(fresh()),
+        pruning::the_configuration_of_a_pod_is_deleted_after_the_pod(fresh()),
         pruning::the_owners_of_claims_are_kept(fresh()),
         charts::the_result_of_the_job_is_reported(fresh()),
         charts::a_release_with_a_claim_is_kept(fresh()),
         releases::kustomizations_and_urls_are_applied(fresh()),
         releases::a_release_follows_its_entry(fresh()),
+        releases::a_release_stays_until_its_successor_is_ready(fresh()),
+        releases::an_object_moves_from_the_manifests_into_a_release(fresh()),
         releases::claims_and_the_releases_of_others_are_kept(fresh()),
     ];
 }

@@ -120,3 +120,24 @@ pub(super) fn the_owners_of_claims_are_kept(lab: &Lab) {
         assert_contains(&output, &format!("would delete PersistentVolumeClaim default/{name} too"));
     }
 }
+
+pub(super) fn a_placeholder_secret_is_kept_once_it_is_filled(lab: &Lab) {
+    let secrets = ["empty", "filled"].map(|name| object("v1", "Secret", name, json!({})));
+    up_with(lab, &secrets, &[], 0);
+    kubectl(lab, r#"patch secret filled -p '{"stringData":{"key":"value"}}'"#);
+    let output = up_with(lab, &[config_map("other")], &[], 0);
+    assert_contains(&output, "it holds data that");
+    assert_absent(lab, "secret empty");
+    assert_eq!(get(lab, "secret filled")["data"]["key"], "dmFsdWU=");
+}
+
+pub(super) fn the_configuration_of_a_pod_is_deleted_after_the_pod(lab: &Lab) {
+    let mut spec = workload("Pod", "reader")["spec"]["template"]["spec"].take();
+    spec["containers"][0]["envFrom"] = json!([{ "configMapRef": { "name": "generated" } }]);
+    let pod = object("v1", "Pod", "reader", json!({ "spec": spec }));
+    up_with(lab, &[config_map("generated"), pod.clone()], &[], 0);
+    assert_contains(&up_with(lab, &[pod], &[], 0), "is not pruned: the pod reader still uses it");
+    get(lab, "configmap generated");
+    up(lab, "manifests: []", &[], 0);
+    assert_absent(lab, "configmap generated");
+}

@@ -8,7 +8,8 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    assert_absent, assert_contains, claim, config_map, get, job, object, up, workload, write,
+    assert_absent, assert_contains, claim, config_map, get, job, object, up, up_with, workload,
+    write,
 };
 use crate::support::kubernetes::{VERSION, kubectl, programs};
 use crate::support::mirror::Mirror;
@@ -112,6 +113,33 @@ pub(super) fn a_release_follows_its_entry(lab: &Lab) {
     assert_contains(&up(lab, "", &[], 0), "charts/shop is not pruned");
     assert_contains(&up(lab, "charts: []", &[], 0), "uninstalled with ConfigMap charts/shop");
     assert_absent(lab, "-n charts configmap shop");
+}
+
+pub(super) fn a_release_stays_until_its_successor_is_ready(lab: &Lab) {
+    prepare(lab);
+    up(lab, &chart("old", ""), &[], 0);
+    let output = up(lab, &chart("new", "values: {pods: true}"), &[], 0);
+    assert_contains(&output, "charts/old is not pruned: Helm release charts/new may replace it");
+    assert_eq!(colour(lab, "old"), "blue");
+    assert_contains(&up(lab, "charts: [], helm_binary: helm", &[], 0), "charts/old has left");
+    assert_absent(lab, "-n charts configmap old");
+}
+
+pub(super) fn an_object_moves_from_the_manifests_into_a_release(lab: &Lab) {
+    prepare(lab);
+    let mut map = config_map("moved");
+    map["metadata"]["namespace"] = "charts".into();
+    up_with(lab, &[object("v1", "Namespace", "charts", json!({})), map], &[], 0);
+    let uid = get(lab, "-n charts configmap moved")["metadata"]["uid"].take();
+    let variables = format!("manifests: [], {}", chart("moved", ""));
+    assert_contains(&up(lab, &variables, &[], 2), "give it that label and those annotations");
+    kubectl(lab, "-n charts label configmap moved app.kubernetes.io/managed-by=Helm");
+    for annotation in ["name=moved", "namespace=charts"] {
+        kubectl(lab, &format!("-n charts annotate cm moved meta.helm.sh/release-{annotation}"));
+    }
+    up(lab, &variables, &[], 0);
+    assert_eq!(get(lab, "-n charts configmap moved")["metadata"]["uid"], uid);
+    up(lab, "charts: [], helm_binary: helm", &[], 0);
 }
 
 pub(super) fn claims_and_the_releases_of_others_are_kept(lab: &Lab) {
