@@ -55,6 +55,13 @@
     state: absent
   when: snapshot is not defined or snapshot.s3 is not defined
   notify: restart the node
+# keepalived keeps that address until all servers have restarted, and a run may end before then. K3s forgets no SAN.
+- name: Keep the previous virtual IP among the TLS SANs
+  copy:
+    content: "tls-san+: [{{ k3sup_vip_previous | quote_yaml }}]\n"
+    dest: "{{ layout.config_dir }}/config.yaml.d/k3sup-previous-vip.yaml"
+    mode: "0600"
+  when: k3sup_vip_previous is defined
 - name: Write the load balancer TLS SANs
   template:
     src: loadbalancer.yaml.j2

@@ -3,6 +3,7 @@
 #   k3sup_vip             this server's keepalived instance: address, port, interface, source, source_interface, peers,
 #                         router_id, priority and must_restart
 #   k3sup_vip_installed   defined if the server had files of the virtual IP when the run started
+#   k3sup_vip_previous    the address in those files, if it is no longer `api_vip`
 
 - name: Set up the virtual IP
   hosts: servers

@@ -70,6 +70,11 @@
     state: "{{ 'restarted' if k3sup_vip_restarts | bool or vip_unit is changed else 'started' }}"
     enabled: true
   register: vip_service
+# The certificate loses the name at the node's next start.
+- name: Remove the previous virtual IP from the TLS SANs
+  file:
+    path: "{{ layout.config_dir }}/config.yaml.d/k3sup-previous-vip.yaml"
+    state: absent
 # A restore must finish, if necessary without the address.
 - name: Check the virtual IP
   when: not ansible_check_mode

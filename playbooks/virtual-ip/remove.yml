@@ -19,6 +19,7 @@
     state: absent
   loop:
     - "{{ layout.unit_dir }}/k3sup-vip{{ '' if ansible_facts.service_mgr == 'openrc' else '.service' }}"
+    - "{{ layout.config_dir }}/config.yaml.d/k3sup-previous-vip.yaml"
     - /usr/libexec/keepalived/k3sup-check-api
     - /etc/k3sup-vip
 - name: Reload the service manager

@@ -26,6 +26,11 @@ pub fn only_clients_use_the_address(cluster: &mut Cluster) {
         let (code, output) = cluster.run("up", &["--yes", "-e", &format!("api_vip={address}")]);
         assert!(code != Some(0) && output.contains(reason), "{output}");
     }
+    let variables = cluster.fleet.common.clone();
+    cluster.fleet.common = variables.replace("api_vip", "api_vpi");
+    let (code, output) = cluster.run("up", &["--yes"]);
+    cluster.fleet.common = variables;
+    assert!(code == Some(6) && output.contains("may be a misspelling"), "{output}");
 }
 
 /// Makes `holder` the server with the address.

@@ -148,6 +148,11 @@ impl<'a> VirtualIp<'a> {
 }
 
 impl VirtualIpHost<'_> {
+    /// Returns the virtual IP in the host's [`CONFIG_FILE`].
+    pub fn configured_address(&self) -> Option<IpAddr> {
+        self.config?.lines().find_map(|line| parse_address(line.split_once(" dev ")?.0.trim()))
+    }
+
     pub(crate) fn has(&self, address: IpAddr) -> bool {
         self.facts.is_some_and(|facts| facts.addresses.contains(&address.to_string()))
     }
@@ -155,8 +160,8 @@ impl VirtualIpHost<'_> {
     /// Returns whether `address` is the virtual IP of this host's keepalived, which keeps running
     /// if its configuration is damaged.
     pub(crate) fn is_set_up_for(&self, address: IpAddr) -> bool {
-        match self.config.unwrap_or_default().lines().find_map(|line| line.split_once(" dev ")) {
-            Some((configured, _)) => parse_address(configured.trim()) == Some(address),
+        match self.configured_address() {
+            Some(configured) => configured == address,
             None => self.has(address) && self.service.is_some_and(|service| service.active),
         }
     }

@@ -10,13 +10,14 @@ use k3sup_rs_cluster::protocol::{CommandSpec, MeasureRequest, ProbeEndpoint, Rea
 use k3sup_rs_cluster::virtual_ip::{
     CONFIG_FILE, SERVICE, SYSTEM_CONFIG_FILE, VirtualIp, VirtualIpHost, parse_address,
 };
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::{configured_address, eval_host_var, server_port};
 use serde_json::json;
 
 use crate::Run;
 use crate::hosts::fleet::FleetHost;
 use crate::hosts::host::HostRun;
+use crate::workloads::misspelling;
 
 /// Prints the neighbour table's entry for `$1`, once the kernel has tested an old one again.
 const NEIGHBOUR_SCRIPT: &str = r#"PATH=$PATH:/usr/sbin:/sbin
@@ -42,18 +43,25 @@ fn directory_read(host: &HostRun) -> Read {
     Read::Directory { path: format!("{}/etc/{SERVICE}", host.lab_root()) }
 }
 
+fn is_installed(host: &HostRun) -> bool {
+    matches!(host.host_state.peek(&directory_read(host)), Some(ReadResult::Names(Some(_))))
+}
+
 fn service_read() -> Read {
     Read::Service { name: SERVICE.to_owned() }
 }
 
 impl Run<'_> {
-    /// Sets `k3sup_vip` on the servers that are to run keepalived, and `k3sup_vip_installed` on
-    /// those that have its files.
+    /// Sets `k3sup_vip` on the servers that are to run keepalived, `k3sup_vip_installed` on those
+    /// that have its files, and `k3sup_vip_previous` where these have another address.
     pub(crate) fn prepare_virtual_ip(&mut self) {
         let mut vars = Vec::new();
-        for host in self.hosts.iter().filter(|host| host.is_server()) {
-            if let Some(ReadResult::Names(Some(_))) = host.host_state.peek(&directory_read(host)) {
-                vars.push((host.name().to_owned(), "k3sup_vip_installed", json!(true)));
+        for host in self.hosts.iter().filter(|host| host.is_server() && is_installed(host)) {
+            vars.push((host.name().to_owned(), "k3sup_vip_installed", json!(true)));
+            let server = self.virtual_ip_host(&host.fleet);
+            let wanted = server.setting.as_deref().and_then(parse_address);
+            if let Some(previous) = server.configured_address().filter(|it| Some(*it) != wanted) {
+                vars.push((host.name().to_owned(), "k3sup_vip_previous", json!(previous)));
             }
         }
         if let Some(vip) = self.virtual_ip().filter(|it| virtual_ip::check_settings(it).is_empty())
@@ -71,12 +79,20 @@ impl Run<'_> {
 
     /// Refuses an address that the servers cannot hold.
     pub(super) async fn check_virtual_ip(&mut self) -> Result<(), Failure> {
-        let Some(vip) = self.virtual_ip() else { return Ok(()) };
+        let Some(vip) = self.virtual_ip() else { return self.check_removal() };
         for server in vip.servers.iter().filter(|it| !it.is_excluded) {
             if let Some(peer) = self.postponing_peer(&vip, server) {
                 self.context.warn(format!(
                     "{} cannot hold `api_vip` until {peer} knows its address; run `k3sup-rs up` \
                      without --limit",
+                    server.name
+                ));
+            }
+        }
+        for server in vip.servers.iter().filter(|it| it.is_excluded) {
+            if let Some(previous) = server.configured_address().filter(|it| *it != vip.address) {
+                self.context.warn(format!(
+                    "{} keeps the previous virtual IP {previous}; run `k3sup-rs up` without --limit",
                     server.name
                 ));
             }
@@ -98,6 +114,19 @@ impl Run<'_> {
             self.context.warn(finding.line());
         }
         Ok(())
+    }
+
+    /// Refuses to take the address away from its clients because of a misspelt variable.
+    fn check_removal(&self) -> Result<(), Failure> {
+        let mut holders = self.hosts.iter().filter(|host| host.is_server() && is_installed(host));
+        let other = holders.find_map(|host| misspelling(&host.fleet.vars, "api_vip"));
+        let Some(other) = other.filter(|_| !self.context.options.past_fence) else { return Ok(()) };
+        let message = format!(
+            "the servers would give up their virtual IP, but `{other}` may be a misspelling of \
+             `api_vip`"
+        );
+        Err(Failure::new(ExitCode::Refused, message)
+            .hint(format!("correct the name; to remove the address, delete or rename `{other}`")))
     }
 
     /// Returns the findings of `preflight` or, if the cluster `should_run`, of `doctor`.

@@ -22,6 +22,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState as _;
 use serde_json::json;
 
+pub(crate) use self::variables::misspelling;
 use crate::Run;
 
 /// The inventory's Kubernetes objects.

@@ -39,7 +39,7 @@ pub(super) fn is_defined(engine: &Engine, vars: &Vars, name: &str) -> bool {
 }
 
 /// Returns a variable whose name may be a misspelling of `name`.
-pub(super) fn misspelling<'a>(vars: &'a Vars, name: &str) -> Option<&'a str> {
+pub(crate) fn misspelling<'a>(vars: &'a Vars, name: &str) -> Option<&'a str> {
     let letters = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
     let wanted = letters(name);
     vars.names().into_iter().find(|other| {
