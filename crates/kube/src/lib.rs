@@ -19,6 +19,7 @@ mod node_metadata;
 pub mod objects;
 pub mod outages;
 pub mod pod_probe;
+pub mod quantity;
 pub mod removed_apis;
 
 pub use client::{Client, Transport, escape};

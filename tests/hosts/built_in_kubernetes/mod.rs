@@ -65,7 +65,7 @@ fn a_manifest_provides_the_network_with_cni_none() {
     cluster.ok("up", &["--yes"]);
     wait_for("the Service", || cluster.is_serving("server1", WEB).then_some(()));
     assert_eq!(cluster.fleet.on("server1", "ls /var/lib/cni/networks").trim(), "pods");
-    settings::kubectl_on_the_server_shows_the_kubelets_setting(&cluster);
+    settings::kubectl_on_the_server_shows_the_kubelets_setting(&mut cluster);
     settings::the_packages_own_containerd_does_not_run(&cluster);
     settings::an_image_comes_from_a_mirror_with_a_password(&cluster);
     health::doctor_finds_stale_dns_and_dead_extensions(&cluster);

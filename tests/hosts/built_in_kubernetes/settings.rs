@@ -28,9 +28,12 @@ pub fn variables() -> String {
     )
 }
 
-pub fn kubectl_on_the_server_shows_the_kubelets_setting(cluster: &Cluster) {
+pub fn kubectl_on_the_server_shows_the_kubelets_setting(cluster: &mut Cluster) {
     let command = "kubectl get node server1 -o jsonpath={.status.capacity.pods}";
     assert_eq!(cluster.fleet.on("server1", command), "42");
+    let wrong_unit = "{kubelet_config: {evictionHard: {memory.available: 900Ti}}}";
+    let (code, output) = cluster.run("up", &["--yes", "-e", wrong_unit]);
+    assert!(code == Some(6) && output.contains("would evict all pods"), "{output}");
 }
 
 /// The mirror is Debian's docker-registry.

@@ -4,9 +4,9 @@
 //! `ResourceQuota` or a Pod Security level keeps running. These checks decide only the order of a
 //! restore; the API server enforces the policies.
 
+use k3sup_rs_kube::quantity;
 use serde_json::Value as Json;
 
-use super::quantity;
 use crate::json;
 
 /// The label of a Namespace that names its Pod Security level.

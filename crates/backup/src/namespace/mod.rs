@@ -17,7 +17,6 @@ mod helm;
 mod live;
 mod order;
 mod plan;
-mod quantity;
 mod selection;
 #[cfg(test)]
 mod tests;

@@ -3,10 +3,11 @@
 //! A snapshot holds no data of volumes. The data survives only if the volume's storage does, which
 //! the reclaim policy `Retain` ensures.
 
+use k3sup_rs_kube::quantity;
 use serde_json::{Value as Json, json};
 
 use super::selection::{Candidate, is_being_deleted};
-use super::{LiveState, Scope, Step, quantity};
+use super::{LiveState, Scope, Step};
 use crate::json;
 
 /// The annotations that say that a claim or a volume is bound.

@@ -8,6 +8,7 @@ mod addresses;
 mod bootstrap;
 mod cluster_dns;
 mod demand;
+mod eviction;
 pub(crate) mod health_gate;
 pub(crate) mod outages;
 mod quorum;
@@ -181,6 +182,7 @@ impl Run<'_> {
                 self.warn_about_cluster_dns();
                 self.check_virtual_ip().await?;
                 if !self.context.options.skip_preflight {
+                    self.check_eviction_thresholds().await?;
                     self.preflight().await?;
                 }
             }

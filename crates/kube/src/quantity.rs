@@ -3,7 +3,7 @@
 use serde_json::Value as Json;
 
 /// Returns a quantity in thousandths of its unit, rounded so that equal amounts compare as equal.
-pub(super) fn parse(quantity: &Json) -> Option<f64> {
+pub fn parse(quantity: &Json) -> Option<f64> {
     let text = quantity.as_str()?;
     let number = text.trim_end_matches(char::is_alphabetic);
     let suffix = text.strip_prefix(number)?;

@@ -1,0 +1,75 @@
+//! Refuses a `kubelet_config` with which a kubelet would evict all pods as soon as it starts.
+//!
+//! Such a kubelet runs and is Ready, so no rollback would undo the setting.
+
+use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_kube::quantity;
+
+use crate::Run;
+
+const FIELDS: [&str; 2] = ["evictionHard", "evictionSoft"];
+
+impl Run<'_> {
+    /// A pod may use up the memory at any time, so only a threshold above half of it is suspect.
+    pub(super) async fn check_eviction_thresholds(&mut self) -> Result<(), Failure> {
+        let context = &self.context;
+        let mut lines = Vec::new();
+        for host in &mut self.hosts {
+            let has_kubelet = self.cluster.has_kubelet(host.name());
+            let total = host.facts().map_or(0, |facts| facts.memory_bytes);
+            if !has_kubelet || host.observe_only || host.is_out || total == 0 {
+                continue;
+            }
+            for field in FIELDS {
+                let expression = format!("kubelet_config.{field}['memory.available']");
+                let threshold = eval_host_var(&context.engine, &host.fleet.vars, &expression);
+                let Some(threshold) = threshold.filter(|it| exceeds(it, total / 2, total)) else {
+                    continue;
+                };
+                let (user, read) = (host.observing_user(), Read::Measure(MeasureRequest::Vitals));
+                if let Ok(Ok(ReadResult::Measured(MeasureResult::Vitals(vitals)))) =
+                    host.read_uncached(context, user.as_deref(), read).await
+                    && exceeds(&threshold, vitals.memory_available_bytes, total)
+                {
+                    lines.push(format!(
+                        "{}: `kubelet_config` sets `memory.available` in `{field}` to {threshold}, \
+                         but only {} of {} MiB are available",
+                        host.name(),
+                        vitals.memory_available_bytes >> 20,
+                        total >> 20
+                    ));
+                }
+            }
+        }
+        if lines.is_empty() {
+            return Ok(());
+        }
+        let message = format!("the kubelet would evict all pods\n{}", lines.join("\n"));
+        Err(Failure::new(ExitCode::Refused, message)
+            .hint("set the amount of memory that must stay free, such as 200Mi"))
+    }
+}
+
+/// Returns whether `threshold`, a quantity or a percentage of `total`, is more than `bytes`.
+#[expect(clippy::cast_precision_loss, reason = "the last bytes do not matter")]
+fn exceeds(threshold: &str, bytes: u64, total: u64) -> bool {
+    let threshold = match threshold.strip_suffix('%') {
+        // The kubelet reads 100% as a disabled threshold.
+        Some("100") => None,
+        Some(percent) => percent.parse().ok().map(|percent: f64| percent / 100.0 * total as f64),
+        None => quantity::parse(&threshold.into()).map(|thousandths| thousandths / 1000.0),
+    };
+    threshold.is_some_and(|threshold| threshold > bytes as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn thresholds_are_quantities_or_percentages() {
+        let exceeds_half = |threshold| super::exceeds(threshold, 1 << 30, 2 << 30);
+        assert_eq!(["500Gi", "1025Mi", "51%"].map(exceeds_half), [true; 3]);
+        assert_eq!(["500Mi", "1Gi", "10%", "100%", "much"].map(exceeds_half), [false; 5]);
+    }
+}
