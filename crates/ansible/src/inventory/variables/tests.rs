@@ -170,6 +170,7 @@ fn variables_without_effect_cause_warnings() {
             "7:5: `k3s_verison` is not a cluster variable (did you mean `k3s_version`?)",
         ),
         (k3s("layout: us"), "7:5: `layout` replaces a variable of the built-in playbooks"),
+        (k3s("k3s_registry: {}"), "(did you mean `k3s_registries`?)"),
         (k3s("k3s_config: {}"), "(rename it; did you mean `config`?)"),
         (k3s("loadbalancer_ruoter_id: 1"), "did you mean `loadbalancer_router_id`?"),
         (k3s("k3s_tls_san: a"), "did you mean `tls_san`?"),

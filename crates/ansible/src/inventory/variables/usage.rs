@@ -228,7 +228,9 @@ fn similar_variable(name: &str) -> Option<&'static str> {
     let written = letters(name);
     let is_respelled = |known: &&str| {
         let known = letters(known);
-        known == written || written.strip_prefix("k3s").is_some_and(|rest| rest == known)
+        known == written
+            || written.strip_prefix("k3s").is_some_and(|rest| rest == known)
+            || known.strip_suffix("ies").is_some_and(|stem| written == format!("{stem}y"))
     };
     known().find(is_respelled).or_else(|| {
         let edits_max = match name.len() {
