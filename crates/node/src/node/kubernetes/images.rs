@@ -150,7 +150,12 @@ impl ImageImporter {
         if !output.status.success() {
             let message = String::from_utf8_lossy(&output.stderr);
             let unreadable = copied.err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
-            let message = message.lines().last().unwrap_or("ctr was killed").to_owned();
+            let message = match message.lines().last().unwrap_or("ctr was killed") {
+                line if line.contains("might be filtered out") => {
+                    format!("it has no image for {}", std::env::consts::ARCH)
+                }
+                line => line.to_owned(),
+            };
             return Err(unreadable.unwrap_or_else(|| io::Error::other(message)));
         }
         let names = imported_names(&String::from_utf8_lossy(&output.stdout));
