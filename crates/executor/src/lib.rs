@@ -24,30 +24,11 @@ mod packages;
 pub mod ports;
 mod serve;
 mod services;
-#[expect(unreachable_pub, reason = "the functions below forward to it")]
 mod stdio;
 mod umask;
 mod users;
 
 pub use node_admin::NodeAdmin;
 pub use serve::{Host, blocking, serve};
+pub use stdio::{serve_stdio, standalone_main};
 pub use users::user_name;
-
-/// Prints the line `marker`, then serves requests until standard input is closed. `sha256` is as in
-/// [`Host::detect`].
-pub async fn serve_stdio(
-    node: &dyn NodeAdmin,
-    marker: Option<&str>,
-    sha256: Option<String>,
-) -> Result<(), k3sup_rs_core::error::Failure> {
-    // Records the umask before it is replaced.
-    umask::login();
-    stdio::serve_stdio(node, marker, sha256).await
-}
-
-/// Runs the program `k3sup-rs-executor`, and returns its exit code.
-pub fn standalone_main() -> u8 {
-    // Records the umask before it is replaced.
-    umask::login();
-    stdio::standalone_main()
-}

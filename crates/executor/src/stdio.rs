@@ -51,9 +51,7 @@ pub async fn serve_stdio(
     marker: Option<&str>,
     sha256: Option<String>,
 ) -> Result<(), Failure> {
-    // Give programs run by tasks the conventional umask, regardless of the login's umask. The
-    // executor creates its own files with explicit modes.
-    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    crate::umask::replace();
     // With a terminal, a dropped connection raises SIGHUP. Ignore it so that work in progress
     // completes, as it does without a terminal.
     let _hangup = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup());

@@ -2,18 +2,23 @@
 
 use std::sync::OnceLock;
 
-/// The umask that is assumed if the kernel does not report one. It grants no access to others.
-const FALLBACK: u32 = 0o077;
+use rustix::fs::Mode;
 
-/// Returns the umask that the process had at the first call.
-pub(crate) fn login() -> u32 {
-    static LOGIN: OnceLock<u32> = OnceLock::new();
-    *LOGIN.get_or_init(|| current().unwrap_or(FALLBACK))
+/// The umask of the programs that tasks run. The executor creates its own files with explicit modes.
+const CONVENTIONAL: u32 = 0o022;
+
+static LOGIN: OnceLock<u32> = OnceLock::new();
+
+/// Sets the conventional umask, and records the previous one.
+pub(crate) fn replace() {
+    LOGIN.get_or_init(|| {
+        let previous = rustix::process::umask(Mode::WGRP | Mode::WOTH);
+        #[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
+        previous.bits().into()
+    });
 }
 
-/// Reads the umask from `/proc`, because umask(2) cannot read it without changing it for all threads.
-fn current() -> Option<u32> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let digits = status.lines().find_map(|line| line.strip_prefix("Umask:"))?;
-    u32::from_str_radix(digits.trim(), 8).ok()
+/// Returns the umask with which the executor was started.
+pub(crate) fn login() -> u32 {
+    LOGIN.get().copied().unwrap_or(CONVENTIONAL)
 }

@@ -47,8 +47,7 @@ sum() { openssl dgst -sha256 -r 2>/dev/null || sha256sum 2>/dev/null || shasum -
 mark() { b=; { read -r b < /proc/sys/kernel/random/boot_id; } 2>/dev/null; \
 v=$(stat -c \"%d %i %s %u %a %Y %Z %y %z\" \"$f\" 2>/dev/null) && [ \"$b\" ] && [ \"$v\" ] && \
 printf \"%s %s\\n\" \"$b\" \"$v\"; }; \
-note() { mark > \"$f.ok\" || rm -f \"$f.ok\"; } 2>/dev/null; \
-umask 077; "
+note() { ( umask 077; mark > \"$f.ok\" ) || rm -f \"$f.ok\"; } 2>/dev/null; "
     };
 }
 
@@ -56,7 +55,8 @@ umask 077; "
 /// the file, and `$3` the nonce. The remaining arguments are the command that starts the executor,
 /// with `EXECUTOR` standing in for its path. If the login user is already `$4`, the arguments up to
 /// `--` are dropped. Other users except root cannot enter the cache directory, so `share` points
-/// `$f` at a copy that anyone can execute but only its owner can read or modify.
+/// `$f` at a copy that anyone can execute but only its owner can read or modify. The executor
+/// inherits the login's umask.
 const PROBE: &str = concat!(
     functions!(),
     "\
@@ -92,7 +92,7 @@ printf \"k3sup-rs %s push %s %s %s %s\\n\" \"$n\" \"$(uname -m)\" $z \"${l:--}\"
 const RECEIVE: &str = concat!(
     functions!(),
     "\
-s=$1; k=$2; n=$3; z=$4; o=; t=; \
+s=$1; k=$2; n=$3; z=$4; o=; t=; umask 077; \
 say() { printf \"k3sup-rs %s %s\\n\" \"$n\" \"$1\"; }; \
 trap \"[ -z \\\"\\$t\\\" ] || rm -f \\\"\\$t\\\"\" 0; trap \"exit 1\" 1 2 13 15; \
 for d in \"${XDG_CACHE_HOME:-${HOME:-/nonexistent}/.cache}/k3sup-rs\" \
