@@ -319,3 +319,25 @@ fn an_override_of_the_playbook_of_up_keeps_the_preflight_checks() {
     }
     assert!(!output.status.success() && text.contains("port 2379 is taken"), "{text}");
 }
+
+#[test]
+fn new_files_follow_a_strict_umask() {
+    let _local_host = support::reserve_local_host();
+    let lab = lab();
+    let playbook = r#"
+- hosts: localhost
+  tasks:
+    - file: {path: "{{ playbook_dir }}/directory", state: directory}
+    - file: {path: "{{ playbook_dir }}/touched", state: touch}
+    - copy: {content: a, dest: "{{ playbook_dir }}/copied"}
+    - copy: {content: a, dest: "{{ playbook_dir }}/symbolic", mode: u+x}
+    - copy: {content: a, dest: "{{ playbook_dir }}/explicit", mode: "0644"}
+    - lineinfile: {path: "{{ playbook_dir }}/parent/edited", line: a, create: true}
+"#;
+    fs::write(lab.dir.path().join("umask.yml"), playbook).unwrap();
+    let script = r#"umask 077; "$0" play umask.yml -i "$1" >&2
+        stat -c %a directory touched copied symbolic explicit parent parent/edited | xargs"#;
+    let arguments = ["-ec", script, support::BINARY, lab.inventory_path()];
+    let output = lab.command_of("sh".as_ref(), arguments).output().unwrap();
+    assert_eq!(output.stdout, b"700 600 600 700 644 700 600\n", "{}", shown(&output));
+}

@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Value as Json};
 
 use super::coerce::CoercingDeserializer;
-use super::types::{ModuleInput, ModulePlan, PlanError};
+use super::types::{HostState, ModuleInput, ModulePlan, PlanError};
 use crate::modules::files::mode::Mode;
 
 /// Lists the argument keys of a module that creates or edits files: the given keys, those of
@@ -65,11 +65,45 @@ pub(super) struct Attributes {
     pub(super) mode: Option<Mode>,
     pub(super) owner: Option<UserOrGroup>,
     pub(super) group: Option<UserOrGroup>,
+    /// The bits that a new path does not get by default.
+    #[serde(skip)]
+    pub(super) umask: u32,
 }
 
 impl Attributes {
-    pub(super) fn from_input(input: &ModuleInput) -> Result<Self, PlanError> {
-        input.decode()
+    /// Only a user's playbook follows the login's umask, which the run reads with its first request.
+    pub(super) fn from_input(
+        input: &ModuleInput,
+        host_state: &HostState,
+    ) -> Result<Self, PlanError> {
+        let umask = host_state.login_umask().ok().filter(|_| input.is_user_playbook());
+        Ok(Self { umask: umask.unwrap_or_default(), ..input.decode()? })
+    }
+
+    /// Returns the mode of a new file, which is `default` with the umask 022 and no `mode`.
+    pub(super) fn new_file_mode(&self, default: u32) -> u32 {
+        match &self.mode {
+            Some(mode) => mode.apply(0o644 & !self.umask, false),
+            None => default & !self.umask,
+        }
+    }
+
+    /// Returns the mode of a new directory.
+    pub(super) fn new_directory_mode(&self) -> u32 {
+        let default = 0o755 & !self.umask;
+        self.mode.as_ref().map_or(default, |mode| mode.apply(default, true))
+    }
+
+    /// Returns the mode for a download, if it is neither the `existing` file's nor 0644.
+    pub(super) fn download_mode(&self, existing: Option<&PathFacts>) -> Option<u32> {
+        match existing {
+            Some(facts) if facts.kind != PathKind::Directory => {
+                self.mode.as_ref().map(|mode| mode.apply(facts.mode, false))
+            }
+            // The file in a directory may exist.
+            Some(_) if self.mode.is_none() => None,
+            _ => Some(self.new_file_mode(0o644)).filter(|it| self.mode.is_some() || *it != 0o644),
+        }
     }
 
     pub(super) fn owner(&self) -> Option<String> {
@@ -87,7 +121,7 @@ impl Attributes {
             if self.mode.as_ref().is_none_or(keeps_setgid) { Change::INHERIT_SETGID } else { 0 };
         Change::MakeDirectory {
             path: path.to_owned(),
-            mode: self.mode.as_ref().map_or(0o755, |mode| mode.for_new(true)) | flag,
+            mode: self.new_directory_mode() | flag,
             owner: self.owner(),
             group: self.group(),
         }

@@ -1,11 +1,12 @@
 //! Determines which observations a change invalidates.
 
-use k3sup_rs_cluster::protocol::{Change, Read};
+use k3sup_rs_cluster::protocol::{Change, HostQuery, Read};
 
 /// Returns whether `change` may alter the result of `read`. Errs on the side of true.
 pub fn affects(change: &Change, read: &Read) -> bool {
     match change {
         Change::Lock { .. } | Change::Unlock { .. } | Change::Inspect { .. } => false,
+        _ if is_constant(read) => false,
         _ if change.host_action().is_some() || read.host_query().is_some() => true,
         Change::PutFileOrOverwrite(change) => affects(change, read),
         // A command may change anything except host facts and remote HTTP resources, and a package
@@ -58,8 +59,16 @@ pub fn affects(change: &Change, read: &Read) -> bool {
     }
 }
 
+/// Returns whether the result of `read` stays the same for a whole session.
+fn is_constant(read: &Read) -> bool {
+    read.host_query() == Some(&HostQuery::LoginUmask)
+}
+
 /// Returns whether the result of `read` changes while a service starts or stops.
 pub fn is_volatile(read: &Read) -> bool {
+    if is_constant(read) {
+        return false;
+    }
     matches!(
         read,
         Read::Service { .. }

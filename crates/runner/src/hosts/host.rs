@@ -9,7 +9,9 @@ use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::playbook::program::{HostFlow, TaskStep};
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, Facts, HostError, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{
+    Change, ChangeResult, Facts, HostError, HostQuery, Read, ReadResult,
+};
 use k3sup_rs_ssh::{RemoteError, Session};
 use serde_json::{Map, Value as Json};
 
@@ -305,10 +307,11 @@ impl HostRun {
         user: Option<&str>,
         reads: Vec<Read>,
     ) -> Result<(), RemoteError> {
+        let umask = Read::from(HostQuery::LoginUmask);
         if !self.was_observed_as(user) {
             self.observed_as = user.map(str::to_owned);
             self.invalidate_files();
-            self.invalidate_where(|read| *read == Read::Facts);
+            self.invalidate_where(|read| *read == Read::Facts || *read == umask);
         }
         let mut pending_reads: Vec<Read> = Vec::new();
         let stale = std::mem::take(&mut self.stale).into_iter().map(|stale| stale.1);
@@ -319,6 +322,11 @@ impl HostRun {
         }
         if pending_reads.is_empty() {
             return Ok(());
+        }
+        // Any task that creates a file needs this, and would otherwise spend a round trip on it.
+        let is_known = self.host_state.has(&umask) || pending_reads.contains(&umask);
+        if context.library.is_user_playbook() && !is_known {
+            pending_reads.push(umask);
         }
         let responses = match self.session(context, user).await?.read(pending_reads.clone()).await {
             Err(error @ RemoteError::Unreachable { .. }) => {

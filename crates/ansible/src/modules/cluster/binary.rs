@@ -49,7 +49,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         );
         return Ok(ModulePlan { skipped: Some(reason), ..ModulePlan::default() });
     }
-    let mut attributes = Attributes::from_input(input)?;
+    let mut attributes = Attributes::from_input(input, host_state)?;
     attributes.mode = attributes.mode.or(Some(Mode::Bits(0o755)));
     let desired = DesiredFile {
         path: args.path,

@@ -95,7 +95,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let desired = DesiredFile {
         path: dest.clone(),
         content,
-        attributes: Attributes::from_input(input)?,
+        attributes: Attributes::from_input(input, host_state)?,
         mode_new: 0o644,
         backup: args.backup,
         force: true,

@@ -2,7 +2,7 @@
 //! that edit text files.
 //!
 //! The `true` passed to `HostState::path` requests the file's SHA-256 hash. The `false` passed to
-//! `Mode::apply` and `Mode::for_new` means that the path is not a directory.
+//! `Mode::apply` means that the path is not a directory.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{
@@ -128,9 +128,8 @@ pub(crate) fn plan_over(
     }
     let mode = match (&desired.attributes.mode, existing) {
         (Some(mode), Some(facts)) if facts.kind != PathKind::Link => mode.apply(facts.mode, false),
-        (Some(mode), _) => mode.for_new(false),
         (None, Some(facts)) if facts.kind == PathKind::File => facts.mode,
-        (None, _) => desired.mode_new,
+        _ => desired.attributes.new_file_mode(desired.mode_new),
     };
     set_file_result(&mut plan, &desired, existing, mode);
     if desired.content.is_in(existing) || (existing.is_some() && !desired.force) {

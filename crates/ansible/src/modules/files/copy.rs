@@ -4,7 +4,7 @@
 //! all users access to it is refused.
 //!
 //! The `true` passed to `path_read`, `path` and `resolve_links` requests the file's SHA-256 hash.
-//! The argument of `Mode::for_new` tells whether the path is a directory.
+//! The argument of `Mode::apply` tells whether the path is a directory.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{PathKind, Read};
@@ -156,7 +156,7 @@ fn plan_tree(
         )));
     }
     let options = TreeCopyOptions {
-        attributes: Attributes::from_input(input)?,
+        attributes: Attributes::from_input(input, host_state)?,
         directory_mode: args.directory_mode.clone(),
         keeps_existing: args.force == Some(false),
         backup: args.backup,
@@ -185,7 +185,7 @@ fn plan_file(
     content: &DesiredContent,
     mode_new: u32,
 ) -> Result<ModulePlan, PlanError> {
-    let mut attributes = Attributes::from_input(input)?;
+    let mut attributes = Attributes::from_input(input, host_state)?;
     if attributes.mode == Some(Mode::Preserve) {
         attributes.mode = Some(Mode::Bits(input.local_mode.unwrap_or(mode_new)));
     }
@@ -202,7 +202,7 @@ fn plan_file(
     };
     let path = if args.follow { host_state.resolve_links(&path, true)?.0 } else { path };
     let world_accessible =
-        attributes.mode.as_ref().is_some_and(|mode| mode.for_new(false) & 0o007 != 0);
+        attributes.mode.as_ref().is_some_and(|mode| mode.apply(0o644, false) & 0o007 != 0);
     if matches!(content, DesiredContent::Secret(_)) && !input.is_user_playbook() && world_accessible
     {
         return Err(PlanError::failed(format!(

@@ -189,7 +189,7 @@ impl EditableFile {
         let desired = DesiredFile {
             path: self.path,
             content: DesiredContent::from_bytes(Bytes::from(bytes), secret),
-            attributes: Attributes::from_input(input)?,
+            attributes: Attributes::from_input(input, host_state)?,
             mode_new: self.link_mode.unwrap_or(mode_new),
             backup: args.backup,
             force: true,
@@ -198,7 +198,9 @@ impl EditableFile {
         let mut plan = content::plan(input, host_state, desired)?;
         plan.result.clear();
         if is_new && host_state.path(parent(&path), false)?.is_none() {
-            plan.changes.insert(0, Attributes::default().make_directory(parent(&path)));
+            let umask = Attributes::from_input(input, host_state)?.umask;
+            let directory = Attributes { umask, ..Attributes::default() };
+            plan.changes.insert(0, directory.make_directory(parent(&path)));
         }
         Ok(plan)
     }
@@ -211,7 +213,8 @@ impl EditableFile {
     ) -> Result<ModulePlan, PlanError> {
         let mut plan = ModulePlan::default();
         if let Some(facts) = host_state.path(&self.path, true)? {
-            Attributes::from_input(input)?.plan_correction(&mut plan, &self.path, facts);
+            Attributes::from_input(input, host_state)?
+                .plan_correction(&mut plan, &self.path, facts);
         }
         Ok(plan)
     }

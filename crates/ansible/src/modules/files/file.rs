@@ -1,7 +1,7 @@
 //! The `file` module: manages directories, links and attributes, and removes paths.
 //!
 //! The `false` passed to `path_read`, `path`, `resolve_links` and `tree` means that no content
-//! hashes are needed. The argument of `Mode::for_new` tells whether the path is a directory.
+//! hashes are needed. The argument of `Mode::apply` tells whether the path is a directory.
 
 use std::collections::BTreeMap;
 
@@ -133,7 +133,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let desired = DesiredPath {
         path: &path,
         existing: host_state.path(&path, false)?,
-        attributes: Attributes::from_input(input)?,
+        attributes: Attributes::from_input(input, host_state)?,
         times: FileTimes::from_input(input, host_state, state == State::Touch)?,
         follow,
     };
@@ -201,7 +201,7 @@ impl DesiredPath<'_> {
                 let change = Change::PutFile {
                     path: path.to_owned(),
                     content: FileContent::Bytes(bytes::Bytes::new()),
-                    mode: attributes.mode.as_ref().map_or(0o644, |mode| mode.for_new(false)),
+                    mode: attributes.new_file_mode(0o644),
                     owner: attributes.owner(),
                     group: attributes.group(),
                     backup: false,
@@ -263,7 +263,7 @@ impl DesiredPath<'_> {
         };
         let mut plan = ModulePlan::default();
         plan_symlink(host_state, &mut plan, self.path, target, force)?;
-        let Attributes { mode, owner, group } = &self.attributes;
+        let Attributes { mode, owner, group, .. } = &self.attributes;
         if !self.follow {
             plan_link_owner(&mut plan, &self.attributes, self.path, target, self.existing);
         } else if mode.is_some() || owner.is_some() || group.is_some() || self.times.is_set() {
@@ -324,10 +324,9 @@ impl DesiredPath<'_> {
         let is_directory = state == State::Directory;
         let mode = match (&self.attributes.mode, self.existing) {
             (Some(mode), Some(existing)) => mode.apply(existing.mode, is_directory),
-            (Some(mode), None) => mode.for_new(is_directory),
             (None, Some(existing)) => existing.mode,
-            (None, None) if is_directory => 0o755,
-            (None, None) => 0o644,
+            (_, None) if is_directory => self.attributes.new_directory_mode(),
+            (_, None) => self.attributes.new_file_mode(0o644),
         };
         plan.set_result("mode", format!("0{mode:03o}"));
         if let Some(owner) = self.attributes.owner().or(self.existing.map(|it| it.owner.clone())) {

@@ -37,12 +37,6 @@ impl Mode {
                 .fold(current & 0o7777, |bits, clause| clause.apply(bits, is_directory)),
         }
     }
-
-    /// Returns the bits for a new file or directory.
-    pub(crate) fn for_new(&self, is_directory: bool) -> u32 {
-        let default = if is_directory { 0o777 } else { 0o666 };
-        self.apply(default & !UMASK, is_directory)
-    }
 }
 
 impl ModeClause {
@@ -184,6 +178,6 @@ mod tests {
         {
             assert_eq!(Mode::deserialize(Json::from(number)).is_ok(), is_mode, "{number}");
         }
-        assert_eq!(mode("o=").for_new(false), 0o640);
+        assert_eq!(mode("o=").apply(0o644, false), 0o640);
     }
 }

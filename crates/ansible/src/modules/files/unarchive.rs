@@ -146,7 +146,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if !args.include.is_empty() && !args.exclude.is_empty() {
         return Err(PlanError::failed("`include` and `exclude` are mutually exclusive"));
     }
-    let attributes = Attributes::from_input(input)?;
+    let attributes = Attributes::from_input(input, host_state)?;
     let dest = host_state.expand_login_path(input, &args.dest)?;
     let mut plan = ModulePlan::default();
     plan.set_result("dest", dest.as_str());

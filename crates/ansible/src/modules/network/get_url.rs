@@ -48,10 +48,11 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let http_args: HttpArgs = input.decode()?;
-    let attributes = Attributes::from_input(input)?;
+    let attributes = Attributes::from_input(input, host_state)?;
     let dest = host_state.expand_path(input, &args.dest)?;
     let (path, existing) = host_state.resolve_links(dest.trim_end_matches('/'), true)?;
     let is_directory = existing.is_some_and(|existing| existing.kind == PathKind::Directory);
+    let mode = attributes.download_mode(existing);
     let existing = existing.filter(|_| !is_directory);
     let mut request = http_args.build_get_request(input, host_state, &http_args.url)?;
     request.timeout_ms = http_args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
@@ -90,10 +91,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     request.save = Some(DownloadTarget {
         path: if is_directory { format!("{path}/") } else { path.clone() },
         digest,
-        mode: attributes.mode.as_ref().map(|mode| match existing {
-            Some(existing) => mode.apply(existing.mode, false),
-            None => mode.for_new(false),
-        }),
+        mode,
         owner: attributes.owner(),
         group: attributes.group(),
         backup: args.backup,

@@ -124,7 +124,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     }
     let mut corrections = ModulePlan::default();
     if let Some(dest) = &args.dest {
-        let attributes = Attributes::from_input(input)?;
+        let attributes = Attributes::from_input(input, host_state)?;
         let (path, existing) =
             host_state.resolve_links(&host_state.expand_path(input, dest)?, false)?;
         let is_directory = existing.is_some_and(|existing| existing.kind == PathKind::Directory);
@@ -139,7 +139,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         request.save = Some(DownloadTarget {
             path: if is_directory { format!("{}/", path.trim_end_matches('/')) } else { path },
             digest: None,
-            mode: attributes.mode.as_ref().map(|mode| mode.for_new(false)),
+            mode: attributes.download_mode(existing),
             owner: attributes.owner(),
             group: attributes.group(),
             backup: false,
