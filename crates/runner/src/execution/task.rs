@@ -3,6 +3,7 @@
 
 mod item_by_item;
 mod lookahead;
+mod shared_files;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,6 @@ use futures::StreamExt;
 use k3sup_rs_ansible::plan::keywords;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Setting, VarLayer};
-use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_core::error::Failure;
 
@@ -20,6 +20,7 @@ use super::perform::{execute_job, plan_job};
 use super::play::PlayState;
 use crate::Run;
 use crate::event::Event;
+use crate::hosts::invalidation::written_path;
 use crate::variables::vars::{PlayVars, VarScope};
 
 /// The modules that run once for all hosts, regardless of the task's keywords.
@@ -110,7 +111,11 @@ impl Run<'_> {
             self.refuse(findings)?;
             let throttle = step.inherited.throttle.as_ref();
             let throttle = self.shared_keyword(throttle, 0, step, vars, host_indices);
-            self.execute_jobs(jobs, step, throttle).await;
+            if self.may_share_files(jobs, throttle) {
+                Box::pin(self.execute_in_turn(jobs, step)).await;
+            } else {
+                self.execute_jobs(jobs, step, throttle).await;
+            }
         }
         self.invalidate_other_hosts(step);
         Ok(())
@@ -235,7 +240,7 @@ impl Run<'_> {
                     // when they are executed.
                     if matches!(phase, JobPhase::Plan)
                         && context.library.is_user_playbook()
-                        && job.changes().any(writes_file)
+                        && job.changes().any(|change| written_path(change).is_some())
                     {
                         break;
                     }
@@ -277,10 +282,6 @@ impl<'c> Run<'c> {
             is_speculative: false,
         }
     }
-}
-
-fn writes_file(change: &Change) -> bool {
-    matches!(change, Change::PutFile { .. } | Change::PutFileOrOverwrite(_))
 }
 
 /// The operation to perform on jobs.

@@ -515,7 +515,8 @@ impl HostRun {
         Ok(())
     }
 
-    fn invalidate_where(&mut self, is_stale: impl Fn(&Read) -> bool) {
+    /// Invalidates the observations that `is_stale` selects.
+    pub(super) fn invalidate_where(&mut self, is_stale: impl Fn(&Read) -> bool) {
         let stale = &mut self.stale;
         self.host_state.forget(|read| {
             let is_stale = is_stale(read);

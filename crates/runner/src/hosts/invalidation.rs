@@ -1,7 +1,8 @@
 //! Invalidates the observations that a task on one host makes stale on others: on the same machine
-//! under another name, and wherever a command or elapsed time may have had an effect.
+//! under another name, on a shared file system, and wherever a command or elapsed time may have had
+//! an effect.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
 
 use k3sup_rs_ansible::modules::HostState;
@@ -51,9 +52,18 @@ fn affects_other_name(change: &Change, read: &Read) -> bool {
     }
 }
 
+/// Returns the file whose content `change` replaces.
+pub(crate) fn written_path(change: &Change) -> Option<&str> {
+    match change {
+        Change::PutFile { path, .. } => Some(path),
+        Change::PutFileOrOverwrite(change) => written_path(change),
+        _ => None,
+    }
+}
+
 impl HostRun {
     /// Returns the machine ID, which is the same under all of the machine's inventory names.
-    fn machine_id(&self) -> Option<String> {
+    pub(crate) fn machine_id(&self) -> Option<String> {
         if is_local_host(&self.fleet.connection_vars()) {
             return Some(LOCAL_MACHINE_ID.clone());
         }
@@ -73,6 +83,9 @@ impl Run<'_> {
             let hosts = self.hosts.iter_mut();
             let local = hosts.filter(|host| is_local_host(&host.fleet.connection_vars()));
             local.for_each(HostRun::invalidate_files);
+        }
+        if self.context.library.is_user_playbook() && self.hosts.len() > 1 {
+            self.invalidate_written_files();
         }
         let mut changes_by_machine: HashMap<Option<String>, Vec<(usize, Vec<Change>)>> =
             HashMap::new();
@@ -102,6 +115,21 @@ impl Run<'_> {
                 host.invalidate_files();
                 host.connect_error = None;
             }
+        }
+    }
+
+    /// Invalidates on all hosts the paths that any has written, because they may mount one file
+    /// system there.
+    fn invalidate_written_files(&mut self) {
+        let changes = self.hosts.iter().flat_map(|host| &host.changes);
+        let written: HashSet<String> = changes.filter_map(written_path).map(String::from).collect();
+        if written.is_empty() {
+            return;
+        }
+        for host in &mut self.hosts {
+            host.invalidate_where(|read| {
+                matches!(read, Read::Path { path, .. } | Read::File { path, .. } if written.contains(path))
+            });
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, Facts, HostError, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, Facts, Read, ReadResult};
 
 use super::*;
 
@@ -25,8 +25,6 @@ struct FaultyHosts {
 }
 
 struct FaultySession(Box<dyn Session>, FaultyHosts);
-
-type Reply<'a, T> = BoxFuture<'a, Result<Vec<Result<T, HostError>>, RemoteError>>;
 
 impl Connector for FaultyHosts {
     fn connect<'a>(

@@ -6,6 +6,7 @@ mod lookahead;
 mod node_files;
 mod phases;
 mod rolling;
+mod shared_files;
 mod stale_overrides;
 mod syntax;
 mod task_errors;
@@ -17,6 +18,7 @@ use std::sync::atomic::AtomicBool;
 
 use futures::future::BoxFuture;
 use k3sup_rs_ansible::template::Vars;
+use k3sup_rs_cluster::protocol::HostError;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_ssh::{RemoteError, Session};
 use parking_lot::Mutex;
@@ -24,6 +26,8 @@ use parking_lot::Mutex;
 use super::event::{Event, Status, TaskResult};
 use super::fake::{FakeConnector, FakeWorld};
 use super::*;
+
+type Reply<'a, T> = BoxFuture<'a, Result<Vec<Result<T, HostError>>, RemoteError>>;
 
 /// A token secret that must never appear in the output.
 const SECRET: &str = "hunter22hunter22hunter22hunter22";

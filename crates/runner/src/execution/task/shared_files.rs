@@ -1,0 +1,54 @@
+//! Keeps hosts that edit one file from overwriting each other's edits.
+//!
+//! A task is planned for all hosts before any of them is changed, and an edit replaces the whole
+//! file. That loses an edit if two hosts are one machine, or share a file system. With Ansible, users
+//! prevent the second case with `throttle: 1`.
+
+use std::collections::BTreeSet;
+
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_cluster::protocol::Change;
+
+use crate::Run;
+use crate::execution::job::{ItemStage, Job};
+use crate::hosts::invalidation::written_path;
+
+impl Run<'_> {
+    /// Returns whether each of `jobs` must see the files that the earlier ones have written.
+    pub(super) fn may_share_files(&self, jobs: &[Job], throttle: u32) -> bool {
+        if !self.context.library.is_user_playbook() || !jobs.iter().any(only_edits_files) {
+            return false;
+        }
+        let targets: BTreeSet<usize> = jobs.iter().map(|job| job.target).collect();
+        let hosts = targets.iter().filter_map(|target| self.hosts.get(*target));
+        let mut machines = BTreeSet::new();
+        let has_aliases = hosts
+            .filter_map(|host| Some((host.machine_id()?, host.lab_root())))
+            .any(|machine| !machines.insert(machine));
+        let is_sequential = throttle == 1 || self.context.concurrency(1) == 1;
+        has_aliases || (is_sequential && targets.len() > 1)
+    }
+
+    /// Executes the jobs one at a time, and plans each again after the previous one.
+    pub(super) async fn execute_in_turn(&mut self, jobs: &mut Vec<Job>, step: &TaskStep) {
+        for mut job in std::mem::take(jobs) {
+            if !jobs.is_empty() && !job.was_in_flight {
+                self.invalidate_other_hosts(step);
+                for item in &mut job.items {
+                    if let ItemStage::Planned(input, _) = &item.stage {
+                        item.stage = ItemStage::Ready(input.clone());
+                    }
+                }
+            }
+            let mut single_job = vec![job];
+            self.execute_jobs(&mut single_job, step, 1).await;
+            jobs.append(&mut single_job);
+        }
+    }
+}
+
+/// Returns whether `job` writes a file for its own sake. A Python module is written to be run.
+fn only_edits_files(job: &Job) -> bool {
+    job.changes().any(|change| written_path(change).is_some())
+        && !job.changes().any(|change| matches!(change, Change::Run(_)))
+}
