@@ -236,12 +236,19 @@ pub(super) async fn push(
     let packing = if packed { "gzip" } else { "raw" };
     let arguments = [&loaded.sha256, hash_prefix(&loaded.sha256), &nonce, packing];
     let mut pipe = shell.run(&script_command(RECEIVE, &arguments), false).await?;
+    shell.prepare_next_command();
     let closed = wait_until_closed(pipe.stderr.clone());
     let mark = format!("k3sup-rs {nonce} ");
     let mut received = Vec::new();
     let sending = async {
-        timeout(FINISH_TIMEOUT, wait_until_ready(&mut pipe.output, &mark, &mut received)).await??;
-        send(&mut pipe.input, &bytes, progress).await
+        let ready = wait_until_ready(&mut pipe.output, &mark, &mut received);
+        let transfer = send(&mut pipe.input, &bytes, progress);
+        // On a long link, TCP's slow start keeps the queue short, and waiting costs a round trip.
+        if matches!(shell.distance(), Distance::Far) {
+            return tokio::try_join!(ready, transfer).map(drop);
+        }
+        ready.await?;
+        transfer.await
     };
     let sent = tokio::select! {
         biased;
@@ -287,7 +294,7 @@ async fn wait_until_ready(
     let ready = format!("{mark}ready\n");
     let mut output = output.take(64 * 1024);
     while !received.ends_with(ready.as_bytes()) {
-        received.push(output.read_u8().await?);
+        received.push(timeout(FINISH_TIMEOUT, output.read_u8()).await??);
     }
     received.clear();
     Ok(())

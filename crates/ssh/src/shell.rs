@@ -30,6 +30,13 @@ impl Shell {
         }
     }
 
+    /// Announces that another command follows the running one.
+    pub(super) fn prepare_next_command(&self) {
+        if let Self::Ssh(connection) = self {
+            connection.prepare_next_channel();
+        }
+    }
+
     /// Returns the network distance to the host, as far as it is known.
     pub(super) fn distance(&self) -> Distance {
         match self {

@@ -4,9 +4,11 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use russh::client::Handle;
-use russh::{ChannelMsg, ChannelReadHalf, Pty};
+use parking_lot::Mutex;
+use russh::client::{Handle, Msg};
+use russh::{Channel, ChannelMsg, ChannelReadHalf, Pty};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
 
@@ -52,9 +54,31 @@ pub(crate) struct Connection {
     pub(super) _via: Option<Box<Connection>>,
     /// The proxy that carries this connection, or that to its jump host.
     pub(super) proxy: Option<Arc<ProxyProcess>>,
+    /// The channel for the next command, if it was requested in advance.
+    pub(super) next_channel: Arc<Mutex<Option<PendingChannel>>>,
 }
 
+type PendingChannel = JoinHandle<Result<Channel<Msg>, russh::Error>>;
+
 impl Connection {
+    /// Requests the channel for the next command, which then saves a round trip.
+    pub(crate) fn prepare_next_channel(&self) {
+        let handle = Arc::clone(&self.handle);
+        let opening = tokio::spawn(async move { handle.channel_open_session().await });
+        *self.next_channel.lock() = Some(opening);
+    }
+
+    async fn open_channel(&self) -> Result<Channel<Msg>, russh::Error> {
+        let prepared = self.next_channel.lock().take();
+        // With a low `MaxSessions`, the server refuses a channel while another is in use.
+        if let Some(prepared) = prepared
+            && let Ok(Ok(channel)) = prepared.await
+        {
+            return Ok(channel);
+        }
+        self.handle.channel_open_session().await
+    }
+
     /// Runs a command line in the login shell on a new channel, on a terminal if `terminal` is set.
     /// Does not wait for the command to start. The `true` in each request asks the server to report
     /// success or failure (`want reply` in RFC 4254).
@@ -63,7 +87,7 @@ impl Connection {
             message: format!("{}: cannot open a channel: {error}", self.peer),
             hint: None,
         };
-        let channel = self.handle.channel_open_session().await.map_err(channel_error)?;
+        let channel = self.open_channel().await.map_err(channel_error)?;
         if terminal {
             let (columns, rows) = (80, 24);
             let requested =

@@ -167,7 +167,8 @@ pub(super) async fn login(
     } else {
         (login.await?, via.as_ref().and_then(|via| via.proxy.clone()))
     };
-    Ok(Connection { handle: Arc::new(handle), peer, distance, _via: via.map(Box::new), proxy })
+    let (handle, next_channel) = (Arc::new(handle), Arc::default());
+    Ok(Connection { handle, peer, distance, _via: via.map(Box::new), proxy, next_channel })
 }
 
 async fn login_over(
