@@ -105,6 +105,9 @@ impl RemoteError {
     }
 }
 
+/// The results of a request's reads or changes, in order.
+type HostResults<T> = Vec<Result<T, HostError>>;
+
 /// An open channel to a host's executor. Only one is in use per host at a time.
 pub trait Session: Send {
     /// Performs all `reads` in one round trip and returns one result per read, in order.
@@ -120,6 +123,17 @@ pub trait Session: Send {
         &mut self,
         changes: Vec<Change>,
     ) -> BoxFuture<'_, Result<Vec<Result<ChangeResult, HostError>>, RemoteError>>;
+
+    /// Applies `changes` and then performs `reads`, even after a failed change. A session that can
+    /// do so sends both in one round trip.
+    fn change_then_read(
+        &mut self,
+        changes: Vec<Change>,
+        reads: Vec<Read>,
+    ) -> BoxFuture<'_, Result<(HostResults<ChangeResult>, HostResults<ReadResult>), RemoteError>>
+    {
+        Box::pin(async { Ok((self.change(changes).await?, self.read(reads).await?)) })
+    }
 
     /// Ends the executor, and waits briefly until its process is gone. Dropping a session ends the
     /// executor too, but does not wait.

@@ -1,5 +1,5 @@
-//! Exchanges frames with a running executor. One request is in flight at a time, every response has
-//! a timeout, and a lost session stays lost.
+//! Exchanges frames with a running executor. Responses arrive in the order of the requests, each
+//! has a timeout, and a lost session stays lost.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::pipe::{Pipe, wait_until_closed};
 use super::upload::{self, ChangeGroup, Parts, Upload};
-use super::{RemoteError, Session, replies};
+use super::{HostResults, RemoteError, Session, replies};
 
 /// The time allowed for a response in addition to its instructions' own timeouts, to cover transfer
 /// and disk I/O.
@@ -37,6 +37,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The bytes reserved in a frame for the envelope around the changes.
 const FRAME_MARGIN_BYTES: usize = 64;
+
+/// The size of the largest request that is sent before the response to the previous one is read.
+/// It fits in a pipe's buffer, so that the two ends cannot both block on a write.
+const PIPELINED_BYTES_MAX: usize = 16 * 1024;
 
 /// A [`Session`] over a [`Pipe`].
 pub(crate) struct FrameSession {
@@ -131,24 +135,26 @@ impl FrameSession {
         }
     }
 
-    async fn round_trip(
-        &mut self,
-        request: &Request,
-        limit: Duration,
-    ) -> Result<Response, RemoteError> {
+    /// Sends all `requests`, and then returns a response that fits each.
+    async fn round_trip(&mut self, requests: &[Request]) -> Result<Vec<Response>, RemoteError> {
         self.start_request()?;
-        let response = async {
-            self.send(request).await?;
-            let response = self.receive(limit).await?;
-            if replies::kinds_match(request, &response) {
-                Ok(response)
-            } else {
-                Err(self.unexpected_response())
+        let responses = async {
+            for request in requests {
+                self.send(request).await?;
             }
+            let mut responses = Vec::new();
+            for request in requests {
+                let response = self.receive(response_timeout(request)).await?;
+                if !replies::kinds_match(request, &response) || !is_complete(request, &response) {
+                    return Err(self.unexpected_response());
+                }
+                responses.push(response);
+            }
+            Ok(responses)
         };
-        let response = response.await;
-        self.lost = response.as_ref().err().cloned();
-        response
+        let responses = responses.await;
+        self.lost = responses.as_ref().err().cloned();
+        responses
     }
 
     async fn send(&mut self, request: &Request) -> Result<(), RemoteError> {
@@ -223,10 +229,27 @@ impl FrameSession {
         if reads.is_empty() {
             return Ok(Vec::new());
         }
-        let limit = RESPONSE_TIMEOUT + reads.iter().map(read_timeout).sum::<Duration>();
-        let count = reads.len();
-        match self.round_trip(&Request::Read(reads), limit).await? {
-            Response::Read(results) if results.len() == count => Ok(results),
+        match self.round_trip(&[Request::Read(reads)]).await?.pop() {
+            Some(Response::Read(results)) => Ok(results),
+            _ => Err(self.unexpected_response()),
+        }
+    }
+
+    async fn change_and_read_all(
+        &mut self,
+        changes: Vec<Change>,
+        reads: Vec<Read>,
+    ) -> Result<(HostResults<ChangeResult>, HostResults<ReadResult>), RemoteError> {
+        if reads.is_empty()
+            || size(&reads) > PIPELINED_BYTES_MAX
+            || size(&changes) > HOST_FRAME_BYTES_MAX - FRAME_MARGIN_BYTES
+            || changes.iter().any(upload::is_sent_in_parts)
+        {
+            return Ok((self.change_all(changes).await?, self.read_all(reads).await?));
+        }
+        let responses = self.round_trip(&[Request::Change(changes), Request::Read(reads)]).await?;
+        match <[Response; 2]>::try_from(responses) {
+            Ok([Response::Changed(changed), Response::Read(read)]) => Ok((changed, read)),
             _ => Err(self.unexpected_response()),
         }
     }
@@ -285,20 +308,12 @@ impl FrameSession {
                 results.push(Err(error));
                 return Ok(false);
             }
-            let limit = RESPONSE_TIMEOUT + batch.iter().map(change_timeout).sum::<Duration>();
-            let count = batch.len();
-            let Response::Changed(change_results) =
-                self.round_trip(&Request::Change(batch), limit).await?
+            let Some(Response::Changed(change_results)) =
+                self.round_trip(&[Request::Change(batch)]).await?.pop()
             else {
                 return Err(self.unexpected_response());
             };
-            let all_applied =
-                change_results.len() == count && change_results.iter().all(Result::is_ok);
-            if change_results.len() > count
-                || (change_results.len() < count && change_results.iter().all(Result::is_ok))
-            {
-                return Err(self.unexpected_response());
-            }
+            let all_applied = change_results.iter().all(Result::is_ok);
             results.extend(change_results);
             if !all_applied {
                 return Ok(false);
@@ -321,6 +336,15 @@ impl Session for FrameSession {
         changes: Vec<Change>,
     ) -> BoxFuture<'_, Result<Vec<Result<ChangeResult, HostError>>, RemoteError>> {
         self.change_all(changes).boxed()
+    }
+
+    fn change_then_read(
+        &mut self,
+        changes: Vec<Change>,
+        reads: Vec<Read>,
+    ) -> BoxFuture<'_, Result<(HostResults<ChangeResult>, HostResults<ReadResult>), RemoteError>>
+    {
+        self.change_and_read_all(changes, reads).boxed()
     }
 
     fn close(&mut self) -> BoxFuture<'_, ()> {
@@ -365,8 +389,20 @@ fn batches(changes: Vec<Change>) -> Vec<Vec<Change>> {
     batches
 }
 
-fn size(change: &Change) -> usize {
-    postcard::experimental::serialized_size(change).unwrap_or(usize::MAX)
+fn size(value: &impl serde::Serialize) -> usize {
+    postcard::experimental::serialized_size(value).unwrap_or(usize::MAX)
+}
+
+/// Returns whether `response` has a result for each read, or for each change up to a failure.
+fn is_complete(request: &Request, response: &Response) -> bool {
+    match (request, response) {
+        (Request::Read(reads), Response::Read(results)) => results.len() == reads.len(),
+        (Request::Change(changes), Response::Changed(results)) => {
+            results.len() == changes.len()
+                || (results.len() < changes.len() && results.iter().any(Result::is_err))
+        }
+        _ => false,
+    }
 }
 
 /// Checks that a batch fits in a frame. It can be too large only if it consists of one oversized
@@ -384,6 +420,15 @@ fn check_fits_in_frame(batch: &[Change]) -> Result<(), HostError> {
         }
         _ => Ok(()),
     }
+}
+
+fn response_timeout(request: &Request) -> Duration {
+    let own_timeouts = match request {
+        Request::Read(reads) => reads.iter().map(read_timeout).sum(),
+        Request::Change(changes) => changes.iter().map(change_timeout).sum(),
+        Request::Hello { .. } | Request::Part { .. } => Duration::ZERO,
+    };
+    RESPONSE_TIMEOUT + own_timeouts
 }
 
 fn command_timeout(spec: &CommandSpec) -> Duration {

@@ -34,6 +34,11 @@ pub(super) fn group_changes(changes: Vec<Change>) -> Vec<ChangeGroup> {
     groups
 }
 
+/// Returns whether `change` needs an [`Upload`].
+pub(super) fn is_sent_in_parts(change: &Change) -> bool {
+    matches!(change, Change::PutFile { content: FileContent::Local { .. }, .. })
+}
+
 /// A large file to upload.
 pub(super) struct Upload {
     /// The source path on the control node.

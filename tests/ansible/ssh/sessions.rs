@@ -198,6 +198,10 @@ async fn the_executor_is_pushed_once_and_then_found() {
     assert_eq!(session.change(vec![put]).await.unwrap(), [Ok(ChangeResult::Ok)]);
     assert_eq!(std::fs::metadata(&path).unwrap().len(), 3 << 20);
     assert_eq!(session.round_trips(), 2);
+    let stat = Read::Path { path: path.clone(), follow: false, hash: false };
+    let both = session.change_then_read(vec![Change::Remove { path }], vec![stat]).await.unwrap();
+    assert_eq!(both, (vec![Ok(ChangeResult::Ok)], vec![Ok(ReadResult::Path(None))]));
+    assert_eq!(session.round_trips(), 3);
     drop(session);
 
     let (session, events) = reach(&host.target(), &options).await;

@@ -17,6 +17,7 @@ use serde_json::{Map, Value as Json};
 
 use super::fleet::FleetHost;
 use super::invalidation::altered_by;
+use super::quick_change::path_of_quick_change;
 use super::reconnect::{ChangeOutcome, LockEffect};
 use super::run_files::HostRunFiles;
 use crate::context::RunContext;
@@ -443,7 +444,19 @@ impl HostRun {
         self.gathered.is_fresh = false;
         self.changes.extend(changes.iter().cloned());
         let lock = changes.iter().rev().find_map(LockEffect::from_change);
-        match self.session(context, user).await?.change(changes).await {
+        let reads = self.reads_to_repeat_after(&changes, user);
+        let session = self.session(context, user).await?;
+        let responses = if reads.is_empty() {
+            session.change(changes).await
+        } else {
+            session.change_then_read(changes, reads.clone()).await.map(|(responses, observed)| {
+                for (read, response) in reads.into_iter().zip(observed) {
+                    self.record_observation(read, response);
+                }
+                responses
+            })
+        };
+        match responses {
             Err(error @ RemoteError::Unreachable { .. }) => {
                 self.reconnect(context, user, &error).await?;
                 Ok(ChangeOutcome::Reconnected)
@@ -460,6 +473,18 @@ impl HostRun {
                 Ok(ChangeOutcome::Results(responses))
             }
         }
+    }
+
+    /// Returns the stale reads of files that accompany `changes` in a user's playbook, so that the
+    /// next task needs no round trip to be planned. Any other change, such as a command, may have
+    /// effects that last longer than its request.
+    fn reads_to_repeat_after(&self, changes: &[Change], user: Option<&str>) -> Vec<Read> {
+        let is_quick = |change| path_of_quick_change(change).is_some();
+        if self.play.is_none() || !self.was_observed_as(user) || !changes.iter().all(is_quick) {
+            return Vec::new();
+        }
+        let stale = self.stale.iter().map(|stale| &stale.1);
+        stale.filter(|read| reads_files(read) && !self.host_state.has(read)).cloned().collect()
     }
 
     /// Applies idempotent `changes`, retrying if the connection is lost.

@@ -6,6 +6,7 @@ pub(crate) mod initial_reads;
 pub(crate) mod invalidation;
 pub(crate) mod lock;
 pub(crate) mod login;
+pub(crate) mod quick_change;
 pub(crate) mod reconnect;
 pub(crate) mod run_files;
 pub(crate) mod ssh_arguments;

@@ -16,7 +16,6 @@ use k3sup_rs_ansible::playbook::program::{
     FailureOutcome, HostFlow, PlayProgram, ProgramStep, TaskStep,
 };
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::protocol::{Change, FileContent};
 
 use crate::Run;
 use crate::event::Status;
@@ -26,6 +25,7 @@ use crate::execution::perform::send_together;
 use crate::execution::play::PlayState;
 use crate::hosts::host::HostRun;
 use crate::hosts::invalidation::altered_by;
+use crate::hosts::quick_change::path_of_quick_change;
 
 /// The modules that set no variables, and succeed if their changes do.
 const MODULES: [&str; 7] =
@@ -36,12 +36,8 @@ const MODULES: [&str; 7] =
 const UNKNOWN_AHEAD: [&str; 6] =
     ["ansible_play_batch", "ansible_play_hosts", "play_hosts", "lookup", "query", "q"];
 
-/// The most changes in one request. With [`CONTENT_BYTES_MAX`], it bounds what an interrupted run
-/// still completes.
+/// The most changes in one request. It bounds what an interrupted run still completes.
 const CHANGES_MAX: usize = 32;
-
-/// The size of the largest file that shares a request with other tasks.
-const CONTENT_BYTES_MAX: usize = 64 * 1024;
 
 /// A task's position in its play.
 #[derive(Clone, Copy)]
@@ -306,25 +302,6 @@ fn common_paths(jobs: &[Job]) -> Option<Vec<String>> {
         }
     }
     Some(common.into_iter().map(str::to_owned).collect())
-}
-
-/// Returns the path of a change that is small, runs no command and removes nothing.
-fn path_of_quick_change(change: &Change) -> Option<&str> {
-    match change {
-        Change::PutFile { path, content, validate, .. } if validate.is_empty() => {
-            let size = match content {
-                FileContent::Bytes(bytes) => bytes.len(),
-                FileContent::Secret(text) => text.0.expose().len(),
-                FileContent::CopyOf { .. } | FileContent::Local { .. } => return None,
-            };
-            (size <= CONTENT_BYTES_MAX).then_some(path.as_str())
-        }
-        Change::MakeDirectory { path, .. }
-        | Change::Link { path, .. }
-        | Change::SetAttributes { path, .. }
-        | Change::Inspect { path } => Some(path),
-        _ => None,
-    }
 }
 
 /// Returns whether the source of `item` may be among the paths `written`, because the host may
