@@ -13,7 +13,7 @@ use crate::support::wait_for;
 pub struct DelayedLink {
     /// The namespace in which the control node's programs run.
     pub control: Network,
-    relay: Child,
+    relays: [Child; 2],
 }
 
 impl DelayedLink {
@@ -21,35 +21,30 @@ impl DelayedLink {
     pub fn connect(hosts: &Network, round_trip: Duration) -> Self {
         let control = Network::new(tree());
         control.ip(&["link", "del", "br0"]);
-        let plug = |network: &Network| {
-            let command = network.command("vde_plug");
-            let arguments = command.get_args().map(ToOwned::to_owned);
-            let words = std::iter::once(command.get_program().to_owned()).chain(arguments);
-            words.chain(["tap://wire".into()]).collect::<Vec<_>>()
-        };
-        let one_way = (round_trip / 2).as_millis().to_string();
-        let relay = std::process::Command::new("dpipe")
-            .args(plug(hosts))
-            .args(["=", "wirefilter", "--delay", &one_way, "="])
-            .args(plug(&control))
-            .stdin(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("dpipe, from the package vde2");
-        for network in [hosts, &control] {
+        // Both programs end with their input. Connecting them with `dpipe` would damage frames.
+        let start = |network: &Network, program: &str, arguments: &[&str]| {
+            let mut command = network.command(program);
+            command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null());
+            let process = command.spawn().expect("a program of the package vde2");
             wait_for("the tap device", || network.ip(&["link"]).contains(" wire:").then_some(()));
             network.ip(&["link", "set", "wire", "txqueuelen", "10000", "up"]);
-        }
+            process
+        };
+        let socket = hosts.dir.path().join("switch").display().to_string();
+        let switch = start(hosts, "vde_switch", &["--hub", "--tap", "wire", "--sock", &socket]);
+        let (ends, one_way) = (format!("{socket}:tap://wire"), (round_trip / 2).as_millis());
+        let filter = start(&control, "wirefilter", &["-v", &ends, "-d", &one_way.to_string()]);
         hosts.ip(&["link", "set", "wire", "master", "br0"]);
         control.ip(&["addr", "add", &format!("{NET}.2/24"), "dev", "wire"]);
-        Self { control, relay }
+        Self { control, relays: [filter, switch] }
     }
 }
 
 impl Drop for DelayedLink {
     fn drop(&mut self) {
-        // The other processes of the relay end when their pipes close.
-        let _ = self.relay.kill();
-        let _ = self.relay.wait();
+        for relay in &mut self.relays {
+            let _ = relay.kill();
+            let _ = relay.wait();
+        }
     }
 }
