@@ -32,6 +32,9 @@ const LAN_RAW_BYTES_MAX: usize = 20 * 1024 * 1024;
 /// The timeout for writing one chunk. Keep-alives detect a dead link sooner.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The wait for a confirmation after which the rest of an upload is sent without any.
+const PACING_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// The time that the host gets to verify the upload and move it into place.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -225,7 +228,8 @@ pub(super) async fn push(
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<(), RemoteError> {
     let loaded = executor.load().await?;
-    let is_cheap = match shell.distance() {
+    let distance = shell.measure_distance().await;
+    let is_cheap = match distance {
         Distance::Local => true,
         Distance::Lan => loaded.bytes.len() <= LAN_RAW_BYTES_MAX,
         Distance::Far => false,
@@ -242,9 +246,9 @@ pub(super) async fn push(
     let mut received = Vec::new();
     let sending = async {
         let ready = wait_until_ready(&mut pipe.output, &mark, &mut received);
-        let transfer = send(&mut pipe.input, &bytes, progress);
+        let transfer = send(shell, distance, &mut pipe.input, &bytes, progress);
         // On a long link, TCP's slow start keeps the queue short, and waiting costs a round trip.
-        if matches!(shell.distance(), Distance::Far) {
+        if distance == Distance::Far {
             return tokio::try_join!(ready, transfer).map(drop);
         }
         ready.await?;
@@ -300,13 +304,18 @@ async fn wait_until_ready(
     Ok(())
 }
 
+/// Sends `bytes`. A nearby SSH server has to confirm each chunk, because it would otherwise receive
+/// faster than it writes, and spend most of the upload on growing its buffer.
 async fn send(
+    shell: &Shell,
+    distance: Distance,
     input: &mut (dyn tokio::io::AsyncWrite + Send + Unpin),
     bytes: &Bytes,
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> std::io::Result<()> {
     let total = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
     let mut sent = 0_u64;
+    let mut is_paced = distance == Distance::Lan;
     progress(0, total);
     for chunk in bytes.chunks(CHUNK_BYTES) {
         timeout(CHUNK_TIMEOUT, input.write_all(chunk))
@@ -314,6 +323,7 @@ async fn send(
             .map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
         sent += u64::try_from(chunk.len()).unwrap_or(0);
         progress(sent, total);
+        is_paced = is_paced && timeout(PACING_TIMEOUT, shell.wait_for_server()).await.is_ok();
     }
     input.flush().await?;
     input.shutdown().await

@@ -2,6 +2,7 @@
 //! binary.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::escalation::{LaunchMode, LaunchToken};
 use super::launch::{LaunchOutcome, try_handshake};
@@ -37,10 +38,17 @@ impl Shell {
         }
     }
 
-    /// Returns the network distance to the host, as far as it is known.
-    pub(super) fn distance(&self) -> Distance {
+    /// Waits until the SSH server has processed everything that was sent to it.
+    pub(super) async fn wait_for_server(&self) {
+        if let Self::Ssh(connection) = self {
+            connection.ping().await;
+        }
+    }
+
+    /// Returns the network distance to the host, before a command is run.
+    pub(super) async fn measure_distance(&self) -> Distance {
         match self {
-            Self::Ssh(connection) => connection.distance,
+            Self::Ssh(connection) => connection.measure_distance().await,
             Self::Program(_) => Distance::Far,
         }
     }
@@ -48,12 +56,22 @@ impl Shell {
 
 /// The network distance to a host. The closer the host, the cheaper bandwidth is relative to CPU
 /// time.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Distance {
     /// The host is the control node itself.
     Local,
     Lan,
     Far,
+}
+
+impl Distance {
+    /// The longest round trip to a host that is assumed to be on the same LAN.
+    const LAN_TIME: Duration = Duration::from_millis(3);
+
+    /// Returns the distance to another machine that has responded after `round_trip`.
+    pub(super) fn from_round_trip(round_trip: Duration) -> Self {
+        if round_trip < Self::LAN_TIME { Self::Lan } else { Self::Far }
+    }
 }
 
 /// Starts the executor on the host `name` and performs the handshake.

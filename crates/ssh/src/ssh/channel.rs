@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -68,9 +69,23 @@ impl Connection {
         *self.next_channel.lock() = Some(opening);
     }
 
+    /// Times the request for the next command's channel, because the time to connect is long if
+    /// either machine is busy at that moment.
+    pub(crate) async fn measure_distance(&self) -> Distance {
+        let started_at = Instant::now();
+        let channel = self.handle.channel_open_session().await;
+        let distance = Distance::from_round_trip(started_at.elapsed());
+        *self.next_channel.lock() = Some(tokio::spawn(async { channel }));
+        distance.min(self.distance)
+    }
+
+    /// Completes a round trip to the server. The next write reports a lost connection.
+    pub(crate) async fn ping(&self) {
+        let _ = self.handle.send_ping().await;
+    }
+
     async fn open_channel(&self) -> Result<Channel<Msg>, russh::Error> {
         let prepared = self.next_channel.lock().take();
-        // With a low `MaxSessions`, the server refuses a channel while another is in use.
         if let Some(prepared) = prepared
             && let Ok(Ok(channel)) = prepared.await
         {

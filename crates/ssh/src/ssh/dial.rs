@@ -22,9 +22,6 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// A host that accepts a connection within this time is assumed to be on the same LAN.
-const LAN_TIME: Duration = Duration::from_millis(3);
-
 /// The default timeout with a proxy command, which may first have to log in to a service.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -70,10 +67,10 @@ pub(super) async fn dial(
     let Some(hop) = &target.via else {
         let started_at = std::time::Instant::now();
         let (stream, peer) = connect_tcp(target, route, limit).await?;
-        let distance = match started_at.elapsed() {
-            _ if peer.ip().is_loopback() => Distance::Local,
-            elapsed if elapsed < LAN_TIME => Distance::Lan,
-            _ => Distance::Far,
+        let distance = if peer.ip().is_loopback() {
+            Distance::Local
+        } else {
+            Distance::from_round_trip(started_at.elapsed())
         };
         return Ok(SshTransport {
             stream: Box::new(with_quick_acks(stream)),
