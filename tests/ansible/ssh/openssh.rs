@@ -293,7 +293,8 @@ async fn a_password_is_tried_by_either_method_and_once() {
 #[tokio::test]
 #[ignore = "needs OpenSSH: run `cargo xtask test`"]
 async fn the_executor_runs_over_a_real_sshd_and_ends_with_the_session() {
-    let sshd = Sshd::start("");
+    // Pushing the executor takes three sessions.
+    let sshd = Sshd::start("MaxSessions 1");
     let options = options(sshd.dir.path(), HostKeyMode::AcceptNew);
     let mut session = reach(sshd.target(), &options).await.unwrap();
     let argv = ["sh", "-c", "echo $PPID"].map(str::to_owned).to_vec();

@@ -22,6 +22,10 @@ use crate::shell::Distance;
 /// The number of channel messages buffered for the reader.
 const QUEUE_LENGTH: usize = 64;
 
+/// The number of times that a refused channel is requested again, and the pause before each.
+const OPEN_RETRIES_MAX: usize = 10;
+const OPEN_PAUSE: Duration = Duration::from_millis(200);
+
 /// The terminal modes that disable all translation and echo (RFC 4254, section 8).
 const RAW_TERMINAL_MODES: [(Pty, u32); 14] = [
     (Pty::ISTRIP, 0),
@@ -90,6 +94,13 @@ impl Connection {
             && let Ok(Ok(channel)) = prepared.await
         {
             return Ok(channel);
+        }
+        // With `MaxSessions 1`, the server refuses until it has closed the previous command's channel.
+        for _ in 0..OPEN_RETRIES_MAX {
+            match self.handle.channel_open_session().await {
+                Err(russh::Error::ChannelOpenFailure(_)) => tokio::time::sleep(OPEN_PAUSE).await,
+                result => return result,
+            }
         }
         self.handle.channel_open_session().await
     }
