@@ -350,7 +350,7 @@ fn push_failure(response: &str, errors: &str) -> RemoteError {
         ),
         _ if errors.contains("No space left") || errors.contains("quota") => (
             "no space left on the host",
-            "free up space (or inodes) on the file system of the login user's ~/.cache",
+            "free up space (or inodes) in the login user's ~/.cache, or in /var/tmp",
         ),
         _ if errors.contains("Read-only file system") => {
             ("the file system is read-only", "remount the file system read-write, then run again")
