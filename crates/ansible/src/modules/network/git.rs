@@ -21,6 +21,8 @@ command -v git >/dev/null || fail "git is not installed on the host"
 dir=$dest/.git
 [ "$bare" = 1 ] && dir=$dest
 is_cloned() { [ -e "$dir/HEAD" ] || [ -f "$dir" ]; }
+# An interrupted clone leaves a repository without a commit.
+current_commit() { git rev-parse --quiet --verify HEAD || git rev-parse --git-dir >/dev/null; }
 has_ref() { git show-ref --quiet --verify "$1"; }
 has_url() {
   have=$(git config --get "remote.$remote.url") want=${repo#file://}
@@ -65,7 +67,7 @@ if ! is_cloned; then
   [ "$bare" != 1 ] || [ "$remote" = origin ] || git remote add "$remote" "$repo" || exit 1
   [ "$version" != HEAD ] || branch=$(head_branch)
 else
-  cd "$dest" && before=$(git rev-parse HEAD) || exit 1
+  cd "$dest" && before=$(current_commit) || exit 1
   [ "$update" = 1 ] || { printf '%s\n%s\n' "$before" "$before"; exit 0; }
   if [ "$bare" != 1 ] && [ -n "$(git status --porcelain --untracked-files=no)" ]; then
     [ "$force" = 1 ] || fail "Local modifications exist in the destination: $dest (force=no)."
@@ -114,7 +116,7 @@ printf '%s\n%s\n' "$before" "$(git rev-parse HEAD)"
 /// Prints what [`SCRIPT`] would print for the same arguments, without writing or fetching.
 const CHECK_SCRIPT: &str = r#"
 if is_cloned; then
-  cd "$dest" && before=$(git rev-parse HEAD) || exit 1
+  cd "$dest" && before=$(current_commit) || exit 1
   [ "$update" = 1 ] || { printf '%s\n%s\n' "$before" "$before"; exit 0; }
   [ "$bare" = 1 ] || [ -z "$(GIT_OPTIONAL_LOCKS=0 git status --porcelain --untracked-files=no)" ] || echo reset
   has_url || echo moved
