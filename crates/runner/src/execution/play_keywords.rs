@@ -37,6 +37,11 @@ impl KeywordError {
         Self { message: format!("{}: {reason}", text.mark), may_resolve_later: false }
     }
 
+    /// Returns the error for a `hosts` that is empty, which an earlier play may still change.
+    pub(crate) fn empty_hosts(text: &SpannedText) -> Self {
+        Self { may_resolve_later: true, ..Self::invalid(text, "`hosts` is empty") }
+    }
+
     fn from_template(text: &SpannedText, error: &TemplateError) -> Self {
         let is_missing = matches!(error.kind, ErrorKind::Undefined | ErrorKind::NotYetKnown);
         let references = Reference::in_template(&text.text, Syntax::default());

@@ -75,6 +75,10 @@ impl Run<'_> {
         vars: &PlayVars,
     ) -> Result<String, KeywordError> {
         Ok(match self.evaluate_in_play(&play.hosts, vars)? {
+            // An empty list is no error in Ansible.
+            Json::String(text) if text.is_empty() && self.context.library.is_user_playbook() => {
+                return Err(KeywordError::empty_hosts(&play.hosts));
+            }
             Json::Array(names) => names.iter().map(plain_text).collect::<Vec<_>>().join(","),
             other => plain_text(&other),
         })
