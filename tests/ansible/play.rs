@@ -341,3 +341,30 @@ fn new_files_follow_a_strict_umask() {
     let output = lab.command_of("sh".as_ref(), arguments).output().unwrap();
     assert_eq!(output.stdout, b"700 600 600 700 644 700 600\n", "{}", shown(&output));
 }
+
+#[test]
+fn an_edit_keeps_what_somebody_has_written_during_the_run() {
+    let lab = lab();
+    let playbook = r#"
+- hosts: web1
+  vars: {notes: "{{ playbook_dir }}/notes", other: "{{ playbook_dir }}/other"}
+  tasks:
+    - debug: {msg: "{{ lookup('pipe', 'echo operator >>notes; sleep 1.1') }}"}
+    - lineinfile: {path: "{{ notes }}", line: play, create: true}
+    - copy: {content: a, dest: "{{ other }}", validate: "sh -c 'echo validator >>{{ notes }}' %s"}
+    - lineinfile: {path: "{{ notes }}", line: last}
+"#;
+    fs::write(lab.dir.path().join("edits.yml"), playbook).unwrap();
+    let output = lab.run(["play", "edits.yml", "-i", lab.inventory_path()]);
+    let notes = fs::read_to_string(lab.dir.path().join("notes")).unwrap();
+    assert_eq!(notes, "operator\nplay\nvalidator\nlast\n", "{}", shown(&output));
+}
+
+#[test]
+fn an_empty_variable_in_hosts_is_an_error() {
+    let lab = lab();
+    fs::write(lab.dir.path().join("empty.yml"), "- {hosts: '{{ target }}', tasks: []}").unwrap();
+    let output = lab.run(["play", "empty.yml", "-i", lab.inventory_path(), "-e", "target="]);
+    let text = shown(&output);
+    assert!(!output.status.success() && text.contains("`hosts` is empty"), "{text}");
+}

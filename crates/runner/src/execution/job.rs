@@ -21,6 +21,7 @@ use crate::cluster::ClusterState;
 use crate::context::RunContext;
 use crate::event::Status;
 use crate::hosts::host::HostRun;
+use crate::hosts::invalidation::written_path;
 use crate::variables::vars::VarScope;
 
 /// A task for one host, or the subset of its items that run on the same host as the same user.
@@ -57,6 +58,21 @@ impl Job {
     /// Returns the changes planned so far.
     pub(crate) fn changes(&self) -> impl Iterator<Item = &Change> {
         self.items.iter().flat_map(JobItem::changes)
+    }
+
+    /// Returns whether the job writes a file for its own sake. A Python module is written to be run.
+    pub(crate) fn only_edits_files(&self) -> bool {
+        self.changes().any(|change| written_path(change).is_some())
+            && !self.changes().any(|change| matches!(change, Change::Run(_)))
+    }
+
+    /// Has the items planned again when they are executed.
+    pub(crate) fn discard_plans(&mut self) {
+        for item in &mut self.items {
+            if let ItemStage::Planned(input, _) = &item.stage {
+                item.stage = ItemStage::Ready(input.clone());
+            }
+        }
     }
 
     fn shares_session_with(&self, other: &Self) -> bool {

@@ -26,7 +26,7 @@ use crate::hosts::reconnect::ChangeOutcome;
 use crate::phases::repair::previous_files;
 
 /// The maximum number of times that a module may request more observations before producing a plan.
-const OBSERVATION_ROUNDS_MAX: usize = 8;
+const OBSERVATION_ROUNDS_MAX: usize = 16;
 
 /// Plans every item of `job` that does not depend on what an earlier item changes.
 pub(crate) async fn plan_job(
@@ -54,6 +54,10 @@ pub(crate) async fn execute_job(
         return;
     }
     job.log_in(context, host);
+    // The job may have waited for other hosts since it was planned.
+    if job.only_edits_files() && !job.was_in_flight && host.expire_files() {
+        job.discard_plans();
+    }
     let mut runner = ItemRunner { context, host, user: job.user.as_deref(), step };
     let result = if job.was_in_flight {
         Box::pin(runner.resume(&mut job.items)).await
@@ -132,8 +136,16 @@ impl ItemRunner<'_, '_> {
         if !host.was_observed_as(user) && needs_reads(spec, input) {
             host.read(context, user, Vec::new()).await?;
         }
+        // Once is enough: on a slow link, the new observations may be old when they are complete.
+        let mut may_expire = !input.check;
         for _ in 0..OBSERVATION_ROUNDS_MAX {
             match modules::plan(spec, input, &host.host_state) {
+                Ok(plan) if may_expire && !plan.changes.is_empty() => {
+                    may_expire = false;
+                    if !host.expire_files() {
+                        return Ok(Ok(plan));
+                    }
+                }
                 Ok(plan) => return Ok(Ok(plan)),
                 Err(PlanError::Missing(reads)) => host.read(context, user, reads).await?,
                 Err(PlanError::Failed(reason)) => {

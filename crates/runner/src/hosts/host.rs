@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use k3sup_rs_ansible::modules::{HostState, ModulePlan};
 use k3sup_rs_ansible::plan::{affects, is_cheap, is_volatile, reads_files};
@@ -31,6 +32,9 @@ use crate::variables::host_facts::GatheredFacts;
 /// markers.
 const LOCK_SESSION: &str = "";
 
+/// The age from which files are read again before a user's playbook changes anything.
+const FILES_AGE_MAX: Duration = Duration::from_secs(1);
+
 /// The state of a host during a run.
 pub(crate) struct HostRun {
     pub(crate) fleet: FleetHost,
@@ -45,6 +49,8 @@ pub(crate) struct HostRun {
     pub(crate) host_state: HostState,
     /// The reads whose results are stale. The next request repeats them.
     stale: BTreeSet<StaleRead>,
+    /// The time of the oldest observation of a file in `host_state`.
+    pub(crate) files_read_at: Option<Instant>,
     /// The variables from `include_vars`.
     pub(crate) included_vars: Arc<VarLayer>,
     /// The variables from `register` and `set_fact`.
@@ -145,6 +151,7 @@ impl HostRun {
             disconnects: 0,
             host_state: HostState::default(),
             stale: BTreeSet::new(),
+            files_read_at: None,
             included_vars: Arc::default(),
             registered_vars: Arc::default(),
             flow: HostFlow::default(),
@@ -524,6 +531,18 @@ impl HostRun {
         self.invalidate_where(|read| reads_files(read) || matches!(read, Read::Command(_)));
     }
 
+    /// Invalidates the observations of files in a user's playbook if they are old, because an edit
+    /// that is planned from them would undo what somebody has written since. Returns whether they
+    /// were.
+    pub(crate) fn expire_files(&mut self) -> bool {
+        let is_old = self.files_read_at.is_some_and(|it| it.elapsed() > FILES_AGE_MAX);
+        let expires = is_old && self.play.is_some();
+        if expires {
+            self.invalidate_where(reads_files);
+        }
+        expires
+    }
+
     /// Recovers from a possible reboot, after which observations are stale and the lock is gone.
     pub(crate) async fn recover_after_reboot(
         &mut self,
@@ -542,14 +561,16 @@ impl HostRun {
 
     /// Invalidates the observations that `is_stale` selects.
     pub(super) fn invalidate_where(&mut self, is_stale: impl Fn(&Read) -> bool) {
-        let stale = &mut self.stale;
+        let (stale, mut keeps_files) = (&mut self.stale, false);
         self.host_state.forget(|read| {
             let is_stale = is_stale(read);
+            keeps_files |= !is_stale && reads_files(read);
             if is_stale && is_cheap(read) {
                 stale.insert(StaleRead(format!("{read:?}"), read.clone()));
             }
             is_stale
         });
+        self.files_read_at = self.files_read_at.filter(|_| keeps_files);
     }
 
     /// Invalidates `reads` so that they are repeated.

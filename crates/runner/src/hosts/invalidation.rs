@@ -33,8 +33,14 @@ pub(crate) fn altered_by<'c>(
         ),
         _ => false,
     });
+    // A validation may write anything, and the account databases name the owners of all files.
+    let affects_any_file = changes.iter().any(|change| {
+        matches!(change, Change::PutFile { validate, .. } if !validate.is_empty())
+            || matches!(written_path(change), Some("/etc/passwd" | "/etc/group"))
+    });
     move |read| {
         (redirects_paths && reads_files(read))
+            || (affects_any_file && (reads_files(read) || matches!(read, Read::User { .. })))
             || changes.iter().any(|it| affects(it, read) || affects_other_name(it, read))
     }
 }

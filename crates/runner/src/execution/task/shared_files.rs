@@ -7,16 +7,14 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::Change;
 
 use crate::Run;
-use crate::execution::job::{ItemStage, Job};
-use crate::hosts::invalidation::written_path;
+use crate::execution::job::Job;
 
 impl Run<'_> {
     /// Returns whether each of `jobs` must see the files that the earlier ones have written.
     pub(super) fn may_share_files(&self, jobs: &[Job], throttle: u32) -> bool {
-        if !self.context.library.is_user_playbook() || !jobs.iter().any(only_edits_files) {
+        if !self.context.library.is_user_playbook() || !jobs.iter().any(Job::only_edits_files) {
             return false;
         }
         let targets: BTreeSet<usize> = jobs.iter().map(|job| job.target).collect();
@@ -34,21 +32,11 @@ impl Run<'_> {
         for mut job in std::mem::take(jobs) {
             if !jobs.is_empty() && !job.was_in_flight {
                 self.invalidate_other_hosts(step);
-                for item in &mut job.items {
-                    if let ItemStage::Planned(input, _) = &item.stage {
-                        item.stage = ItemStage::Ready(input.clone());
-                    }
-                }
+                job.discard_plans();
             }
             let mut single_job = vec![job];
             self.execute_jobs(&mut single_job, step, 1).await;
             jobs.append(&mut single_job);
         }
     }
-}
-
-/// Returns whether `job` writes a file for its own sake. A Python module is written to be run.
-fn only_edits_files(job: &Job) -> bool {
-    job.changes().any(|change| written_path(change).is_some())
-        && !job.changes().any(|change| matches!(change, Change::Run(_)))
 }
