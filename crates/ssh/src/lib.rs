@@ -105,8 +105,8 @@ impl RemoteError {
     }
 }
 
-/// The results of a request's reads or changes, in order.
-type HostResults<T> = Vec<Result<T, HostError>>;
+/// The results of changes, and of the reads that followed them.
+type ChangedAndRead = (Vec<Result<ChangeResult, HostError>>, Vec<Result<ReadResult, HostError>>);
 
 /// An open channel to a host's executor. Only one is in use per host at a time.
 pub trait Session: Send {
@@ -130,8 +130,7 @@ pub trait Session: Send {
         &mut self,
         changes: Vec<Change>,
         reads: Vec<Read>,
-    ) -> BoxFuture<'_, Result<(HostResults<ChangeResult>, HostResults<ReadResult>), RemoteError>>
-    {
+    ) -> BoxFuture<'_, Result<ChangedAndRead, RemoteError>> {
         Box::pin(async { Ok((self.change(changes).await?, self.read(reads).await?)) })
     }
 

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::pipe::{Pipe, wait_until_closed};
 use super::upload::{self, ChangeGroup, Parts, Upload};
-use super::{HostResults, RemoteError, Session, replies};
+use super::{ChangedAndRead, RemoteError, Session, replies};
 
 /// The time allowed for a response in addition to its instructions' own timeouts, to cover transfer
 /// and disk I/O.
@@ -239,7 +239,7 @@ impl FrameSession {
         &mut self,
         changes: Vec<Change>,
         reads: Vec<Read>,
-    ) -> Result<(HostResults<ChangeResult>, HostResults<ReadResult>), RemoteError> {
+    ) -> Result<ChangedAndRead, RemoteError> {
         if reads.is_empty()
             || size(&reads) > PIPELINED_BYTES_MAX
             || size(&changes) > HOST_FRAME_BYTES_MAX - FRAME_MARGIN_BYTES
@@ -342,8 +342,7 @@ impl Session for FrameSession {
         &mut self,
         changes: Vec<Change>,
         reads: Vec<Read>,
-    ) -> BoxFuture<'_, Result<(HostResults<ChangeResult>, HostResults<ReadResult>), RemoteError>>
-    {
+    ) -> BoxFuture<'_, Result<ChangedAndRead, RemoteError>> {
         self.change_and_read_all(changes, reads).boxed()
     }
 
