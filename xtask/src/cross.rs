@@ -33,6 +33,9 @@ pub(crate) fn run(sh: &Shell, target: &str, args: &[impl AsRef<OsStr>]) -> Resul
     let rustlib = Path::new(&cmd!(sh, "rustc --print sysroot").read()?).join("lib/rustlib");
     if !rustlib.join(target).is_dir() && !cmd!(sh, "rustup target add {target}").succeeds() {
         zigbuild = zigbuild.args(["-Z", "build-std"]).env("RUSTC_BOOTSTRAP", "1");
+        // The C start files come with rustup's library, so Zig has to supply its own.
+        let flags = sh.var("RUSTFLAGS").unwrap_or_default();
+        zigbuild = zigbuild.env("RUSTFLAGS", format!("{flags} -C link-self-contained=no"));
         if !rustlib.join("src").is_dir() {
             let sources = standard_library_sources(sh).with_context(|| {
                 format!("no standard library for {target}; see `rustup target add {target}`")
