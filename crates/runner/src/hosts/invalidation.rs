@@ -85,7 +85,9 @@ impl HostRun {
 impl Run<'_> {
     /// Invalidates the observations of hosts that `step` may have changed indirectly.
     pub(crate) fn invalidate_other_hosts(&mut self, step: &TaskStep) {
-        if self.context.control_node.as_ref().is_some_and(|node| node.take_side_effects()) {
+        let control_node = self.context.control_node.as_ref();
+        let has_side_effects = control_node.is_some_and(|node| node.take_side_effects());
+        if has_side_effects {
             let hosts = self.hosts.iter_mut();
             let local = hosts.filter(|host| is_local_host(&host.fleet.connection_vars()));
             local.for_each(HostRun::invalidate_files);
@@ -95,7 +97,9 @@ impl Run<'_> {
         }
         let mut changes_by_machine: HashMap<Option<String>, Vec<(usize, Vec<Change>)>> =
             HashMap::new();
-        let mut may_affect_any_host = matches!(step.task.module.name, "pause" | "wait_for");
+        let mut may_affect_any_host = has_side_effects
+            || matches!(step.task.module.name, "pause" | "wait_for")
+            || step.task.loop_.as_ref().is_some_and(|control| control.pause.is_some());
         for (host_index, host) in self.hosts.iter_mut().enumerate() {
             let changes = std::mem::take(&mut host.changes);
             may_affect_any_host |=
