@@ -15,6 +15,10 @@ impl Run<'_> {
     /// A pod may use up the memory at any time, so only a threshold above half of it is suspect.
     pub(super) async fn check_eviction_thresholds(&mut self) -> Result<(), Failure> {
         let context = &self.context;
+        // A restore must finish.
+        if context.options.past_fence {
+            return Ok(());
+        }
         let mut lines = Vec::new();
         for host in &mut self.hosts {
             let has_kubelet = self.cluster.has_kubelet(host.name());
