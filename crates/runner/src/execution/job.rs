@@ -66,7 +66,12 @@ impl Job {
             && !self.changes().any(|change| matches!(change, Change::Run(_)))
     }
 
-    /// Has the items planned again when they are executed.
+    /// Returns whether the job's target is connected, and none of its plans may have been applied.
+    pub(crate) fn can_be_planned_again(&self) -> bool {
+        self.connection_error.is_none() && !self.was_in_flight
+    }
+
+    /// Returns the planned items to the stage before planning.
     pub(crate) fn discard_plans(&mut self) {
         for item in &mut self.items {
             if let ItemStage::Planned(input, _) = &item.stage {

@@ -50,14 +50,15 @@ pub(crate) async fn execute_job(
     job: &mut Job,
     step: &TaskStep,
 ) {
+    // The job may have waited for other hosts since it was planned.
+    if job.can_be_planned_again() && job.only_edits_files() && host.expire_files() {
+        job.discard_plans();
+        Box::pin(plan_job(context, host, job, step)).await;
+    }
     if job.connection_error.is_some() {
         return;
     }
     job.log_in(context, host);
-    // The job may have waited for other hosts since it was planned.
-    if job.only_edits_files() && !job.was_in_flight && host.expire_files() {
-        job.discard_plans();
-    }
     let mut runner = ItemRunner { context, host, user: job.user.as_deref(), step };
     let result = if job.was_in_flight {
         Box::pin(runner.resume(&mut job.items)).await

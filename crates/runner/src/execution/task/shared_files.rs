@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
 
+use super::JobPhase;
 use crate::Run;
 use crate::execution::job::Job;
 
@@ -30,11 +31,15 @@ impl Run<'_> {
     /// Executes the jobs one at a time, and plans each again after the previous one.
     pub(super) async fn execute_in_turn(&mut self, jobs: &mut Vec<Job>, step: &TaskStep) {
         for mut job in std::mem::take(jobs) {
-            if !jobs.is_empty() && !job.was_in_flight {
-                self.invalidate_other_hosts(step);
+            let is_outdated = !jobs.is_empty() && job.can_be_planned_again();
+            if is_outdated {
                 job.discard_plans();
             }
             let mut single_job = vec![job];
+            if is_outdated {
+                self.invalidate_other_hosts(step);
+                self.process_jobs(&mut single_job, JobPhase::Plan, step).await;
+            }
             self.execute_jobs(&mut single_job, step, 1).await;
             jobs.append(&mut single_job);
         }
