@@ -131,7 +131,10 @@ impl PlannedFile<'_, '_> {
     pub(super) fn is_private_registry(&self) -> bool {
         let setting = Json::from("{{ config['private-registry'] }}");
         let path = || self.context.engine.evaluate(&setting, &self.vars);
-        !self.is_copy_of_local_file() && path().is_ok_and(|it| it.value == *self.path)
+        // This runs for every file of every host, and most hosts have no `config`.
+        self.vars.get("config").is_some()
+            && !self.is_copy_of_local_file()
+            && path().is_ok_and(|it| it.value == *self.path)
     }
 
     /// Evaluates the task's argument `name` as text.
