@@ -71,7 +71,8 @@ pub(super) struct Attributes {
 }
 
 impl Attributes {
-    /// Only a user's playbook follows the login's umask, which the run reads with its first request.
+    /// Decodes a task's attributes. Only a user's playbook follows the login's umask, which the run
+    /// reads with its first request.
     pub(super) fn from_input(
         input: &ModuleInput,
         host_state: &HostState,
@@ -80,7 +81,7 @@ impl Attributes {
         Ok(Self { umask: umask.unwrap_or_default(), ..input.decode()? })
     }
 
-    /// Returns the mode of a new file, which is `default` with the umask 022 and no `mode`.
+    /// Returns the mode of a new file: the task's `mode`, or else `default` without the umask's bits.
     pub(super) fn new_file_mode(&self, default: u32) -> u32 {
         match &self.mode {
             Some(mode) => mode.apply(0o644 & !self.umask, false),
@@ -94,13 +95,14 @@ impl Attributes {
         self.mode.as_ref().map_or(default, |mode| mode.apply(default, true))
     }
 
-    /// Returns the mode for a download, if it is neither the `existing` file's nor 0644.
+    /// Returns the mode for a download. With `None`, the executor keeps an existing file's mode, and
+    /// gives a new file 0644.
     pub(super) fn download_mode(&self, existing: Option<&PathFacts>) -> Option<u32> {
         match existing {
             Some(facts) if facts.kind != PathKind::Directory => {
                 self.mode.as_ref().map(|mode| mode.apply(facts.mode, false))
             }
-            // The file in a directory may exist.
+            // The name in the directory is not known yet, and may be that of an existing file.
             Some(_) if self.mode.is_none() => None,
             _ => Some(self.new_file_mode(0o644)).filter(|it| self.mode.is_some() || *it != 0o644),
         }

@@ -60,7 +60,8 @@ impl Job {
         self.items.iter().flat_map(JobItem::changes)
     }
 
-    /// Returns whether the job writes a file for its own sake. A Python module is written to be run.
+    /// Returns whether the job writes a file and runs no command. That excludes Python modules, which
+    /// are uploaded and then run.
     pub(crate) fn only_edits_files(&self) -> bool {
         self.changes().any(|change| written_path(change).is_some())
             && !self.changes().any(|change| matches!(change, Change::Run(_)))

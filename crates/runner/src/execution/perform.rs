@@ -26,6 +26,7 @@ use crate::hosts::reconnect::ChangeOutcome;
 use crate::phases::repair::previous_files;
 
 /// The maximum number of times that a module may request more observations before producing a plan.
+/// It allows for planning twice, if the observations have expired.
 const OBSERVATION_ROUNDS_MAX: usize = 16;
 
 /// Plans every item of `job` that does not depend on what an earlier item changes.
