@@ -66,6 +66,12 @@ async fn new_and_lagging_members_receive_a_snapshot() {
             && cluster.traffic_count(2, "snapshots received", 1) > 0
     );
 
+    // Only the connection for votes and heartbeats is reported, and a member can be promoted before
+    // that connection opens. Either of the other members may be the leader after the crash.
+    eventually("the connections to be reported", || {
+        [1, 2].into_iter().all(|id| cluster.traffic_count(id, "connected", 3) > 0)
+    })
+    .await;
     cluster.kill(3);
     let leader = cluster.leader().await;
     fill(&cluster, leader, 200, 500).await;
