@@ -9,6 +9,9 @@
   serial: 1
   any_errors_fatal: true
   tasks:
+    - name: Check that another API server works
+      member:
+        state: api_spare
     - name: Decrypt with both keys
       command:
         argv:
@@ -22,6 +25,9 @@
   serial: 1
   any_errors_fatal: true
   tasks:
+    - name: Check that another API server works
+      member:
+        state: api_spare
     - name: Encrypt with the new key
       command:
         argv:
@@ -45,6 +51,9 @@
   serial: 1
   any_errors_fatal: true
   tasks:
+    - name: Check that another API server works
+      member:
+        state: api_spare
     - name: Remove the old key
       command:
         argv:
