@@ -1,5 +1,7 @@
 # Rotates the certificates of the host's node. The node is started again even if the rotation fails.
 
+- name: Prepare the node for the restart
+  import_tasks: maintenance-start.yml
 - name: Rotate the certificates while K3s is stopped
   block:
     - name: Stop the service
@@ -18,3 +20,5 @@
     - name: Wait until the node is ready
       ready:
         timeout: "{{ k3sup_timeout('ready') }}"
+    - name: Return the node to service
+      import_tasks: maintenance-finish.yml
