@@ -22,6 +22,8 @@ pub(super) fn with_inventory(
     match add_inventory(arguments, matches) {
         // Such a command uses an inventory only to find a token, and says so if it needs one.
         Err(_) if reads_only_files(matches) => Ok(None),
+        // It lists the runs of this machine in any case.
+        Err(_) if matches.subcommand_name() == Some("runs") => Ok(None),
         result => result,
     }
 }

@@ -142,7 +142,7 @@ pub enum Command {
     Status(status::Args),
     /// Write an HTML report of a cluster, its snapshots and its recent runs
     Report(report::Args),
-    /// List and inspect the runs started from this machine
+    /// List and inspect the runs from this machine, and other operators' changes
     #[command(subcommand)]
     Runs(runs::Command),
     /// Print a file as it would be written to a host

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
-use k3sup_rs_runner::event::{Event, EventSink, Status};
+use k3sup_rs_runner::event::{ChangePlan, Event, EventSink, Status};
 use k3sup_rs_runner::reach::LoginOptions;
 
 use super::ansible_cfg::AnsibleConfig;
@@ -139,6 +139,10 @@ impl<S: EventSink> EventSink for ResultFilter<S> {
 
     fn waiting(&mut self, host: &str, reason: &str) {
         self.sink.waiting(host, reason);
+    }
+
+    fn plan(&mut self, plan: &ChangePlan) {
+        self.sink.plan(plan);
     }
 
     fn aborted(&mut self) {

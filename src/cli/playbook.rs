@@ -9,6 +9,7 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::LoginOptions;
 
 pub use self::occurrences::Occurrences;
+pub(super) use self::occurrences::{accept_inventory, from_cluster};
 use super::ansible_cfg::AnsibleConfig;
 use super::observer::Terminal;
 use super::output::{self, Format};
@@ -101,7 +102,7 @@ impl RunArgs {
     /// Returns the context for an operation that reports to the terminal.
     pub(super) fn context(&self) -> Context {
         let mut options = RunOptions::new(&self.inventory);
-        options.more_inventories.clone_from(&self.occurrences.more_inventories);
+        self.occurrences.apply_to(&mut options);
         options.extra_vars.clone_from(&self.extra_vars);
         options.limit.clone_from(&self.limit);
         options.tags.clone_from(&self.tags);

@@ -21,6 +21,7 @@ node joins as a learner and is then promoted to a voter. If the replacement is a
 old node still works, the new node joins first. The load balancers and the `server:` setting of the
 other nodes are updated. The replacement is refused if it would break quorum. If the command is
 interrupted, run it again.")]
+#[command(arg = crate::cli::playbook::accept_inventory())]
 pub struct Args {
     /// Node to replace
     pub node: String,

@@ -14,6 +14,7 @@ Examples:
   k3sup-rs reset -i inventory.yaml --check          show what would be removed
 
 The cluster's token and the client bundle stay on this machine.")]
+#[command(arg = playbook::from_cluster("Also erase hosts that belong to the cluster of this name"))]
 pub struct Args {
     /// Run options
     #[command(flatten)]

@@ -1,5 +1,5 @@
-//! `k3sup-rs runs`: shows the runs started from the control node, who started them and their
-//! results.
+//! `k3sup-rs runs`: shows the runs of the control node, and the changes that a cluster's servers
+//! record.
 //!
 //! A record's `beginning` is the header of the run's journal: `what` is the operation, such as
 //! `up`, and `by` is who started it. `damaged` counts the journal's unreadable lines.
@@ -10,7 +10,9 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::history::{RunHistory, RunRecord, RunStatus};
 
 use super::output::{self, Format};
-use crate::ops::journal;
+use super::target::Target;
+use crate::ops::cluster_state;
+use crate::ops::journal::{self, RecordedRun};
 use crate::report::style::Style;
 use crate::report::text::{Detail, lines};
 
@@ -34,7 +36,8 @@ Examples:
 
 RESULT is ok, failed (with the exit code), running or died. A run that died was killed: run it again
 to finish the remaining work. Journals are stored in $XDG_STATE_HOME/k3sup-rs/runs. Runs with
---check have no journal.")]
+--check have no journal. With an inventory, the list includes the changes that other operators made
+to its cluster.")]
 pub struct Ls {
     /// Show only runs on this cluster
     #[arg(long, value_name = "NAME")]
@@ -45,6 +48,8 @@ pub struct Ls {
     /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
+    #[command(flatten)]
+    target: Target,
 }
 
 /// Arguments of `runs show`.
@@ -60,6 +65,8 @@ pub struct Show {
     /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Format,
+    #[command(flatten)]
+    target: Target,
 }
 
 /// Runs a `runs` subcommand.
@@ -70,18 +77,73 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     }
 }
 
+/// Returns the changes that the servers of the inventory record. This command also works offline, so
+/// it contacts them only if the inventory was named, or this machine has managed their cluster.
+fn recorded_runs(target: &Target) -> Result<Vec<RecordedRun>, Failure> {
+    let (context, is_default) =
+        (target.context(Format::Text), target.occurrences.is_default("inventory"));
+    let inventory = match context.inventory() {
+        Ok(inventory)
+            if !is_default || cluster_state::directory(&inventory.cluster_name)?.exists() =>
+        {
+            inventory
+        }
+        Err(failure) if !is_default => {
+            output::error(&format!("warning: the inventory is not used: {}", failure.message));
+            return Ok(Vec::new());
+        }
+        _ => return Ok(Vec::new()),
+    };
+    let mut runs = Vec::new();
+    super::block_on(async {
+        match journal::recorded(&context, &inventory).await {
+            Ok(recorded) => runs = recorded,
+            Err(failure) => output::error(&format!(
+                "warning: other operators' changes are missing: {}",
+                failure.message
+            )),
+        }
+        Ok(())
+    })?;
+    Ok(runs)
+}
+
+/// Adds the `recorded` runs to the `local` ones. One process may have written several journals.
+fn merge(local: Vec<RunRecord>, recorded: Vec<RecordedRun>) -> Vec<RecordedRun> {
+    let mut runs: Vec<RecordedRun> = local.into_iter().map(RecordedRun::from).collect();
+    let mut others = Vec::new();
+    for run in recorded {
+        let RunRecord { beginning, began_unix_ms, last_unix_ms, .. } = &run.record;
+        let is_same = |local: &&mut RecordedRun| {
+            let RunRecord { beginning: local, began_unix_ms: began, .. } = &local.record;
+            let is_during = (*began_unix_ms..last_unix_ms.saturating_add(60_000)).contains(began);
+            local.by == beginning.by && (local.id == beginning.id || is_during)
+        };
+        match runs.iter_mut().find(is_same) {
+            Some(local) => (local.commit, local.changes) = (run.commit, run.changes),
+            None => others.push(run),
+        }
+    }
+    runs.append(&mut others);
+    runs.sort_by_key(|run| std::cmp::Reverse(run.record.began_unix_ms));
+    runs
+}
+
 fn ls(args: &Ls) -> Result<(), Failure> {
-    let records = journal::list(args.cluster.as_deref(), args.limit)?;
+    let mut records = merge(journal::list(None, usize::MAX)?, recorded_runs(&args.target)?);
+    records
+        .retain(|it| args.cluster.as_ref().is_none_or(|name| *name == it.record.beginning.cluster));
+    records.truncate(args.limit);
     match args.output {
         Format::Json => output::json(&records),
         Format::Text => output::line(&table(&records, journal::now_unix_s())),
     }
 }
 
-fn table(records: &[RunRecord], now_unix_s: u64) -> String {
+fn table(records: &[RecordedRun], now_unix_s: u64) -> String {
     let mut table =
         output::table(["RUN", "BEGAN", "AGE", "TOOK", "CLUSTER", "WHAT", "BY", "RESULT"]);
-    for record in records {
+    for RecordedRun { record, .. } in records {
         let duration_ms = record.last_unix_ms.saturating_sub(record.began_unix_ms);
         table.add_row([
             record.beginning.id.clone(),
@@ -115,19 +177,30 @@ fn result(record: &RunRecord) -> String {
 }
 
 fn show(args: &Show) -> Result<(), Failure> {
-    let Some(history) = journal::read(&args.run)? else {
+    if let Some(history) = journal::read(&args.run)? {
+        return match args.output {
+            Format::Json => output::json(&history),
+            Format::Text => output::line(&text(&history, &[])),
+        };
+    }
+    let mut runs = recorded_runs(&args.target)?;
+    runs.retain(|run| run.record.beginning.id.starts_with(&args.run));
+    let [run] = runs.as_slice() else {
         let message = format!("there is no run `{}`, or the prefix is ambiguous", args.run);
         return Err(
             Failure::new(ExitCode::BadInput, message).hint("list the runs with `k3sup-rs runs ls`")
         );
     };
-    match args.output {
-        Format::Json => output::json(&history),
-        Format::Text => output::line(&text(&history)),
+    if args.output == Format::Json {
+        return output::json(run);
     }
+    let commit = run.commit.iter().map(|commit| format!("commit     {commit}"));
+    let details: Vec<_> =
+        commit.chain(run.changes.iter().map(|it| format!("change     {it}"))).collect();
+    output::line(&text(&RunHistory { record: run.record.clone(), events: Vec::new() }, &details))
 }
 
-fn text(history: &RunHistory) -> String {
+fn text(history: &RunHistory, details: &[String]) -> String {
     let RunRecord { beginning, began_unix_ms, last_unix_ms, .. } = &history.record;
     let mut output_lines = vec![
         format!("run        {}", beginning.id),
@@ -140,6 +213,7 @@ fn text(history: &RunHistory) -> String {
         format!("last event {}", time(*last_unix_ms)),
         format!("result     {}", result(&history.record)),
     ];
+    output_lines.extend_from_slice(details);
     let style = Style { colour: output::supports_colour(&std::io::stdout()) };
     let detail = Detail { diff: true, verbosity: 1, style };
     for (timestamp, event) in &history.events {
@@ -154,7 +228,7 @@ fn text(history: &RunHistory) -> String {
         output_lines
             .push(format!("\n{} lines of the journal cannot be read", history.record.damaged));
     }
-    if history.record.outcome == RunStatus::Died {
+    if history.record.outcome == RunStatus::Died && !beginning.inventory.is_empty() {
         output_lines.push(format!(
             "\nThe run ended unexpectedly. Run it again to resume: k3sup-rs {} -i {}",
             or_dash(&beginning.what),

@@ -46,7 +46,7 @@ impl Target {
     /// Returns the context for an operation that reports to the terminal in `format`.
     pub(super) fn context(&self, format: Format) -> Context {
         let mut options = RunOptions::new(&self.inventory);
-        options.more_inventories.clone_from(&self.occurrences.more_inventories);
+        self.occurrences.apply_to(&mut options);
         options.extra_vars.clone_from(&self.extra_vars);
         options.bin_dir.clone_from(&self.bin_dir);
         let (passwords, vault) = (self.passwords, self.vault.clone());

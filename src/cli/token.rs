@@ -18,6 +18,7 @@ const TOKEN_BYTES_MAX: u64 = 4096;
 
 /// Subcommands of `token`.
 #[derive(Debug, clap::Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "one value exists, and the variants are public")]
 pub enum Command {
     /// Print the token that servers join with; it gives full control of the cluster
     Show(Show),

@@ -26,6 +26,10 @@ Examples:
 
 The command is idempotent: run it again at any time to inspect the hosts and apply only what is
 missing. A server that lost its disk rejoins the others; the cluster is never initialized twice.")]
+#[command(arg = crate::cli::playbook::accept_inventory())]
+#[command(arg = crate::cli::playbook::from_cluster(
+    "Rename the cluster of this name to the inventory's `cluster_name`"
+))]
 pub struct Args {
     /// Run options
     #[command(flatten)]

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal as _, Write};
 use std::time::Instant;
 
-use k3sup_rs_runner::event::{Event, EventSink, HostRecap};
+use k3sup_rs_runner::event::{ChangePlan, Event, EventSink, HostRecap};
 use k3sup_rs_terminal::output::{progress_display, with_progress_hidden};
 
 use super::heartbeat::{self, Heartbeat};
@@ -180,6 +180,15 @@ impl<W: Write + Send> EventSink for TextSink<W> {
         }
     }
 
+    fn plan(&mut self, plan: &ChangePlan) {
+        let changes = plan.lines().into_iter().map(|line| format!("  {line}"));
+        let lines: Vec<String> = ["Plan".to_owned()].into_iter().chain(changes).collect();
+        match &mut self.formatter {
+            LineFormatter::Quiet(_, buffered) => buffered.extend(lines),
+            _ => self.print(&lines),
+        }
+    }
+
     fn aborted(&mut self) {
         if let LineFormatter::Short(compact) | LineFormatter::Quiet(compact, _) =
             &mut self.formatter
@@ -197,6 +206,11 @@ impl<W: Write + Send> EventSink for TextSink<W> {
             self.print(&pending);
         }
         with_progress_hidden(|| {
+            // The prompt is drawn again after the answer, which works only for one line.
+            let question = question.rsplit_once('\n').map_or(question, |(context, question)| {
+                let _ = writeln!(std::io::stderr(), "{context}");
+                question
+            });
             if echo {
                 let prompt = dialoguer::Input::new().with_prompt(question).allow_empty(true);
                 return prompt.interact_text().ok();
@@ -217,14 +231,22 @@ impl<W: Write + Send> JsonSink<W> {
     pub fn new(out: W) -> Self {
         Self { out }
     }
-}
 
-impl<W: Write + Send> EventSink for JsonSink<W> {
-    fn event(&mut self, event: &Event) {
-        if let Ok(text) = serde_json::to_string(event) {
+    fn write(&mut self, value: &impl serde::Serialize) {
+        if let Ok(text) = serde_json::to_string(value) {
             // A closed pipe must not abort the run.
             let _ = writeln!(self.out, "{}", printable(&text, false));
             let _ = self.out.flush();
         }
+    }
+}
+
+impl<W: Write + Send> EventSink for JsonSink<W> {
+    fn event(&mut self, event: &Event) {
+        self.write(event);
+    }
+
+    fn plan(&mut self, plan: &ChangePlan) {
+        self.write(plan);
     }
 }

@@ -316,7 +316,7 @@ fn ca_rotation_keeps_clients_working_and_retires_the_old_cas() {
     stop_last_stage_at(&lab, "agent1");
     assert!(!previous(3).exists());
     let doctor = shown(&lab.run(["doctor", "-i", inventory]));
-    assert!(doctor.contains("a CA rotation is unfinished"), "{doctor}");
+    assert!(doctor.contains("`certificate rotate-ca` is unfinished"), "{doctor}");
     let check = lab.operate(&["certificate", "rotate-ca", "--check"]);
     assert_eq!(check.status.code(), Some(7));
     assert!(shown(&check).contains("stopped in its last stage"), "{}", shown(&check));

@@ -10,6 +10,7 @@ use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::client::{ClientResult, HostClient};
+use crate::operation::{OperationRequest, OperationSpec};
 use crate::playbook_run::{PlaybookRun, ensure_success};
 use crate::{Context, distribution, kubernetes};
 
@@ -106,11 +107,19 @@ pub(crate) async fn connect(
 
 /// Issues new certificates to all nodes.
 pub async fn rotate(context: &Context) -> Result<(), Failure> {
-    let outcome = PlaybookRun::maintenance("certificate-rotate.yml").run(context).await?;
-    if !context.options.check {
-        distribution::select(outcome.inventory.distribution).certificates_rotated(&outcome).await?;
-    }
-    ensure_success(&outcome.summary, context.options.check)
+    let (spec, inventory) = (OperationSpec::ROTATE_CERTIFICATES, context.inventory()?);
+    let distribution = distribution::select(inventory.distribution);
+    OperationRequest::new(context, spec, &inventory)
+        .run(async |operation| {
+            operation.begin("Issue new certificates?").await?;
+            let playbook = PlaybookRun::of(spec, "certificate-rotate.yml").on(inventory);
+            let outcome = playbook.run(operation.context).await?;
+            if !context.options.check {
+                distribution.certificates_rotated(&outcome).await?;
+            }
+            ensure_success(&outcome.summary, context.options.check)
+        })
+        .await
 }
 
 /// Replaces the CAs of the running cluster.
@@ -134,8 +143,12 @@ pub async fn rotate_ca_with_scope(
         let message = "--service-account-key does not apply: the cluster runs no Kubernetes";
         return Err(Failure::new(ExitCode::BadInput, message).hint("omit it"));
     }
-    distribution::select(inventory.distribution)
-        .rotate_ca(context, &inventory, request, scope)
+    let distribution = distribution::select(inventory.distribution);
+    let with_key = scope == RotationScope::CasAndServiceAccountKey;
+    OperationRequest::new(context, OperationSpec::ROTATE_CA, &inventory)
+        .with_arguments(with_key.then_some("--service-account-key"))
+        .with_arguments(request.ca_dir.iter().flat_map(|path| ["--path", path]))
+        .run(async |operation| distribution.rotate_ca(operation, &inventory, request, scope).await)
         .await
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::{Inventory, ValidationLevel};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::envelope::Envelope;
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
 use k3sup_rs_runner::{Library, PlayDefaults, SharedSearchPaths};
 use parking_lot::Mutex;
@@ -54,6 +55,10 @@ pub struct RunOptions {
     pub play_defaults: PlayDefaults,
     /// Search paths for the roles and collections of a user's playbook.
     pub search_paths: SharedSearchPaths,
+    /// Applies the inventory despite evidence of a mistake, such as a missing file of variables.
+    pub accept_inventory: bool,
+    /// The cluster that the hosts record, if `up` is to rename it or `reset` is to erase them.
+    pub from_cluster: Option<String>,
 }
 
 impl RunOptions {
@@ -78,6 +83,8 @@ impl RunOptions {
             past_fence: false,
             play_defaults: PlayDefaults::default(),
             search_paths: SharedSearchPaths::default(),
+            accept_inventory: false,
+            from_cluster: None,
         }
     }
 
@@ -111,12 +118,14 @@ pub struct Context {
     pub options: RunOptions,
     observer: Arc<dyn Observer>,
     login: Arc<Mutex<Option<LoginOptions>>>,
+    /// The envelope of the operation in progress.
+    pub(crate) envelope: Option<Arc<Envelope>>,
 }
 
 impl Context {
     /// Creates a context that reports to `observer`.
     pub fn new(options: RunOptions, observer: impl Observer + 'static) -> Self {
-        Self { options, observer: Arc::new(observer), login: Arc::default() }
+        Self { options, observer: Arc::new(observer), login: Arc::default(), envelope: None }
     }
 
     /// Logs in with `login` instead of asking the observer.

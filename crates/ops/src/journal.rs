@@ -7,11 +7,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use etcetera::BaseStrategy;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::history::{RunHistory, RunRecord};
+use k3sup_rs_runner::envelope::OperationRecord;
+use k3sup_rs_runner::history::{RunHistory, RunRecord, RunStatus};
 use k3sup_rs_runner::operator::owner;
 use k3sup_rs_runner::{Journal, JournalHeader, history};
 
 use crate::cluster_state::io_failure;
+use crate::{Context, operation};
 
 /// Returns the current time in seconds since the Unix epoch.
 pub fn now_unix_s() -> u64 {
@@ -62,6 +64,55 @@ pub fn list(cluster: Option<&str>, limit: usize) -> Result<Vec<RunRecord>, Failu
     let matches_cluster =
         |run: &RunRecord| cluster.is_none_or(|cluster| run.beginning.cluster == cluster);
     Ok(records.into_iter().filter(matches_cluster).take(limit).collect())
+}
+
+/// A run that changed a cluster, as the cluster's servers record it.
+#[derive(Clone, Debug, serde::Serialize)]
+#[non_exhaustive]
+pub struct RecordedRun {
+    /// The summary.
+    #[serde(flatten)]
+    pub record: RunRecord,
+    /// The Git commit of its inventory.
+    pub commit: Option<String>,
+    /// The lines of its plan.
+    pub changes: Vec<String>,
+}
+
+impl From<RunRecord> for RecordedRun {
+    fn from(record: RunRecord) -> Self {
+        Self { record, commit: None, changes: Vec::new() }
+    }
+}
+
+/// Returns the changes of all operators to the cluster of `inventory`, newest first.
+pub async fn recorded(
+    context: &Context,
+    inventory: &Inventory,
+) -> Result<Vec<RecordedRun>, Failure> {
+    let records = operation::records(context, inventory).await?;
+    let convert = |run: OperationRecord| {
+        let outcome = match run.exit {
+            Some(0) => RunStatus::Ok,
+            Some(_) => RunStatus::Failed,
+            None if records.running.as_ref() == Some(&run.id) => RunStatus::Running,
+            None => RunStatus::Died,
+        };
+        let cluster = records.name.as_ref().unwrap_or(&inventory.cluster_name).clone();
+        let (id, what, by) = (run.id, run.command_line, run.by);
+        let record = RunRecord {
+            beginning: JournalHeader { id, what, cluster, by, ..JournalHeader::default() },
+            began_unix_ms: run.started_unix_s.saturating_mul(1000),
+            last_unix_ms: run.ended_unix_s.saturating_mul(1000),
+            outcome,
+            exit: run.exit,
+            message: None,
+            check: false,
+            damaged: 0,
+        };
+        RecordedRun { record, commit: run.commit, changes: run.changes }
+    };
+    Ok(records.operations.into_iter().rev().map(convert).collect())
 }
 
 /// Reads the journal of `run`: an ID, a unique prefix of one, or `last`.

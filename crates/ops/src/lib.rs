@@ -135,6 +135,7 @@ pub mod snapshot;
 #[doc(hidden)]
 pub mod snapshot_api;
 pub mod status;
+mod step_journal;
 #[cfg(test)]
 mod testing;
 pub mod token;

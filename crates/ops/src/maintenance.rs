@@ -2,32 +2,13 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::{Phase, RestartKind, require_files};
+use k3sup_rs_runner::{RestartKind, require_files};
 
 use crate::Context;
 use crate::observer::Discard;
+use crate::operation::{OperationRequest, OperationSpec};
 use crate::playbook_run::{PlaybookRun, has_work};
 use crate::preflight::read_only_job;
-
-/// The phases of an operation that restarts every targeted node.
-pub(crate) const RESTART_PHASES: &[Phase] = &[
-    Phase::ObserveCluster,
-    Phase::FindToken,
-    Phase::PlanRollout,
-    Phase::CheckConfiguration,
-    Phase::RequireServers,
-    Phase::RequireAddresses,
-    Phase::RequireFiles,
-];
-
-/// Unlike a restart, a reboot may give a host its address back.
-const REBOOT_PHASES: &[Phase] = &[
-    Phase::ObserveCluster,
-    Phase::FindToken,
-    Phase::PlanRollout,
-    Phase::CheckConfiguration,
-    Phase::RequireServers,
-];
 
 /// Options for rebooting hosts.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,52 +26,65 @@ pub struct OsUpgradeRequest {
 
 /// Restarts the nodes, the leader last.
 pub async fn restart(context: &Context) -> Result<(), Failure> {
-    if !context.options.check {
-        let inventory = context.inventory()?;
-        let targets = context.options.limit.as_deref().map_or("all nodes", |limit| limit);
-        let question = format!("Restart {targets} of cluster {}?", inventory.cluster_name);
-        context.confirm(&question)?;
-    }
-    PlaybookRun::with_phases("restart.yml", RESTART_PHASES).run_to_success(context).await.map(drop)
+    let inventory = context.inventory()?;
+    let targets = context.options.limit.as_deref().unwrap_or("all nodes");
+    let question = format!("Restart {targets} of cluster {}?", inventory.cluster_name);
+    let playbook = PlaybookRun::of(OperationSpec::RESTART, "restart.yml");
+    OperationRequest::new(context, OperationSpec::RESTART, &inventory)
+        .run(async |operation| {
+            operation.begin(&question).await?;
+            playbook.on(inventory).run_to_success(operation.context).await.map(drop)
+        })
+        .await
 }
 
 /// Reboots the hosts that need it.
 pub async fn reboot(context: &Context, request: RebootRequest) -> Result<(), Failure> {
     let mut inventory = context.inventory()?;
     inventory.set_extra("reboot_all", request.all);
-    let phases = if request.all { REBOOT_PHASES } else { Phase::MAINTENANCE };
-    let playbook = PlaybookRun::with_phases("reboot.yml", phases);
-    if let Err(refusal) = check_files(context, &inventory, RestartKind::Reboot).await
-        && has_work(&playbook, context, &inventory, &context.connector(&inventory)?).await?
-    {
-        return Err(refusal);
-    }
-    if !context.options.check {
-        let targets = context.options.limit.as_deref().unwrap_or("hosts");
-        let qualifier = if request.all { "" } else { " that need it" };
-        let name = &inventory.cluster_name;
-        let question =
-            format!("Reboot the {targets} of cluster {name}{qualifier}, one after another?");
-        context.confirm(&question)?;
-    }
-    playbook.on(inventory).run_to_success(context).await.map(drop)
+    // Without `--all` there may be nothing to reboot, which needs no server.
+    let (playbook, qualifier) = if request.all {
+        (PlaybookRun::of(OperationSpec::REBOOT, "reboot.yml"), "")
+    } else {
+        (PlaybookRun::maintenance("reboot.yml"), " that need it")
+    };
+    let (targets, name) =
+        (context.options.limit.as_deref().unwrap_or("hosts"), &inventory.cluster_name);
+    let question = format!("Reboot the {targets} of cluster {name}{qualifier}, one after another?");
+    OperationRequest::new(context, OperationSpec::REBOOT, &inventory)
+        .with_arguments(request.all.then_some("--all"))
+        .run(async |operation| {
+            let context = operation.context;
+            if let Err(refusal) = check_files(context, &inventory, RestartKind::Reboot).await
+                && has_work(&playbook, context, &inventory, &context.connector(&inventory)?).await?
+            {
+                return Err(refusal);
+            }
+            operation.begin(&question).await?;
+            playbook.on(inventory).run_to_success(context).await.map(drop)
+        })
+        .await
 }
 
 /// Upgrades the packages and kernels of the hosts.
 pub async fn upgrade_os(context: &Context, request: OsUpgradeRequest) -> Result<(), Failure> {
     let mut inventory = context.inventory()?;
-    if !request.no_reboot {
-        check_files(context, &inventory, RestartKind::Reboot).await?;
-    }
-    if !context.options.check {
-        let targets = context.options.limit.as_deref().unwrap_or("hosts");
-        let reboot = if request.no_reboot { "" } else { ", with reboots where they are needed" };
-        let name = &inventory.cluster_name;
-        let question = format!("Upgrade all packages of the {targets} of cluster {name}{reboot}?");
-        context.confirm(&question)?;
-    }
     inventory.set_extra("reboot_never", request.no_reboot);
-    PlaybookRun::maintenance("os-upgrade.yml").on(inventory).run_to_success(context).await.map(drop)
+    let (targets, name) =
+        (context.options.limit.as_deref().unwrap_or("hosts"), &inventory.cluster_name);
+    let reboot = if request.no_reboot { "" } else { ", with reboots where they are needed" };
+    let question = format!("Upgrade all packages of the {targets} of cluster {name}{reboot}?");
+    let playbook = PlaybookRun::of(OperationSpec::OS_UPGRADE, "os-upgrade.yml");
+    OperationRequest::new(context, OperationSpec::OS_UPGRADE, &inventory)
+        .with_arguments(request.no_reboot.then_some("--no-reboot"))
+        .run(async |operation| {
+            if !request.no_reboot {
+                check_files(context, &inventory, RestartKind::Reboot).await?;
+            }
+            operation.begin(&question).await?;
+            playbook.on(inventory).run_to_success(operation.context).await.map(drop)
+        })
+        .await
 }
 
 /// Fails if a working node within `--limit` would not start again.

@@ -1,88 +1,165 @@
-//! The journal and the cluster lock of an operation that changes hosts without a playbook.
+//! Runs a command that changes a cluster inside its envelope (see [`k3sup_rs_runner::envelope`]).
+
+use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::event::{Event, EventSink as _, Status, TaskResult};
-use k3sup_rs_runner::{Journal, JournalFooter};
+pub(crate) use k3sup_rs_runner::envelope::OperationSpec;
+use k3sup_rs_runner::envelope::{ClusterRecords, Envelope, Supervisor, read_records, supervise};
+use k3sup_rs_runner::event::{ChangePlan, Event, EventSink};
 
 use crate::client::{ClientResult, HostClient};
 use crate::context::Context;
 use crate::journal;
+use crate::playbook_run::{PlaybookStart, Purpose};
+use crate::preflight::{WarningSink, read_only_job};
+use crate::snapshot::safety::SnapshotBeforeChange;
+use crate::step_journal::StepJournal;
 
-/// An operation in progress, which owns a journal and can lock servers.
-pub(crate) struct ActiveOperation {
-    id: String,
-    purpose: String,
-    break_lock: bool,
-    journal: Journal,
+/// Returns the envelope for one run of the command `spec`.
+pub(crate) fn envelope(
+    context: &Context,
+    spec: &'static OperationSpec,
+    inventory: &Inventory,
+) -> Envelope {
+    let mut envelope = Envelope::new(spec, journal::new_run_id().0, inventory.clone());
+    envelope.accepts_inventory = context.options.accept_inventory;
+    envelope.assume_yes = context.options.assume_yes;
+    envelope.from_cluster.clone_from(&context.options.from_cluster);
+    envelope
 }
 
-impl ActiveOperation {
-    /// Starts the journal of a command, such as `snapshot save`.
-    pub(crate) fn start(
-        context: &Context,
-        command: &str,
+/// Reads what the servers of `inventory` record about their cluster.
+pub(crate) async fn records(
+    context: &Context,
+    inventory: &Inventory,
+) -> Result<ClusterRecords, Failure> {
+    read_records(read_only_job(inventory, None, &context.connector(inventory)?)).await
+}
+
+/// A request to run a command that changes a cluster.
+#[must_use]
+pub(crate) struct OperationRequest<'a> {
+    context: &'a Context,
+    envelope: Envelope,
+}
+
+impl<'a> OperationRequest<'a> {
+    pub(crate) fn new(
+        context: &'a Context,
+        spec: &'static OperationSpec,
         inventory: &Inventory,
-    ) -> Result<Self, Failure> {
-        let (id, _) = journal::new_run_id();
-        let mut journal = journal::start(&id, command.to_owned(), &context.options, inventory)?;
-        journal.event(&Event::Run { id: id.clone(), playbook: command.to_owned(), check: false });
-        Ok(Self {
-            id,
-            purpose: command.to_owned(),
-            break_lock: context.options.break_lock,
-            journal,
-        })
+    ) -> Self {
+        Self { context, envelope: envelope(context, spec, inventory) }
     }
 
-    /// Records the result of a step on `host` in the journal.
-    pub(crate) fn record_step(
-        &mut self,
-        host: &str,
-        step: &str,
-        outcome: Result<Option<String>, &Failure>,
-    ) {
-        match outcome {
-            Ok(message) => self.record(host, step, Status::Changed, message),
-            Err(failure) => self.record_failure(host, step, failure.message.clone()),
+    /// Names the node or namespace that the command is about, which is also its first argument.
+    pub(crate) fn about(mut self, subject: &str) -> Self {
+        self.envelope.subject = Some(subject.to_owned());
+        self.with_arguments([subject])
+    }
+
+    /// Adds arguments that another operator needs to finish the command. They must hold no secret.
+    pub(crate) fn with_arguments<'w>(mut self, words: impl IntoIterator<Item = &'w str>) -> Self {
+        for word in words {
+            self.envelope.command_line.extend([" ", &shell_words::quote(word)]);
         }
+        self
     }
 
-    /// Records a failed step on `host` in the journal.
-    pub(crate) fn record_failure(&mut self, host: &str, step: &str, reason: String) {
-        self.record(host, step, Status::Failed, Some(reason));
-    }
-
-    fn record(&mut self, host: &str, step: &str, status: Status, message: Option<String>) {
-        self.journal.event(&Event::Task { name: step.to_owned(), handler: false });
-        let (host, task) = (host.to_owned(), step.to_owned());
-        let result = TaskResult { host, task, status, message, ..TaskResult::default() };
-        self.journal.event(&Event::Result(Box::new(result)));
-    }
-
-    /// Records the outcome in the journal, and returns it unchanged.
-    pub(crate) fn end<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
-        let footer = match &outcome {
-            Ok(_) => JournalFooter::default(),
-            Err(failure) => {
-                JournalFooter { exit: failure.code as u8, message: Some(failure.message.clone()) }
-            }
+    /// Identifies the hosts, and runs `command`, which plans, calls [`Operation::begin`] and executes.
+    /// Inside another operation, `command` becomes a step of that.
+    pub(crate) async fn run<T>(
+        self,
+        command: impl AsyncFnOnce(&Operation<'_>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if let Some(envelope) = &self.context.envelope {
+            return Box::pin(command(&Operation {
+                context: self.context,
+                envelope,
+                supervisor: None,
+            }))
+            .await;
+        }
+        let (envelope, mut context) = (Arc::new(self.envelope), self.context.clone());
+        context.envelope = Some(Arc::clone(&envelope));
+        let (context, envelope) = (&context, &*envelope);
+        let (options, connector) = (&context.options, context.connector(&envelope.inventory)?);
+        let mut job = read_only_job(&envelope.inventory, options.limit.as_deref(), &connector);
+        job.library = context.library(Purpose::Tend);
+        (job.options.check, job.options.break_lock) = (options.check, options.break_lock);
+        (job.options.forks, job.options.past_fence) = (options.forks, options.past_fence);
+        job.options.tags.clone_from(&options.tags);
+        job.options.skip_tags.clone_from(&options.skip_tags);
+        let snapshot = SnapshotBeforeChange { context, envelope };
+        let command = async |supervisor: &dyn Supervisor| {
+            command(&Operation { context, envelope, supervisor: Some(supervisor) }).await
         };
-        self.journal.end(&footer);
-        outcome
+        Box::pin(supervise(job, envelope, &snapshot, &mut SupervisorSink(context), command)).await
+    }
+}
+
+/// A command whose hosts have been identified.
+pub(crate) struct Operation<'a> {
+    /// The context in which playbooks share the command's lock.
+    pub(crate) context: &'a Context,
+    pub(crate) envelope: &'a Envelope,
+    supervisor: Option<&'a dyn Supervisor>,
+}
+
+impl Operation<'_> {
+    /// Asks `question` if the command's policy says so. Then takes the lock, records the start and
+    /// saves the snapshot. Does nothing in check mode.
+    pub(crate) async fn begin(&self, question: &str) -> Result<(), Failure> {
+        let Some(supervisor) = self.supervisor else { return Ok(()) };
+        if self.envelope.spec.asks() && !self.context.options.check {
+            self.context.confirm(question)?;
+        }
+        let Err(failure) = supervisor.begin().await else { return Ok(()) };
+        // No step has started a journal, and `runs ls` should still list the attempt.
+        let Envelope { command_line, inventory, .. } = self.envelope;
+        StepJournal::start(self.context, command_line, inventory)?.end(Err(failure))
     }
 
-    /// Takes the operation lock on the host of `client`. `root` is empty on a real host; on a lab
-    /// host (a host simulated on the control node) it is the directory that acts as `/`.
-    ///
-    /// # Errors
-    /// Fails if another run holds the lock, or the host is unreachable.
-    pub(crate) async fn lock(&self, client: &mut HostClient<'_>, root: &str) -> ClientResult<()> {
-        client.lock(root, &self.id, &self.purpose, self.break_lock).await
+    /// Identifies the hosts of another `inventory` that the command is going to use.
+    pub(crate) async fn identify(&self, inventory: &Inventory) -> Result<(), Failure> {
+        let Some(supervisor) = self.supervisor else { return Ok(()) };
+        supervisor
+            .identify(read_only_job(inventory, None, &self.context.connector(inventory)?))
+            .await
     }
 
-    /// Releases the lock. On an unreachable host, the lock expires instead.
-    pub(crate) async fn unlock(&self, client: &mut HostClient<'_>, root: &str) {
-        client.unlock(root, &self.id).await;
+    /// Makes the session of `client` hold the lock too, so that its changes fail if the lock is
+    /// broken. `root` is the directory that acts as `/` on a lab host, and empty on any other.
+    pub(crate) async fn share_lock(
+        &self,
+        client: &mut HostClient<'_>,
+        root: &str,
+    ) -> ClientResult<()> {
+        let Envelope { id, spec, .. } = self.envelope;
+        let steal = self.context.options.break_lock && !self.envelope.holds_lock(client.host());
+        client.lock(root, id, spec.command, steal).await?;
+        self.envelope.adopt_lock(client.host(), root);
+        Ok(())
+    }
+}
+
+/// Passes on what concerns the cluster. The command reports the hosts that it cannot reach itself.
+struct SupervisorSink<'a>(&'a Context);
+
+impl EventSink for SupervisorSink<'_> {
+    fn event(&mut self, event: &Event) {
+        WarningSink(self.0).event(event);
+    }
+
+    fn plan(&mut self, plan: &ChangePlan) {
+        let lines = plan.lines().join("\n  ");
+        self.0.warning(&format!("note: the inventory has changed since the last `up`:\n  {lines}"));
+    }
+
+    fn ask(&mut self, question: &str, echo: bool) -> Option<String> {
+        let (options, purpose) = (&self.0.options, Purpose::Tend);
+        let start = PlaybookStart { options, purpose, is_ad_hoc: false, is_validation: true };
+        self.0.observer().playbook_started(&start).ask(question, echo)
     }
 }

@@ -7,20 +7,20 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml::report;
-use k3sup_rs_runner::event::{Event, EventSink};
+use k3sup_rs_runner::envelope::{OperationSpec, Participation, execute};
+use k3sup_rs_runner::event::{ChangePlan, Event, EventSink};
 use k3sup_rs_runner::reach::{InventoryConnector, ProgressCallback, fleet};
 use k3sup_rs_runner::token::TokenPolicy;
-use k3sup_rs_runner::{
-    Fleet, Job, Library, Options, Phase, RunSummary, execute_with_phases, inspect_run, list,
-};
+use k3sup_rs_runner::{Fleet, Job, Library, Options, Phase, RunSummary, inspect_run, list};
 use k3sup_rs_ssh::Progress;
 use parking_lot::Mutex;
 
 use crate::context::{Context, RunOptions};
 use crate::observer::Discard;
 use crate::preflight::read_only_job;
+use crate::snapshot::safety::SnapshotBeforeChange;
 use crate::token::{LocalTokens, RunToken};
-use crate::{journal, snapshot, up};
+use crate::{journal, operation, snapshot};
 
 /// The purpose of a playbook run. The name cannot tell: a user's playbook may be `site.yml` too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +72,9 @@ pub struct PlaybookOutcome {
 pub struct PlaybookRun<'a> {
     name: &'a str,
     purpose: Purpose,
-    phases: &'static [Phase],
+    phases: Vec<Phase>,
+    /// The command that the playbook is, unless it runs as a step of another.
+    command: Option<&'static OperationSpec>,
     checks_quorum: bool,
     inventory: Option<Inventory>,
     token: Option<Secret>,
@@ -88,10 +90,13 @@ impl<'a> PlaybookRun<'a> {
             name,
             purpose,
             phases: match purpose {
-                Purpose::Up => up::PHASES,
-                Purpose::Reset { .. } | Purpose::Tend | Purpose::LoseQuorum => Phase::MAINTENANCE,
-                Purpose::Own => &[],
+                Purpose::Up => OperationSpec::UP.phases(),
+                Purpose::Reset { .. } | Purpose::Tend | Purpose::LoseQuorum => {
+                    Phase::MAINTENANCE.to_vec()
+                }
+                Purpose::Own => Vec::new(),
             },
+            command: (purpose == Purpose::Up).then_some(OperationSpec::UP),
             checks_quorum: !matches!(purpose, Purpose::Reset { whole: true } | Purpose::LoseQuorum),
             inventory: None,
             token: None,
@@ -103,12 +108,19 @@ impl<'a> PlaybookRun<'a> {
 
     /// Requests the built-in playbook `name`, with the phases [`Phase::MAINTENANCE`].
     pub(crate) fn maintenance(name: &'a str) -> Self {
-        Self::with_phases(name, Phase::MAINTENANCE)
+        Self::new(name, Purpose::Tend)
     }
 
-    /// Requests the built-in playbook `name`. The `phases` run even if the user overrides it.
-    pub(crate) fn with_phases(name: &'a str, phases: &'static [Phase]) -> Self {
-        Self { phases, ..Self::new(name, Purpose::Tend) }
+    /// Requests the built-in playbook `name`. The phases of `spec` run even if the user overrides it.
+    pub(crate) fn of(spec: &OperationSpec, name: &'a str) -> Self {
+        Self { phases: spec.phases(), ..Self::maintenance(name) }
+    }
+
+    /// Declares that the inventory was generated in order to add one host. It then neither names the
+    /// cluster nor is recorded.
+    #[doc(hidden)]
+    pub fn with_generated_inventory(self) -> Self {
+        Self { command: Some(OperationSpec::JOIN), ..self }
     }
 
     /// Lets the playbook stop any number of servers.
@@ -156,6 +168,7 @@ impl<'a> PlaybookRun<'a> {
             name,
             purpose,
             phases,
+            command,
             checks_quorum,
             inventory,
             token,
@@ -193,6 +206,17 @@ impl<'a> PlaybookRun<'a> {
             .transpose()?;
         let interrupted = Arc::new(AtomicBool::new(false));
         let watcher = tokio::spawn(context.observer().watch_interrupts(Arc::clone(&interrupted)));
+        let mut own = command
+            .filter(|_| context.envelope.is_none())
+            .map(|spec| operation::envelope(context, spec, &inventory));
+        if let Some(envelope) = &mut own {
+            envelope.id.clone_from(&id);
+        }
+        let snapshot = own.as_ref().map(|envelope| SnapshotBeforeChange { context, envelope });
+        let participation = match &snapshot {
+            Some(snapshot) => Some(Participation::Owner(snapshot.envelope, snapshot)),
+            None => context.envelope.as_deref().map(Participation::Step),
+        };
         let job = Job {
             playbook: name,
             library,
@@ -205,7 +229,7 @@ impl<'a> PlaybookRun<'a> {
             interrupted,
         };
         let token_policy = policy.as_ref().map(|policy| policy as &dyn TokenPolicy);
-        let summary = execute_with_phases(job, phases, token_policy, &mut sink).await;
+        let summary = execute(job, participation, &phases, token_policy, &mut sink).await;
         watcher.abort();
         let summary = summary?;
         if let Some(policy) = policy {
@@ -225,7 +249,7 @@ pub(crate) async fn has_work(
     inventory: &Inventory,
     connector: &InventoryConnector,
 ) -> Result<bool, Failure> {
-    let PlaybookRun { name, purpose, phases, .. } = *run;
+    let PlaybookRun { name, purpose, ref phases, .. } = *run;
     let options = &context.options;
     let start = PlaybookStart { options, purpose, is_ad_hoc: false, is_validation: true };
     let job = Job {
@@ -234,7 +258,8 @@ pub(crate) async fn has_work(
         options: Options { check: true, diff: false, ..runner_options(&start) },
         ..read_only_job(inventory, None, connector)
     };
-    let summary = execute_with_phases(job, phases, None, &mut Discard).await?;
+    let participation = context.envelope.as_deref().map(Participation::Step);
+    let summary = execute(job, participation, phases, None, &mut Discard).await?;
     Ok(ensure_success(&summary, true).is_err())
 }
 
@@ -341,6 +366,10 @@ impl EventSink for SharedSink {
 
     fn waiting(&mut self, host: &str, reason: &str) {
         self.sink.lock().waiting(host, reason);
+    }
+
+    fn plan(&mut self, plan: &ChangePlan) {
+        self.sink.lock().plan(plan);
     }
 
     fn aborted(&mut self) {

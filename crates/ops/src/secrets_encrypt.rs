@@ -4,6 +4,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde::{Deserialize, Serialize};
 
+use crate::operation::{OperationRequest, OperationSpec};
 use crate::playbook_run::PlaybookRun;
 use crate::{Context, distribution, kubernetes, preflight};
 
@@ -61,14 +62,22 @@ async fn run_change_playbook(
     require_kubernetes(&inventory)?;
     context.refuse_selection("all servers must have the same keys, so none can be left out")?;
     let distribution = distribution::select(inventory.distribution);
-    let Some(question) = distribution.check_encryption_change(context, &inventory, change).await?
-    else {
-        return context.progress("All Secrets are encrypted already: nothing to change.");
+    let spec = match change {
+        EncryptionChange::Enable => OperationSpec::ENCRYPT_SECRETS,
+        EncryptionChange::RotateKeys => OperationSpec::ROTATE_KEYS,
     };
-    if !context.options.check {
-        context.confirm(question)?;
-    }
-    PlaybookRun::maintenance(playbook).run_to_success(context).await.map(drop)
+    OperationRequest::new(context, spec, &inventory)
+        .run(async |operation| {
+            let context = operation.context;
+            let question =
+                distribution.check_encryption_change(context, &inventory, change).await?;
+            let Some(question) = question else {
+                return context.progress("All Secrets are encrypted already: nothing to change.");
+            };
+            operation.begin(question).await?;
+            PlaybookRun::of(spec, playbook).run_to_success(context).await.map(drop)
+        })
+        .await
 }
 
 fn require_kubernetes(inventory: &Inventory) -> Result<(), Failure> {

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::Phase;
 
 use crate::playbook_run::{PlaybookRun, Purpose};
+use crate::token::TokenStore;
 use crate::{Context, distribution};
 
 /// The playbook that brings a cluster up.
@@ -29,26 +29,19 @@ pub enum ClientCredentials {
     EtcdBundle,
 }
 
-/// The phases of [`Purpose::Up`]. They precede the playbook, also if the user overrides it.
-pub(crate) const PHASES: &[Phase] = &[
-    Phase::ObserveCluster,
-    Phase::ResolveRelease,
-    Phase::CheckBootstrap,
-    Phase::RequireToken,
-    Phase::PlanRollout,
-    Phase::ReadWorkloads,
-    Phase::CheckConfiguration,
-    Phase::CheckSnapshots,
-    Phase::Preflight,
-    Phase::RequireServers,
-];
-
 /// Brings the cluster up and stores the credentials for its clients.
 pub async fn up(context: &Context) -> Result<UpOutcome, Failure> {
     let outcome = PlaybookRun::new(PLAYBOOK, Purpose::Up).run_to_success(context).await?;
     let credentials = if context.options.check {
         None
     } else {
+        if let Some(former_name) = &context.options.from_cluster {
+            // Older snapshots need the tokens of their time.
+            let store = TokenStore::of(&outcome.inventory.cluster_name)?;
+            for token in TokenStore::of(former_name)?.all()? {
+                store.keep(&token)?;
+            }
+        }
         Some(
             distribution::select(outcome.inventory.distribution)
                 .store_credentials(&outcome)

@@ -7,24 +7,17 @@ use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{Phase, Requirement, RestartKind, require_files, require_nodes};
+use k3sup_rs_runner::{Requirement, RestartKind, require_files, require_nodes};
 
 use crate::membership::refused;
 use crate::observer::Discard;
+use crate::operation::{Operation, OperationRequest, OperationSpec};
 use crate::playbook_run::{PlaybookRun, has_work};
 use crate::preflight::read_only_job;
 use crate::snapshot::{SaveRequest, SaveTarget};
 use crate::{Context, distribution, kubernetes, server, snapshot};
 
 const PLAYBOOK: &str = "upgrade.yml";
-
-const PHASES: &[Phase] = &[
-    Phase::ObserveCluster,
-    Phase::ResolveRelease,
-    Phase::FindToken,
-    Phase::PlanRollout,
-    Phase::CheckConfiguration,
-];
 
 /// The start of the name of the snapshot that is saved first.
 const SNAPSHOT_NAME: &str = "pre-upgrade";
@@ -55,8 +48,20 @@ pub async fn upgrade(
     context: &Context,
     request: &UpgradeRequest,
 ) -> Result<Option<FollowUp>, Failure> {
+    let inventory = context.inventory()?;
+    OperationRequest::new(context, OperationSpec::UPGRADE, &inventory)
+        .with_arguments(request.to.iter().flat_map(|to| ["--to", to]))
+        .run(async |operation| upgrade_nodes(operation, inventory, request).await)
+        .await
+}
+
+async fn upgrade_nodes(
+    operation: &Operation<'_>,
+    mut inventory: Inventory,
+    request: &UpgradeRequest,
+) -> Result<Option<FollowUp>, Failure> {
+    let context = operation.context;
     let options = &context.options;
-    let mut inventory = context.inventory()?;
     let distribution = distribution::select(inventory.distribution);
     let target =
         distribution.resolve_target(context, &mut inventory, request.to.as_deref()).await?;
@@ -80,7 +85,7 @@ pub async fn upgrade(
     if let Some(version) = target.kubernetes.as_ref().filter(|_| is_enabled("upgrade_check_apis")) {
         kubernetes::removed_apis::check(context, &inventory, &connector, version).await?;
     }
-    let playbook = PlaybookRun::with_phases(PLAYBOOK, PHASES);
+    let playbook = PlaybookRun::of(OperationSpec::UPGRADE, PLAYBOOK);
     let job = || read_only_job(&inventory, options.limit.as_deref(), &connector);
     let can_restart = async {
         require_nodes(job(), Requirement::Addresses, &mut Discard).await?;
@@ -101,10 +106,9 @@ pub async fn upgrade(
             .as_ref()
             .or(target.version.as_ref())
             .map_or("the inventory's K3s version", String::as_str);
-        context.confirm(&format!(
-            "Upgrade {target_nodes} of cluster {} to {target_version}?",
-            inventory.cluster_name
-        ))?;
+        let cluster = &inventory.cluster_name;
+        let question = format!("Upgrade {target_nodes} of cluster {cluster} to {target_version}?");
+        operation.begin(&question).await?;
         if needs_snapshot {
             save_snapshot(context, &view, distribution.datastore(&inventory)).await?;
         }

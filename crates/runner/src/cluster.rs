@@ -188,6 +188,16 @@ impl ClusterState {
         !self.api_servers.is_empty()
     }
 
+    /// Returns the first server whose Kubernetes API worked at the start of the run.
+    pub(super) fn working_api_server(&self) -> Option<&str> {
+        self.api_servers.first().map(String::as_str)
+    }
+
+    /// Returns whether the cluster listed `node` at the start of the run.
+    pub(super) fn is_registered(&self, node: &str) -> bool {
+        self.registered.contains(node)
+    }
+
     fn has_api(&self, host: &str) -> bool {
         let node = self.locations.get(host).and_then(|location| location.kubernetes.as_ref());
         node.is_some_and(|node| node.api.is_some()) && self.components(host).api

@@ -1,5 +1,6 @@
 //! The state that all hosts of a run share while they are processed concurrently.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
@@ -15,6 +16,7 @@ use parking_lot::Mutex;
 use super::RunSummary;
 use super::event::{Event, EventSink, TaskResult};
 use super::journal::{Journal, JournalFooter};
+use crate::envelope::Participation;
 use crate::files::library::Library;
 use crate::hosts::fleet::FleetHost;
 use crate::variables::mask::Masker;
@@ -141,6 +143,10 @@ pub(super) struct RunContext<'a> {
     pub(super) background_job_count: AtomicU32,
     /// The purpose of the run, which is recorded in the lock.
     pub(super) purpose: String,
+    /// The run's part in the envelope of a command.
+    pub(super) participation: Option<Participation<'a>>,
+    /// Whether events are dropped, because a later run repeats them.
+    pub(super) is_muted: Cell<bool>,
     pub(super) sinks: Mutex<EventSinks<'a>>,
 }
 
@@ -152,6 +158,9 @@ pub(super) struct EventSinks<'a> {
 
 impl RunContext<'_> {
     pub(super) fn emit(&self, event: &Event) {
+        if self.is_muted.get() {
+            return;
+        }
         let mut sinks = self.sinks.lock();
         // Write the journal first, so that anything the user has seen is recorded.
         if let Some(journal) = &mut sinks.journal {

@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::envelope::ChangePlan;
+
 /// The message that replaces a result hidden by `no_log`.
 pub const HIDDEN: &str = "the output is hidden: no_log is set";
 
@@ -174,6 +176,9 @@ pub trait EventSink: Send {
     /// Reports why the current task is still waiting for `host`. This is not part of the serialized
     /// events.
     fn waiting(&mut self, _host: &str, _reason: &str) {}
+
+    /// Reports what a command is about to change, before its first play.
+    fn plan(&mut self, _plan: &ChangePlan) {}
 
     /// Announces that the run was refused or interrupted, so the recap that follows is incomplete.
     fn aborted(&mut self) {}

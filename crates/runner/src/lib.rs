@@ -14,13 +14,14 @@
 //! [`execute_with_phases`] is the entry point. It reaches hosts only through a [`Connector`].
 
 pub mod address;
-mod ca_rotation;
 mod cluster;
 mod cluster_variables;
 mod compat;
 mod context;
 pub mod control;
 mod distribution;
+#[doc(hidden)]
+pub mod envelope;
 pub mod event;
 mod execution;
 mod fact_cache;
@@ -46,7 +47,7 @@ pub mod token;
 mod variables;
 mod workloads;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -58,6 +59,7 @@ use cluster::ClusterState;
 pub use context::{Connector, Options, PlayDefaults};
 use context::{EventSinks, RunContext};
 pub use distribution::k3s_versions;
+use envelope::Participation;
 use event::{Event, EventSink};
 use execution::dynamic_inventory::InventoryChanges;
 use execution::play_setup::LOCALHOST;
@@ -211,12 +213,12 @@ pub fn execute_with_phases<'a>(
     token_policy: Option<&'a dyn TokenPolicy>,
     sink: &'a mut dyn EventSink,
 ) -> LocalBoxFuture<'a, Result<RunSummary, Failure>> {
-    // The future is boxed so that the engine is compiled in this crate, not in the caller's.
-    Box::pin(run(job, phases, token_policy, sink))
+    envelope::execute(job, None, phases, token_policy, sink)
 }
 
 async fn run<'a>(
     mut job: Job<'a>,
+    participation: Option<Participation<'a>>,
     phases: &[Phase],
     token_policy: Option<&'a dyn TokenPolicy>,
     sink: &'a mut dyn EventSink,
@@ -230,13 +232,14 @@ async fn run<'a>(
     inspect::check_start_task(&playbook, &job.options)?;
     let name = job.playbook;
     let mut fact_cache = fact_cache::FactCache::open(&job.options.plays.config)?;
-    let mut run = Run::new(job, sink)?;
+    let mut run = Run::within(job, participation, sink)?;
     run.token_policy = token_policy;
     run.announce(name, &library_file);
     if let Some(cache) = &mut fact_cache {
         run.load_facts(cache);
     }
     let result = run.run_playbook(&playbook, &starts, phases).await;
+    let result = Box::pin(envelope::after_plays(&mut run, result)).await;
     if let Some(cache) = &fact_cache {
         run.save_facts(cache);
     }
@@ -246,6 +249,14 @@ async fn run<'a>(
 
 impl<'a> Run<'a> {
     fn new(job: Job<'a>, sink: &'a mut dyn EventSink) -> Result<Self, Failure> {
+        Self::within(job, None, sink)
+    }
+
+    fn within(
+        job: Job<'a>,
+        participation: Option<Participation<'a>>,
+        sink: &'a mut dyn EventSink,
+    ) -> Result<Self, Failure> {
         let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
         let fleet = job.fleet;
         let is_user_defined = job.library.is_user_playbook();
@@ -275,7 +286,8 @@ impl<'a> Run<'a> {
             // Built-in commands manage root's files, so `become` is the default for them.
             host.fleet.become_ = host.fleet.become_.or((!is_user_defined).then_some(true));
         }
-        let purpose = library.command_name(job.playbook);
+        let command = participation.map(|it| it.envelope().spec.command.to_owned());
+        let purpose = command.unwrap_or_else(|| library.command_name(job.playbook));
         let engine = engine(&library);
         let run_info = json!({
             "id": job.id,
@@ -299,6 +311,8 @@ impl<'a> Run<'a> {
                 id: job.id,
                 background_job_count: AtomicU32::new(0),
                 purpose,
+                participation,
+                is_muted: Cell::new(false),
                 sinks: Mutex::new(EventSinks { report: sink, journal: job.journal }),
             }),
             fleet: CowArc::new(fleet),
@@ -334,7 +348,8 @@ impl<'a> Run<'a> {
         self.check_plays(playbook)?;
         self.read_ahead(playbook);
         self.record_root_usage(playbook)?;
-        self.start(playbook, phases).await?;
+        let phases = self.start(playbook, phases).await;
+        Box::pin(envelope::before_plays(self, playbook, phases)).await?;
         self.remaining_plays = playbook.plays.iter().map(|play| play.name.clone()).collect();
         for (index, play) in playbook.plays.iter().enumerate() {
             if starts.contains(&index) && self.hosts.iter().any(|host| host.is_out) {

@@ -46,6 +46,9 @@ pub async fn examine(
     let mut run = Run::new(job, sink)?;
     let empty_playbook = Playbook { file: String::new(), plays: Vec::new() };
     run.gather(&empty_playbook).await?;
+    let (conflicts, notices): (Vec<_>, Vec<_>) = crate::envelope::findings(&run, purpose)
+        .into_iter()
+        .partition(|finding| finding.severity == Severity::Bad);
     let safety = run.safety_findings();
     let virtual_ip = run.virtual_ip_findings(purpose == SurveyPurpose::Doctor).await;
     let token_findings = run.token_findings(purpose).await;
@@ -69,23 +72,32 @@ pub async fn examine(
     let mut findings = match purpose {
         SurveyPurpose::Preflight => {
             ignore_managed_firewalls(&mut cluster_facts, &inspections);
-            [checks::preflight_with(&cluster_facts, &inspections), token_findings, virtual_ip]
-                .concat()
+            [
+                checks::preflight_with(&cluster_facts, &inspections),
+                token_findings,
+                virtual_ip,
+                notices,
+            ]
+            .concat()
         }
         SurveyPurpose::Doctor => {
             let health = run.kubernetes_health(&cluster_facts).await;
             let addresses = checks::address_findings(&run.cluster.addresses);
-            let rotation = Vec::from_iter(run.unfinished_ca_rotation().await);
-            let causes = [addresses, token_findings, virtual_ip, rotation].concat();
+            let causes = [addresses, token_findings, virtual_ip, notices].concat();
             checks::diagnose(&cluster_facts, &inspections, causes, &health)
         }
     };
+    let is_within_limit = |name: &String| run.limit.contains(name);
+    findings.retain(|finding| finding.host.as_ref().is_none_or(is_within_limit));
+    // The other checks take the inventory at its word, so their advice could do harm.
+    if !conflicts.is_empty() {
+        findings.retain(|it| it.severity < Severity::Warning || it.check == Check::Reach);
+        findings.splice(..0, conflicts);
+    }
     // Messages quote logs and configuration files.
     for finding in &mut findings {
         finding.message = run.context.masker.mask(&finding.message);
     }
-    let is_within_limit = |name: &String| run.limit.contains(name);
-    findings.retain(|finding| finding.host.as_ref().is_none_or(is_within_limit));
     Ok((cluster_facts, findings))
 }
 

@@ -183,7 +183,7 @@ async fn up(
     inventory: Inventory,
     login_options: LoginOptions,
 ) -> Result<InventoryConnector, Failure> {
-    let mut playbook = PlaybookRun::new(ops::up::PLAYBOOK, Purpose::Up);
+    let mut playbook = PlaybookRun::new(ops::up::PLAYBOOK, Purpose::Up).with_generated_inventory();
     // An agent may join with another token than the servers', such as a bootstrap token.
     let is_agent = inventory.agents().any(|agent| run.limit.as_ref() == Some(&agent.name));
     if let Some(token) = inventory.token.clone().filter(|_| is_agent) {

@@ -4,7 +4,29 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Command};
+use clap::{Arg, ArgAction, ArgMatches, Command};
+
+use crate::ops::RunOptions;
+
+const ACCEPT_INVENTORY: &str = "accept-inventory";
+const FROM_CLUSTER: &str = "from-cluster";
+
+/// Returns the option `--accept-inventory`. The released structs of arguments cannot gain a field.
+pub(in crate::cli) fn accept_inventory() -> Arg {
+    Arg::new(ACCEPT_INVENTORY).long(ACCEPT_INVENTORY).action(ArgAction::SetTrue).help(
+        "Continue although the inventory seems to have a mistake: a misspelt setting, a missing \
+         file or an unset environment variable",
+    )
+}
+
+/// Returns the option `--from-cluster`.
+pub(in crate::cli) fn from_cluster(help: &'static str) -> Arg {
+    let name = |text: &str| {
+        let is_label = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        (is_label && !text.is_empty()).then(|| text.to_owned()).ok_or("not the name of a cluster")
+    };
+    Arg::new(FROM_CLUSTER).long(FROM_CLUSTER).value_name("NAME").value_parser(name).help(help)
+}
 
 /// The repeated `-i` options, and the source of each option's value.
 ///
@@ -15,9 +37,17 @@ pub struct Occurrences {
     /// The inventories after the first.
     pub(in crate::cli) more_inventories: Vec<PathBuf>,
     sources: BTreeMap<String, ValueSource>,
+    from_cluster: Option<String>,
 }
 
 impl Occurrences {
+    /// Sets the options that no field of the typed arguments holds.
+    pub(in crate::cli) fn apply_to(&self, options: &mut RunOptions) {
+        options.more_inventories.clone_from(&self.more_inventories);
+        options.accept_inventory = self.is_given(ACCEPT_INVENTORY);
+        options.from_cluster.clone_from(&self.from_cluster);
+    }
+
     /// Returns whether the option whose field is named `id` was not given.
     pub(in crate::cli) fn is_default(&self, id: &str) -> bool {
         self.sources.get(id) == Some(&ValueSource::DefaultValue)
@@ -36,6 +66,7 @@ impl clap::FromArgMatches for Occurrences {
         Ok(Self {
             more_inventories: inventories.skip(1).cloned().collect(),
             sources: matches.ids().filter_map(source).collect(),
+            from_cluster: matches.try_get_one(FROM_CLUSTER).ok().flatten().cloned(),
         })
     }
 

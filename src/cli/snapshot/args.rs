@@ -117,6 +117,7 @@ Examples:
 
 Retention is counted separately for each server, on disk and in S3, so one server's snapshots never
 displace another's.")]
+#[command(arg = crate::cli::playbook::accept_inventory())]
 pub struct Prune {
     /// Number of snapshots to keep per server [default: the inventory's retention, otherwise 5]
     #[arg(long, value_name = "COUNT")]

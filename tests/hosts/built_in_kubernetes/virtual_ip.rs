@@ -30,7 +30,7 @@ pub fn only_clients_use_the_address(cluster: &mut Cluster) {
     cluster.fleet.common = variables.replace("api_vip", "api_vpi");
     let (code, output) = cluster.run("up", &["--yes"]);
     cluster.fleet.common = variables;
-    assert!(code == Some(6) && output.contains("may be a misspelling"), "{output}");
+    assert!(code == Some(6) && output.contains("`api_vpi` is new"), "{output}");
 }
 
 /// Makes `holder` the server with the address.

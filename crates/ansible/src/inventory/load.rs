@@ -156,8 +156,9 @@ impl Inventory {
         }
         match Self::resolve_with_documents(&sources, need, extra_documents) {
             Ok(inventory) if loader.errors.is_empty() => {
-                let origin = Some(Arc::new(InventoryOrigin { request, sources, directories }));
-                Ok(Self { origin, ..inventory })
+                let extra_documents = extra_documents.to_vec();
+                let origin = InventoryOrigin { request, sources, directories, extra_documents };
+                Ok(Self { origin: Some(Arc::new(origin)), ..inventory })
             }
             Ok(_) => Err(loader.errors),
             // Skip follow-up errors at a position that is already reported, such as a duplicate

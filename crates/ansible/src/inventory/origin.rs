@@ -24,6 +24,8 @@ pub struct InventoryOrigin {
     pub(super) sources: InventorySources,
     /// The directories whose `group_vars` and `host_vars` apply, in order of precedence.
     pub(super) directories: Vec<PathBuf>,
+    /// The arguments of `-e`.
+    pub(super) extra_documents: Vec<Document>,
 }
 
 /// The files may have been encrypted, so their content is left out.
@@ -94,7 +96,12 @@ impl InventoryOrigin {
         load_more_vars_files(&mut sources, &directories, &tree.order, &hosts)?;
         let request =
             InventoryRequest { playbook_dir: Some(directory.to_owned()), ..self.request.clone() };
-        Ok(Some(Self { request, sources, directories }))
+        Ok(Some(Self {
+            request,
+            sources,
+            directories,
+            extra_documents: self.extra_documents.clone(),
+        }))
     }
 
     /// Returns the hosts as they are with `additions`, whose `group_vars` and `host_vars` are loaded.

@@ -57,3 +57,12 @@ pub struct InventorySources {
     /// Non-fatal diagnostics from reading the files.
     pub warnings: Vec<SourceDiagnostic>,
 }
+
+impl InventorySources {
+    /// Iterates over the inventory's files and the files of variables.
+    pub(super) fn documents(&self) -> impl Iterator<Item = &InventoryDocument> {
+        let directories = self.beside_inventory.iter().chain([&self.beside_playbook]);
+        let vars_files = directories.flat_map(|it| it.groups.values().chain(it.hosts.values()));
+        self.inventory.iter().chain(vars_files.flatten())
+    }
+}

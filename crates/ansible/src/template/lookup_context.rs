@@ -106,6 +106,12 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
         Vec::new()
     }
 
+    /// Returns the trace in which templates note what they read.
+    #[doc(hidden)]
+    fn trace(&self) -> Option<&super::InputTrace> {
+        None
+    }
+
     /// Returns whether a lookup has written a file or run a command since the last call.
     fn take_side_effects(&self) -> bool {
         false

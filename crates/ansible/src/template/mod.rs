@@ -41,6 +41,7 @@ mod references;
 mod scope;
 mod syntax_compat;
 mod tokens;
+mod trace;
 mod trust;
 mod vars;
 mod version;
@@ -57,6 +58,9 @@ pub use lookup_context::{LookupContext, PathMetadata, PluginKind, UrlLookupReque
 pub use lookups::lookup_options;
 pub use python::{json_text, plain_text};
 pub use references::Reference;
+#[doc(hidden)]
+pub use trace::InputTrace;
+pub(crate) use trace::LookupOutcome;
 pub use trust::{Trust, tagged_unsafe, unsafe_content, with_templates_disabled};
 pub use vars::{HostVars, OtherHosts, Var, Vars};
 

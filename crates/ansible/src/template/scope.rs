@@ -18,6 +18,7 @@ use super::evaluate::{evaluate_json, is_template};
 use super::json::from_json;
 use super::lookup_context::LookupContext;
 use super::tokens::{SpannedToken, spanned_tokens};
+use super::trace::InputTrace;
 use super::trust::Trust;
 use super::vars::{Var, Vars};
 
@@ -210,8 +211,22 @@ impl TemplateScope {
         decrypted.map(|secret| secret.expose().to_owned()).map_err(decrypt_error)
     }
 
+    /// Returns the trace, unless a connection variable is being evaluated: a login belongs to the
+    /// operator, and is no input of the cluster.
+    pub(super) fn trace(&self) -> Option<&InputTrace> {
+        let trace = self.vars.outside()?.trace()?;
+        let is_login =
+            self.state.active.lock().iter().any(|(_, name)| name.starts_with("ansible_"));
+        (!is_login).then_some(trace)
+    }
+
     pub(super) fn look_up(&self, name: &str) -> Option<Value> {
         let var = self.vars.get(name);
+        if var.is_some_and(|var| !matches!(var, Var::Plain(_)))
+            && let Some(trace) = self.trace()
+        {
+            trace.add_variable(name);
+        }
         if var.is_some_and(Var::is_secret) {
             self.state.mark_secret();
         }

@@ -77,7 +77,7 @@ pub fn address_of_url(url: &str) -> Option<IpAddr> {
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct ClusterAddresses<'a> {
-    /// The node names of all hosts in the inventory.
+    /// No longer used.
     pub names: &'a [String],
     /// The view of a responding node.
     pub view: Option<&'a ClusterView>,
@@ -113,9 +113,9 @@ impl fmt::Display for AddressChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ObstacleKind {
-    /// The machine has another node than the inventory says.
+    /// No longer reported: the comparison of identities finds a machine with another node.
     OtherNode,
-    /// The node is running on another machine.
+    /// No longer reported: the same comparison finds a node that runs on another machine.
     RunsElsewhere,
     /// The machine does not have the node's address.
     MissingAddress,
@@ -164,14 +164,10 @@ impl AddressPlan {
     pub fn new(nodes: &[NodeAddresses], cluster: &ClusterAddresses<'_>) -> Self {
         let mut plan = Self::default();
         for node in nodes {
-            let record = node.record(cluster.view);
-            let obstacle = node
-                .other_node(cluster.names, record)
-                .or_else(|| node.runs_elsewhere(record?))
-                .or_else(|| node.missing_address());
-            match obstacle {
+            let recorded = node.recorded_address(cluster.view);
+            match node.missing_address() {
                 Some(obstacle) => plan.obstacles.push(obstacle),
-                None => plan.changes.extend(node.change(record, cluster.has_fixed_members)),
+                None => plan.changes.extend(node.change(recorded, cluster.has_fixed_members)),
             }
         }
         plan.check_remaining_quorum(nodes, cluster);
@@ -223,30 +219,16 @@ impl AddressPlan {
     }
 }
 
-/// The cluster's record of a node.
-#[derive(Clone, Copy)]
-struct Record {
-    address: IpAddr,
-    is_alive: bool,
-    /// Whether the record is a member's. Only then is `is_alive` current: a node stays ready for a
-    /// while after its last heartbeat.
-    is_member: bool,
-}
-
 impl NodeAddresses {
-    fn record(&self, view: Option<&ClusterView>) -> Option<Record> {
+    /// Returns the address under which the cluster knows the node.
+    fn recorded_address(&self, view: Option<&ClusterView>) -> Option<IpAddr> {
         let of_member = || {
             let member = view?.members.iter().find(|it| node_of(&it.name) == self.node)?;
-            let address = address_of_url(member.peer_urls.first()?)?;
-            Some(Record { address, is_alive: member.healthy, is_member: true })
+            address_of_url(member.peer_urls.first()?)
         };
-        let of_disk = || Some(Record { address: self.on_disk?, is_alive: false, is_member: true });
-        let of_node = || {
-            let node = view?.nodes.iter().find(|node| node.name == self.node)?;
-            let address = first_address(&node.internal_ip)?;
-            Some(Record { address, is_alive: node.ready, is_member: false })
-        };
-        of_member().or_else(of_disk).or_else(of_node)
+        let of_node =
+            || first_address(&view?.nodes.iter().find(|it| it.name == self.node)?.internal_ip);
+        of_member().or(self.on_disk).or_else(of_node)
     }
 
     fn is_empty(&self) -> bool {
@@ -266,47 +248,6 @@ impl NodeAddresses {
 
     fn obstacle(&self, kind: ObstacleKind, message: String, hint: String) -> Obstacle {
         Obstacle { kind, host: self.host.clone(), message, hint }
-    }
-
-    fn other_node(&self, names: &[String], record: Option<Record>) -> Option<Obstacle> {
-        let installed = self.installed.as_ref()?;
-        let name = installed.name.as_ref().filter(|name| **name != self.node)?;
-        // The data decides over a configuration that was copied from another host.
-        if self.member.as_deref().map(node_of) == Some(&self.node) {
-            return None;
-        }
-        let is_only_renamed = !names.contains(name)
-            && self.outdated_address().is_none()
-            && !record.is_some_and(|record| self.is_foreign(record.address));
-        let (host, file) = (&self.host, &installed.file);
-        (!is_only_renamed).then(|| {
-            self.obstacle(
-                ObstacleKind::OtherNode,
-                format!("the machine that the inventory calls {host} has the node {name:?}"),
-                format!(
-                    "correct ansible_host of {host} in the inventory (a node keeps its name when it \
-                     moves) or, if this machine is to become {host}, delete its {file}; then run \
-                     `k3sup-rs up`"
-                ),
-            )
-        })
-    }
-
-    fn runs_elsewhere(&self, record: Record) -> Option<Obstacle> {
-        let Record { address, is_alive, is_member } = record;
-        // A lab host can still listen on the loopback address that it had.
-        let is_copy = is_member && self.ready.is_none() && !address.is_loopback();
-        let host = &self.host;
-        (is_alive && self.is_foreign(address) && (self.is_empty() || is_copy)).then(|| {
-            self.obstacle(
-                ObstacleKind::RunsElsewhere,
-                format!("{host} is running at {address}, but the inventory names another machine"),
-                format!(
-                    "correct ansible_host of {host} in the inventory or, to give the node to the \
-                     other machine, switch the old one off; then run `k3sup-rs up`"
-                ),
-            )
-        })
     }
 
     fn missing_address(&self) -> Option<Obstacle> {
@@ -332,9 +273,8 @@ impl NodeAddresses {
         ))
     }
 
-    fn change(&self, record: Option<Record>, has_fixed_members: bool) -> Option<AddressChange> {
+    fn change(&self, recorded: Option<IpAddr>, has_fixed_members: bool) -> Option<AddressChange> {
         let to = self.desired.filter(|_| !self.is_empty())?;
-        let recorded = record.map(|record| record.address);
         let from = match self.outdated_address() {
             Some(configured) => recorded.unwrap_or(configured),
             // Settings outside the inventory may give a working node any address.

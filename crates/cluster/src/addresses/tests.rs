@@ -1,5 +1,5 @@
 use super::*;
-use crate::view::{MemberView, NodeView};
+use crate::view::MemberView;
 
 fn ip(octet: u8) -> IpAddr {
     IpAddr::from([10, 0, 0, octet])
@@ -20,8 +20,7 @@ fn server(number: u8, now: u8) -> NodeAddresses {
 }
 
 fn plan(node: NodeAddresses, view: Option<&ClusterView>) -> AddressPlan {
-    let names = ["s1".to_owned(), "s2".to_owned()];
-    AddressPlan::new(&[node], &ClusterAddresses { names: &names, view, ..Default::default() })
+    AddressPlan::new(&[node], &ClusterAddresses { view, ..Default::default() })
 }
 
 fn kinds(plan: &AddressPlan) -> Vec<ObstacleKind> {
@@ -53,33 +52,6 @@ fn the_membership_decides_over_the_configuration() {
     assert_eq!(interrupted.changes[0].from, ip(7));
     let behind_nat = NodeAddresses { ready: Some(true), ..server(1, 1) };
     assert_eq!(plan(behind_nat, Some(&view_of_s1(7, true))), AddressPlan::default());
-}
-
-#[test]
-fn another_nodes_machine_is_refused() {
-    let as_s1 = |machine| NodeAddresses { host: "s1".into(), node: "s1".into(), ..machine };
-    assert_eq!(kinds(&plan(as_s1(server(2, 2)), None)), [ObstacleKind::OtherNode]);
-    let of_other_cluster = plan(as_s1(server(8, 8)), Some(&view_of_s1(1, false)));
-    assert_eq!(kinds(&of_other_cluster), [ObstacleKind::OtherNode]);
-    assert_eq!(kinds(&plan(as_s1(server(8, 8)), None)), [], "a renamed host");
-    let copied_file = NodeAddresses { installed: server(2, 2).installed, ..server(1, 1) };
-    assert_eq!(kinds(&plan(copied_file, None)), []);
-}
-
-#[test]
-fn a_running_node_is_not_given_to_an_empty_machine_or_a_clone() {
-    let empty = || NodeAddresses { installed: None, member: None, ..server(1, 9) };
-    for machine in [empty(), server(1, 9)] {
-        let refused = plan(machine, Some(&view_of_s1(1, true)));
-        assert_eq!(kinds(&refused), [ObstacleKind::RunsElsewhere]);
-    }
-    assert_eq!(plan(empty(), Some(&view_of_s1(1, false))), AddressPlan::default());
-    let internal_ip = ip(1).to_string();
-    let node = NodeView { name: "s1".into(), internal_ip, ready: true, ..NodeView::default() };
-    let view = ClusterView { nodes: vec![node], ..ClusterView::default() };
-    assert_eq!(kinds(&plan(empty(), Some(&view))), [ObstacleKind::RunsElsewhere]);
-    let just_moved_agent = NodeAddresses { member: None, ..server(1, 9) };
-    assert!(plan(just_moved_agent, Some(&view)).is_lost("s1"));
 }
 
 #[test]

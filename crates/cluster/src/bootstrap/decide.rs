@@ -287,14 +287,6 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
     if !unreachable.is_empty() {
         warnings.push(unreachable_warning(unreachable.into_iter()));
     }
-    let members = best_view(servers).map(|view| view.members.as_slice()).unwrap_or_default();
-    for member in members.iter().filter(|member| !member.name.is_empty()) {
-        if !servers.iter().any(|server| server.node() == node_of(&member.name)) {
-            let message =
-                format!("the store member {} is not in the inventory and is kept", member.name);
-            warnings.push(SafetyFinding::new(SafetyRule::UnknownMember, message));
-        }
-    }
     warnings
 }
 

@@ -8,7 +8,9 @@ mod retention;
 pub mod schedule;
 mod status;
 
-pub use name::{SAFETY_BASE, SnapshotName, check_base, check_file_name, is_safety_snapshot};
+pub use name::{
+    CHANGE_SAFETY_BASE, SAFETY_BASE, SnapshotName, check_base, check_file_name, is_safety_snapshot,
+};
 pub use retention::{expired, expired_snapshots};
 use serde::{Deserialize, Serialize};
 pub use status::ServerSnapshotStatus;

@@ -5,10 +5,13 @@ use std::fmt;
 /// The base name of the safety snapshots that a restore takes of the previous state.
 pub const SAFETY_BASE: &str = "before-restore";
 
-/// Returns whether `name` is a pre-restore safety snapshot. These are never selected as the latest
-/// snapshot.
+/// The base name of the snapshots that precede other changes which cannot be undone.
+pub const CHANGE_SAFETY_BASE: &str = "k3sup-safety";
+
+/// Returns whether `name` is a safety snapshot. These are never selected as the latest snapshot.
 pub fn is_safety_snapshot(name: &str) -> bool {
-    name.strip_prefix(SAFETY_BASE).is_some_and(|rest| rest.starts_with('-'))
+    let has_base = |base| name.strip_prefix(base).is_some_and(|rest| rest.starts_with('-'));
+    has_base(SAFETY_BASE) || has_base(CHANGE_SAFETY_BASE)
 }
 
 /// The suffix of a compressed snapshot's name.

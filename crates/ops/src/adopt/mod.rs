@@ -19,7 +19,7 @@ use serde_json::{Map, Value as Json};
 
 use crate::inventory_source::address_and_port;
 use crate::token::{self, LocalTokens};
-use crate::{Context, cluster_state};
+use crate::{Context, cluster_state, operation};
 
 /// The hosts to inspect and how to log in to them.
 #[derive(Clone, Debug, Default)]
@@ -28,7 +28,7 @@ pub struct AdoptRequest {
     pub hosts: Vec<String>,
     /// Replaces the inventory file if it exists.
     pub overwrite: bool,
-    /// The cluster's name; derived from the file's name if `None`.
+    /// The cluster's name; if `None`, the one that its hosts record, or else the file's.
     pub name: Option<String>,
     /// The SSH user for hosts that name none.
     pub user: Option<String>,
@@ -64,9 +64,20 @@ pub async fn adopt(context: &Context, request: &AdoptRequest) -> Result<AdoptOut
     let login = context.login()?;
     let cluster = discover(connections?, &login, context.options.bin_dir.as_deref()).await?;
 
-    let adopted = adopted::inventory(&request.cluster_name(path), &cluster.nodes, is_secret);
-    let text = render_inventory(&adopted)?;
-    let inventory = parse_inventory(&file, &text)?;
+    let generate = |name: &str| {
+        let adopted = adopted::inventory(name, &cluster.nodes, is_secret);
+        let text = render_inventory(&adopted)?;
+        Ok::<_, Failure>((parse_inventory(&file, &text)?, text, adopted))
+    };
+    let (mut inventory, mut text, mut adopted) = generate(&request.cluster_name(path))?;
+    let recorded = operation::records(context, &inventory).await.unwrap_or_default().name;
+    match recorded.filter(|name| *name != inventory.cluster_name) {
+        Some(name) if request.name.is_none() => (inventory, text, adopted) = generate(&name)?,
+        Some(name) => context.warning(&format!(
+            "warning: the cluster is named {name}; rename it with `k3sup-rs up --from-cluster {name}`"
+        )),
+        None => {}
+    }
     let warn = |message: &str| context.warning(&format!("warning: {message}"));
     LocalTokens::new(&inventory, false)?.replace(&token::parse(&cluster.token)?, &warn)?;
     let token_file = cluster_state::token_file(&inventory.cluster_name)?;

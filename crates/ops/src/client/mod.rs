@@ -70,6 +70,11 @@ impl<'a> HostClient<'a> {
         Self { host: String::new(), session: SessionHandle::Borrowed(session) }
     }
 
+    /// Returns the host's name in the inventory.
+    pub(crate) fn host(&self) -> &str {
+        &self.host
+    }
+
     /// Applies `changes` in order, and stops at the first failure.
     pub(crate) async fn apply(&mut self, changes: Vec<Change>) -> ClientResult<()> {
         self.change_all(changes).await.map(drop)

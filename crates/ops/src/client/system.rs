@@ -167,9 +167,4 @@ impl HostClient<'_> {
         };
         self.apply(vec![OperationLock::take(root, id, purpose, holder.as_deref(), steal)]).await
     }
-
-    /// Releases the lock. On an unreachable host, the lock expires instead.
-    pub(crate) async fn unlock(&mut self, root: &str, id: &str) {
-        let _ = self.apply(vec![OperationLock::release(root, id)]).await;
-    }
 }

@@ -9,8 +9,8 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use serde::Serialize;
 
 use crate::client::ClientResult;
-use crate::operation::ActiveOperation;
 use crate::server::{ServerSession, refuse_outage};
+use crate::step_journal::StepJournal;
 use crate::{Context, distribution, failures};
 
 /// A voting member that has responded.
@@ -122,16 +122,16 @@ impl Member {
     /// state.
     pub(super) async fn apply(
         &mut self,
-        operation: &mut ActiveOperation,
+        journal: &mut StepJournal,
         step_name: &str,
         step: StoreMaintenance,
     ) -> ClientResult<()> {
         let change = Change::MaintainStore { endpoint: self.endpoint.clone(), step };
         if let Err(error) = self.server.client.apply(vec![change]).await {
-            operation.record_failure(&self.server.name, step_name, error.to_string());
+            journal.record_failure(&self.server.name, step_name, error.to_string());
             return Err(error);
         }
-        operation.record_step(&self.server.name, step_name, Ok(None));
+        journal.record_step(&self.server.name, step_name, Ok(None));
         self.refresh().await
     }
 

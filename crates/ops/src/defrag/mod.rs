@@ -21,7 +21,8 @@ use serde::Serialize;
 use crate::Context;
 use crate::client::ClientError;
 use crate::distribution::{self, Descriptor};
-use crate::operation::ActiveOperation;
+use crate::operation::{Operation, OperationRequest, OperationSpec};
+use crate::step_journal::StepJournal;
 use crate::units::bytes;
 
 /// Options for defragmenting.
@@ -113,50 +114,58 @@ impl<'a> Defrag<'a> {
     /// Asks for confirmation, then compacts, defragments and clears the alarm under the cluster's
     /// lock. Returns an error only if it could not start.
     pub async fn run(mut self) -> Result<DefragOutcome, Failure> {
-        let options = &self.context.options;
-        let result = if options.check {
-            Err(Failure::new(ExitCode::WouldChange, ""))
-        } else {
-            self.context.confirm("Drop the store's history and defragment its members?")?;
-            let operation = ActiveOperation::start(self.context, "defrag", &self.inventory)?;
-            self.run_locked(operation).await
+        let context = self.context;
+        let mut has_started = context.options.check;
+        let result = OperationRequest::new(context, OperationSpec::DEFRAG, &self.inventory)
+            .run(async |operation| {
+                if context.options.check {
+                    return Err(Failure::new(ExitCode::WouldChange, ""));
+                }
+                operation.begin("Drop the store's history and defragment its members?").await?;
+                let mut journal = StepJournal::start(context, "defrag", &self.inventory)?;
+                has_started = true;
+                let result = self.run_locked(operation, &mut journal).await;
+                journal.end(result)
+            })
+            .await;
+        let result = match result {
+            Err(failure) if !has_started && failure.code != ExitCode::Locked => {
+                return Err(failure);
+            }
+            result => result,
         };
         let alarm_cleared = self.was_full && result.is_ok();
         Ok(DefragOutcome { report: DefragReport { alarm_cleared, ..self.report() }, result })
     }
 
-    async fn run_locked(&mut self, mut operation: ActiveOperation) -> Result<(), Failure> {
-        let result = async {
-            for Member { server, .. } in &mut self.members {
-                let root = server.facts.lab_root.as_deref().unwrap_or_default();
-                operation.lock(&mut server.client, root).await?;
-            }
-            self.compact(&mut operation).await?;
-            self.defragment(&mut operation).await?;
-            self.clear_alarm(&mut operation).await
-        };
-        let result = result.await;
+    async fn run_locked(
+        &mut self,
+        operation: &Operation<'_>,
+        journal: &mut StepJournal,
+    ) -> Result<(), Failure> {
         for Member { server, .. } in &mut self.members {
             let root = server.facts.lab_root.as_deref().unwrap_or_default();
-            operation.unlock(&mut server.client, root).await;
+            operation.share_lock(&mut server.client, root).await?;
         }
-        operation.end(result)
+        self.compact(journal).await?;
+        self.defragment(journal).await?;
+        self.clear_alarm(journal).await
     }
 
     /// Compacts, and waits for every member: space that is not yet free would survive defragmenting.
-    async fn compact(&mut self, operation: &mut ActiveOperation) -> Result<(), Failure> {
+    async fn compact(&mut self, journal: &mut StepJournal) -> Result<(), Failure> {
         let revisions = self.members.iter().map(|member| member.status.revision);
         let revision = revisions.max().unwrap_or_default();
         for member in &mut self.members {
             member
-                .apply(operation, "compact", StoreMaintenance::Compact { revision })
+                .apply(journal, "compact", StoreMaintenance::Compact { revision })
                 .await
                 .map_err(step_failure)?;
         }
         self.progress(&format!("compacted to revision {revision}"))
     }
 
-    async fn defragment(&mut self, operation: &mut ActiveOperation) -> Result<(), Failure> {
+    async fn defragment(&mut self, journal: &mut StepJournal) -> Result<(), Failure> {
         // The size of each new database is known only after the compaction.
         for member in &mut self.members {
             let free_bytes =
@@ -172,7 +181,7 @@ impl<'a> Defrag<'a> {
             waiting.sort_by_key(|member| member.status.is_leader);
             let Some(member) = waiting.first_mut() else { break };
             member
-                .apply(operation, "defragment", StoreMaintenance::Defragment)
+                .apply(journal, "defragment", StoreMaintenance::Defragment)
                 .await
                 .map_err(step_failure)?;
             let (before, after) = (bytes(member.initial_bytes), bytes(member.status.size_bytes));
@@ -182,7 +191,7 @@ impl<'a> Defrag<'a> {
         Ok(())
     }
 
-    async fn clear_alarm(&mut self, operation: &mut ActiveOperation) -> Result<(), Failure> {
+    async fn clear_alarm(&mut self, journal: &mut StepJournal) -> Result<(), Failure> {
         // The alarm may also have been raised meanwhile.
         self.was_full |= self.members.iter().any(|member| member.status.is_full);
         for member in &self.members {
@@ -193,8 +202,7 @@ impl<'a> Defrag<'a> {
             }
         }
         let Some(member) = self.members.last_mut().filter(|_| self.was_full) else { return Ok(()) };
-        let cleared =
-            member.apply(operation, "clear the alarm", StoreMaintenance::ClearAlarms).await;
+        let cleared = member.apply(journal, "clear the alarm", StoreMaintenance::ClearAlarms).await;
         cleared.map_err(|error| checks::explain_failed_write(error, self.distribution))?;
         self.progress("the NOSPACE alarm is cleared: the store accepts writes again")?;
         // A K3s that was crash-looping needs one more restart, which its service manager performs.

@@ -7,6 +7,7 @@ use k3sup_rs_core::secret::Secret;
 
 use crate::Context;
 use crate::certificate::{CaRotation, RotateCaRequest, RotationScope};
+use crate::operation::Operation;
 use crate::playbook_run::PlaybookOutcome;
 use crate::up::ClientCredentials;
 
@@ -28,7 +29,7 @@ pub(crate) trait Credentials {
     /// Replaces the CAs of the running cluster.
     async fn rotate_ca(
         &self,
-        context: &Context,
+        operation: &Operation<'_>,
         inventory: &Inventory,
         request: &RotateCaRequest,
         scope: RotationScope,

@@ -14,11 +14,11 @@ use k3sup_rs_cluster::safety::{SafetyFinding, node_of};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
-use k3sup_rs_runner::Phase;
 use k3sup_rs_runner::reach::InventoryConnector;
 pub use remove::{RemoveOutcome, remove};
 pub use replace::{ReplaceOutcome, ReplaceRequest, Replacement, replace};
 
+use crate::operation::OperationSpec;
 use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
 use crate::{Context, distribution, kubernetes, server, up};
 
@@ -39,12 +39,12 @@ struct LeavingNode {
     reachable: bool,
 }
 
-/// Inspects the cluster and assesses whether `node` can leave.
-///
-/// # Errors
-/// Fails if the node does not exist, no server responds, or the removal is unsafe.
-async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
-    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
+fn bad_input(reason: String) -> Failure {
+    Failure::new(ExitCode::BadInput, reason)
+}
+
+/// Reads the inventory for a command that takes `node` out of the cluster.
+fn inventory_for(context: &Context, node: &str) -> Result<Inventory, Failure> {
     context.refuse_selection(&format!("this command applies only to {node}"))?;
     let mut inventory = context.inventory()?;
     install_only_on(&mut inventory, &[]);
@@ -53,6 +53,18 @@ async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
             "`k3sup-rs reset --limit` clears the host; then take it out of the inventory and run `k3sup-rs up`",
         ));
     }
+    Ok(inventory)
+}
+
+/// Inspects the cluster and assesses whether `node` can leave.
+///
+/// # Errors
+/// Fails if the node does not exist, no server responds, or the removal is unsafe.
+async fn assess(
+    context: &Context,
+    inventory: Inventory,
+    node: &str,
+) -> Result<LeavingNode, Failure> {
     let connector = context.connector(&inventory)?;
     let view = server::wait_for_active(context, &inventory, &connector)
         .await
@@ -150,7 +162,12 @@ pub(crate) fn cluster_node_name(
             Ok(matching_node.map_or(name, |node| node.name.as_str()).to_owned())
         }
         (None, Some(node)) => {
-            match inventory.hosts.iter().find(|host| address(host) == node.internal_ip) {
+            // A host that has a node of its own name has left this one behind.
+            let is_its_host = |host: &&Host| {
+                address(host) == node.internal_ip
+                    && view.nodes.iter().all(|it| it.name != host.name)
+            };
+            match inventory.hosts.iter().find(is_its_host) {
                 Some(host) => {
                     let message = format!("node {name} is named {} in the inventory", host.name);
                     Err(Failure::new(ExitCode::BadInput, message)
@@ -180,15 +197,6 @@ pub(crate) fn refused(finding: &SafetyFinding) -> Failure {
     }
 }
 
-/// The workloads are read because `up` follows, which must not find bad input once the node has left.
-const LEAVE_PHASES: &[Phase] = &[
-    Phase::ObserveCluster,
-    Phase::FindToken,
-    Phase::PlanRollout,
-    Phase::ReadWorkloads,
-    Phase::CheckConfiguration,
-];
-
 impl LeavingNode {
     /// Removes the node by running `playbook`. Returns whether anything changed, or would change in
     /// check mode.
@@ -202,7 +210,7 @@ impl LeavingNode {
         let host = if self.reachable { self.name.as_str() } else { NO_HOSTS };
         inventory.set_extra("leaving_host", host);
         let outcome =
-            PlaybookRun::with_phases(playbook, LEAVE_PHASES).on(inventory).run(context).await?;
+            PlaybookRun::of(OperationSpec::REMOVE, playbook).on(inventory).run(context).await?;
         ensure_success(&outcome.summary, false)?;
         Ok(outcome.summary.changed)
     }

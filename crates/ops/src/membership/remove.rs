@@ -3,8 +3,9 @@
 use k3sup_rs_ansible::inventory::HostMention;
 use k3sup_rs_core::error::Failure;
 
-use super::{LeavingNode, assess, converge, report_pending_changes};
+use super::{LeavingNode, assess, converge, inventory_for, report_pending_changes};
 use crate::Context;
+use crate::operation::{OperationRequest, OperationSpec};
 
 /// The result of removing a node.
 #[derive(Debug)]
@@ -15,14 +16,19 @@ pub struct RemoveOutcome {
 
 /// Removes the member and node called `name`, and deletes its data if its host is reachable.
 pub async fn remove(context: &Context, name: &str) -> Result<RemoveOutcome, Failure> {
-    let node = assess(context, name).await?;
-    if !context.options.check {
-        context.confirm(&question(&node))?;
-    }
-    let mut changed = node.leave(context, "remove.yml").await?;
-    changed |= converge(context, node.inventory.clone().without(name)).await?;
-    report_pending_changes(context, changed)?;
-    Ok(RemoveOutcome { inventory_lines: node.inventory.mentions_of(name) })
+    let inventory = inventory_for(context, name)?;
+    OperationRequest::new(context, OperationSpec::REMOVE, &inventory)
+        .about(name)
+        .run(async |operation| {
+            let context = operation.context;
+            let node = assess(context, inventory, name).await?;
+            operation.begin(&question(&node)).await?;
+            let mut changed = node.leave(context, "remove.yml").await?;
+            changed |= converge(context, node.inventory.clone().without(name)).await?;
+            report_pending_changes(context, changed)?;
+            Ok(RemoveOutcome { inventory_lines: node.inventory.mentions_of(name) })
+        })
+        .await
 }
 
 fn question(node: &LeavingNode) -> String {

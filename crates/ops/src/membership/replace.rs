@@ -7,7 +7,11 @@ use k3sup_rs_cluster::members::should_add_before_removing;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
 
-use super::{LeavingNode, assess, converge, install_only_on, report_pending_changes};
+use super::{
+    LeavingNode, assess, bad_input, converge, install_only_on, inventory_for,
+    report_pending_changes,
+};
+use crate::operation::{Operation, OperationRequest, OperationSpec};
 use crate::{Context, Preflight, distribution, preflight, server};
 
 /// The node to replace, and its replacement.
@@ -49,17 +53,29 @@ pub async fn replace(
     // The new host is checked up front: once the old node has left, no check may stop the run.
     let context =
         &context.with_options(|options| options.preflight = Preflight { skip: true, force: true });
-    let mut node = assess(context, &request.node).await?;
+    let inventory = inventory_for(context, &request.node)?;
+    OperationRequest::new(context, OperationSpec::REPLACE, &inventory)
+        .about(&request.node)
+        .with_arguments(request.with.iter().flat_map(|with| ["--with", with]))
+        .run(async |operation| replace_node(operation, inventory, request).await)
+        .await
+}
+
+async fn replace_node(
+    operation: &Operation<'_>,
+    inventory: Inventory,
+    request: &ReplaceRequest,
+) -> Result<ReplaceOutcome, Failure> {
+    let context = operation.context;
+    let mut node = assess(context, inventory, &request.node).await?;
     let other_host = request.with.as_deref().filter(|with| node.inventory.host(with).is_some());
     install_only_on(&mut node.inventory, &[other_host.unwrap_or(&request.node)]);
-    let (replacement, target) = find_replacement(context, request, &node).await?;
+    let (replacement, target) = find_replacement(operation, request, &node).await?;
     let connector = context.connector(&target)?;
     distribution::select(target.distribution)
         .check_joining_version(context, &target, &connector)
         .await?;
-    if !context.options.check {
-        context.confirm(&question(&node, &replacement))?;
-    }
+    operation.begin(&question(&node, &replacement)).await?;
     let mut changed = false;
     if let Replacement::Host(_) = replacement {
         if should_add_before_removing(&node.impact) {
@@ -92,11 +108,11 @@ fn question(node: &LeavingNode, replacement: &Replacement) -> String {
 
 /// Returns the replacement and the inventory that contains it, after checking that it can join.
 async fn find_replacement(
-    context: &Context,
+    operation: &Operation<'_>,
     request: &ReplaceRequest,
     node: &LeavingNode,
 ) -> Result<(Replacement, Inventory), Failure> {
-    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
+    let context = operation.context;
     let inventory = &node.inventory;
     let old = inventory.host(&request.node);
     let Some(with) = &request.with else {
@@ -139,6 +155,7 @@ async fn find_replacement(
             return Err(bad_input(format!("the inventory has no host {with}")).hint(hint));
         };
         let moved = inventory.clone().moved(&old.name, with).map_err(bad_input)?;
+        operation.identify(&moved).await?;
         (Replacement::Address(with.clone()), moved, old.name.as_str())
     };
     if context.options.check {

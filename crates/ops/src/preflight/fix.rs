@@ -13,7 +13,8 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::RemoteError;
 
 use crate::client::{ClientError, ClientResult, ErrorCause, HostClient, put_file};
-use crate::operation::ActiveOperation;
+use crate::operation::{OperationRequest, OperationSpec};
+use crate::step_journal::StepJournal;
 use crate::{Context, failures};
 
 /// The timeout for a host to come back after a reboot.
@@ -52,20 +53,34 @@ pub(super) async fn fix(
         format!("{} ({} a reboot)", host.name, if is_idle(host) { "with" } else { "without" })
     };
     let names: Vec<String> = hosts.iter().map(describe).collect();
-    context.confirm(&format!("Enable the memory cgroup on {}?", names.join(", ")))?;
-    let mut operation = ActiveOperation::start(context, "preflight --fix", inventory)?;
+    OperationRequest::new(context, OperationSpec::FIX_HOSTS, inventory)
+        .run(async |operation| {
+            operation.begin(&format!("Enable the memory cgroup on {}?", names.join(", "))).await?;
+            enable_on_all(context, inventory, connector, &hosts, is_idle).await
+        })
+        .await
+}
+
+async fn enable_on_all(
+    context: &Context,
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+    hosts: &[&Host],
+    is_idle: impl Fn(&Host) -> bool,
+) -> Result<bool, Failure> {
+    let mut journal = StepJournal::start(context, "preflight --fix", inventory)?;
     let fixes = hosts.iter().map(|host| enable_memory_cgroup(connector, host, is_idle(host)));
     let outcome = join_all(fixes).await;
     let mut errors = Vec::new();
     for (host, outcome) in hosts.iter().zip(outcome) {
         let record = outcome.as_ref().cloned().map(Some);
-        operation.record_step(&host.name, "enable the memory cgroup", record);
+        journal.record_step(&host.name, "enable the memory cgroup", record);
         match outcome {
             Ok(message) => context.warning(&format!("{}: {message}", host.name)),
             Err(failure) => errors.push(failure),
         }
     }
-    operation.end(if errors.is_empty() {
+    journal.end(if errors.is_empty() {
         Ok(true)
     } else {
         Err(failures::combined(ExitCode::HostFailed, "cannot enable the memory cgroup", &errors))

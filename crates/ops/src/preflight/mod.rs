@@ -65,7 +65,10 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
         }
         findings.push(finding);
     }
-    findings.extend(interrupted_run(&inventory));
+    // The servers have no record of a first `up`, or of a run of an earlier release.
+    if findings.iter().all(|finding| finding.value != "interrupted") {
+        findings.extend(interrupted_run(&inventory));
+    }
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     Ok(findings)
 }

@@ -19,10 +19,7 @@ pub(super) async fn plan(
     for server in &mut servers.connected {
         nodes.push(server.addresses(job).await?);
     }
-    let hosts = job.inventory.servers().chain(job.inventory.agents());
-    let names: Vec<String> = hosts.map(|host| host.name.clone()).collect();
     let mut cluster = ClusterAddresses::default();
-    cluster.names = &names;
     cluster.has_fixed_members = servers.connected.iter().any(|it| it.location.k3s.is_some());
     cluster.unreachable_servers = job.inventory.servers().count().saturating_sub(nodes.len());
     Ok(AddressPlan::new(&nodes, &cluster))

@@ -12,7 +12,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{Phase, RunSummary, inspect};
+use k3sup_rs_runner::{RunSummary, inspect};
 
 use super::job::RestoreJob;
 use super::server::RestoreServer;
@@ -20,8 +20,9 @@ use super::servers::RestoreServers;
 use super::source::SelectedSnapshot;
 use super::{RestoreEvent, finalize, token};
 use crate::context::Context;
-use crate::operation::ActiveOperation;
+use crate::operation::OperationSpec;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
+use crate::step_journal::StepJournal;
 use crate::up;
 
 /// The timeout of a reset, which reads and writes the entire state.
@@ -46,21 +47,24 @@ impl Execution<'_> {
     pub(super) async fn execute(
         mut self,
         servers: &mut RestoreServers<'_>,
-        operation: &mut ActiveOperation,
+        journal: &mut StepJournal,
         states: &[RestoreServerState],
         snapshot: Option<&SelectedSnapshot>,
     ) -> Result<(), Failure> {
         let job = self.job;
-        servers.lock(job.name, job.context.options.break_lock).await?;
+        for server in &mut servers.connected {
+            let root = server.lab_root();
+            job.operation.share_lock(&mut server.client, &root).await?;
+        }
         if !states.iter().any(|host| host.fence.is_some()) {
             let result = self.prepare(servers, states, snapshot).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
         }
         if snapshot.is_some() {
-            super::safety_snapshot::take(job, servers, operation).await?;
+            super::safety_snapshot::take(job, servers, journal).await?;
         }
-        self.run(servers, operation).await?;
-        finalize::run(job, self.intent, servers, operation).await
+        self.run(servers, journal).await?;
+        finalize::run(job, self.intent, servers, journal).await
     }
 
     /// Does everything that can fail and needs no stopped server: it copies the snapshot to the first server, checks
@@ -94,22 +98,19 @@ impl Execution<'_> {
         (!left_out.is_empty()).then(|| format!("all:!{}", left_out.join(":!")))
     }
 
-    /// Runs a playbook, which takes the operation lock itself. An unreachable agent or load
-    /// balancer is not a failure: it must not prevent a restore, or keep the servers fenced.
+    /// Runs a playbook. An unreachable agent or load balancer is not a failure:
+    /// it must not prevent a restore, or keep the servers fenced.
     pub(crate) async fn run_playbook(
         &self,
-        servers: &mut RestoreServers<'_>,
         context: &Context,
         run: PlaybookRun<'_>,
     ) -> Result<PlaybookOutcome, Failure> {
         // Without a CA hash, because the restored cluster may have another CA.
         let token = self.token.password.clone();
-        servers.unlock().await;
         let outcome = run.with_token(token).run(context).await?;
         let mut unreachable = outcome.summary.unreachable.clone();
         unreachable.retain(|name| self.intent.servers.contains(name));
         ensure_success(&RunSummary { unreachable, ..outcome.summary.clone() }, false)?;
-        servers.lock(self.job.name, self.job.context.options.break_lock).await?;
         Ok(outcome)
     }
 
@@ -127,21 +128,14 @@ impl Execution<'_> {
     /// Returns the request for the playbook that installs and configures a server without starting
     /// it. The servers are stopped, so there is no quorum to protect.
     pub(crate) fn install_playbook() -> PlaybookRun<'static> {
-        let phases = &[
-            Phase::ObserveCluster,
-            Phase::ResolveRelease,
-            Phase::RequireToken,
-            Phase::ReadWorkloads,
-            Phase::CheckConfiguration,
-        ];
-        PlaybookRun::with_phases("restore.yml", phases).without_quorum_check()
+        PlaybookRun::of(OperationSpec::RESTORE, "restore.yml").without_quorum_check()
     }
 
     /// Executes steps until none remain.
     async fn run(
         &self,
         servers: &mut RestoreServers<'_>,
-        operation: &mut ActiveOperation,
+        journal: &mut StepJournal,
     ) -> Result<(), Failure> {
         let mut previous_step: Option<RestoreStep> = None;
         for _ in 0..ITERATIONS_MAX {
@@ -170,7 +164,7 @@ impl Execution<'_> {
             let recorded = batch
                 .iter()
                 .zip(outcome)
-                .map(|(step, outcome)| self.record_step(operation, step, outcome));
+                .map(|(step, outcome)| self.record_step(journal, step, outcome));
             recorded.fold(Ok(()), Result::and)?;
             previous_step = Some(step);
         }
@@ -183,13 +177,13 @@ impl Execution<'_> {
     /// Records the result of a step in the journal, and adds the step and advice to a failure.
     fn record_step(
         &self,
-        operation: &mut ActiveOperation,
+        journal: &mut StepJournal,
         step: &RestoreStep,
         result: Result<(), Failure>,
     ) -> Result<(), Failure> {
         let description = step.describe(self.intent);
         let journal_result = result.as_ref().map(|()| None);
-        operation.record_step(step.host().unwrap_or("all"), &description, journal_result);
+        journal.record_step(step.host().unwrap_or("all"), &description, journal_result);
         result.map_err(|mut failure| {
             if let (RestoreStep::Reset(name), FenceOperation::Recover) =
                 (step, self.intent.operation)
@@ -303,7 +297,7 @@ impl Execution<'_> {
         variables: Option<String>,
     ) -> Result<(), Failure> {
         let context = self.playbook_context(Some(name.to_owned()), variables);
-        self.run_playbook(servers, &context, Self::install_playbook()).await?;
+        self.run_playbook(&context, Self::install_playbook()).await?;
         servers.get(name)?.refresh_facts().await
     }
 }

@@ -16,7 +16,7 @@ use k3sup_rs_distribution::settings::configured_address;
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
-use crate::operation::ActiveOperation;
+use crate::step_journal::StepJournal;
 
 /// The time to wait for an unknown node to send a heartbeat or become not ready. It exceeds the
 /// validity of a heartbeat.
@@ -38,7 +38,7 @@ pub(super) async fn run(
     job: &RestoreJob<'_>,
     intent: &RestoreIntent,
     servers: &mut RestoreServers<'_>,
-    operation: &mut ActiveOperation,
+    journal: &mut StepJournal,
 ) -> Result<(), Failure> {
     let undid_reset = intent.operation == FenceOperation::Rollback && intent.cluster.is_some();
     if undid_reset
@@ -48,13 +48,13 @@ pub(super) async fn run(
         job.report_notice("caches", notice)?;
     }
     if let Some(summary) = verify_members(job, servers).await? {
-        operation.record_step("all", "compare the members' data", Ok(Some(summary.clone())));
+        journal.record_step("all", "compare the members' data", Ok(Some(summary.clone())));
         job.report_notice("agreed", &summary)?;
     }
     for node in remove_stale_nodes(job, servers).await? {
         let text =
             format!("removed node {node}: it is not in the inventory and sends no heartbeats");
-        operation.record_step("all", &format!("remove stale node {node}"), Ok(None));
+        journal.record_step("all", &format!("remove stale node {node}"), Ok(None));
         job.report_notice("forgotten", &text)?;
     }
     let not_ready = await_agents(job, servers).await?;
@@ -64,7 +64,7 @@ pub(super) async fn run(
             "agents still not ready after a minute: {not_ready}; run `k3sup-rs doctor` \
                  for the cause"
         );
-        operation.record_failure("all", "wait for agents", text.clone());
+        journal.record_failure("all", "wait for agents", text.clone());
         job.report_notice("missed", &text)?;
     }
     Ok(())

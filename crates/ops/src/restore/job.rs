@@ -20,13 +20,13 @@ use super::source::SelectedSnapshot;
 use super::{RestoreEvent, RestoreOutcome, token};
 use crate::context::Context;
 use crate::distribution::{self, Distribution};
-use crate::operation::ActiveOperation;
+use crate::operation::{Operation, OperationRequest, OperationSpec};
 use crate::snapshot::{SnapshotSettings, settings};
+use crate::step_journal::StepJournal;
 
 /// The validated inputs of one restore, rollback or recovery.
 pub(crate) struct RestoreJob<'a> {
-    /// The command's name, for messages and the lock.
-    pub(super) name: &'static str,
+    pub(super) operation: &'a Operation<'a>,
     pub(crate) context: &'a Context,
     /// Servers that are unreachable and do not take part.
     pub(super) leave_out: &'a [String],
@@ -35,13 +35,15 @@ pub(crate) struct RestoreJob<'a> {
     pub(super) snapshots: SnapshotSettings,
 }
 
-impl<'a> RestoreJob<'a> {
-    /// Reads the inventory and validates the options.
-    pub(super) fn new(
-        name: &'static str,
-        context: &'a Context,
-        leave_out: &'a [String],
-    ) -> Result<Self, Failure> {
+impl RestoreJob<'_> {
+    /// Reads the inventory, validates the options, and runs `command` in the envelope of `spec`.
+    pub(super) async fn run(
+        spec: &'static OperationSpec,
+        context: &Context,
+        leave_out: &[String],
+        command: impl AsyncFnOnce(&RestoreJob<'_>) -> Result<RestoreOutcome, Failure>,
+    ) -> Result<RestoreOutcome, Failure> {
+        let name = spec.command;
         context.refuse_tags()?;
         if context.options.limit.is_some() {
             let message =
@@ -58,7 +60,22 @@ impl<'a> RestoreJob<'a> {
         }
         let snapshots = settings(&inventory)?;
         let distribution = distribution::select(inventory.distribution);
-        Ok(Self { name, context, leave_out, inventory, distribution, snapshots })
+        // A restore applies no manifests.
+        let context = &context.with_options(|options| options.past_fence = true);
+        OperationRequest::new(context, spec, &inventory)
+            .run(async |operation| {
+                let context = operation.context;
+                let job = RestoreJob {
+                    operation,
+                    context,
+                    leave_out,
+                    inventory,
+                    distribution,
+                    snapshots,
+                };
+                command(&job).await
+            })
+            .await
     }
 
     /// Passes `event` to the observer.
@@ -103,18 +120,17 @@ impl<'a> RestoreJob<'a> {
         if self.context.options.check {
             return Ok(RestoreOutcome::Planned);
         }
-        self.context.confirm(question)?;
+        self.operation.begin(question).await?;
         let command = match (intent.operation, snapshot) {
             (FenceOperation::Recover, _) => "recover".to_owned(),
             (FenceOperation::Rollback, _) => "restore --rollback".to_owned(),
             (_, Some(snapshot)) => format!("restore --snapshot {}", snapshot.requested),
             (_, None) => "restore --resume".to_owned(),
         };
-        let mut operation = ActiveOperation::start(self.context, &command, &self.inventory)?;
+        let mut journal = StepJournal::start(self.context, &command, &self.inventory)?;
         let execution = Execution { job: self, intent, fence, token };
-        let result = execution.execute(&mut servers, &mut operation, states, snapshot).await;
-        servers.unlock().await;
-        operation.end(result)?;
+        let result = execution.execute(&mut servers, &mut journal, states, snapshot).await;
+        journal.end(result)?;
         let had_data = |host: &RestoreServerState| host.disk.is_some() || host.aside;
         let backup_directory = (intent.operation != FenceOperation::Rollback
             && states.iter().any(had_data))

@@ -37,14 +37,12 @@ impl Execution<'_> {
     /// Runs the playbook of `up`. Reports agents and load balancers that are unreachable.
     pub(crate) async fn bring_up(
         &self,
-        servers: &mut RestoreServers<'_>,
         limit: Option<String>,
         variables: Option<String>,
     ) -> Result<PlaybookOutcome, Failure> {
         let context = self.playbook_context(limit, variables.clone());
-        let outcome = self
-            .run_playbook(servers, &context, PlaybookRun::new(up::PLAYBOOK, Purpose::Up))
-            .await?;
+        let outcome =
+            self.run_playbook(&context, PlaybookRun::new(up::PLAYBOOK, Purpose::Up)).await?;
         if !outcome.summary.unreachable.is_empty() {
             let names = outcome.summary.unreachable.join(",");
             let variables = variables.map(|json| format!(" -e '{json}'"));

@@ -35,27 +35,35 @@ use servers::RestoreServers;
 
 use crate::context::Context;
 use crate::journal::now_unix_s;
+use crate::operation::OperationSpec;
 
 /// Replaces the cluster's state by a snapshot. Continues an unfinished restore of the same snapshot.
 pub async fn restore(
     context: &Context,
     request: &RestoreRequest,
 ) -> Result<RestoreOutcome, Failure> {
-    let job = RestoreJob::new("restore", context, &request.leave_out)?;
-    let mut servers = RestoreServers::connect(&job).await?;
+    let command = async |job: &RestoreJob<'_>| restore_snapshot(job, request).await;
+    RestoreJob::run(OperationSpec::RESTORE, context, &request.leave_out, command).await
+}
+
+async fn restore_snapshot(
+    job: &RestoreJob<'_>,
+    request: &RestoreRequest,
+) -> Result<RestoreOutcome, Failure> {
+    let mut servers = RestoreServers::connect(job).await?;
     let mut states = servers.observe(None).await?;
     let now = recovery::abandon_failed(&mut states, now_unix_s()).to_string();
     if let Some(intent) = find_unfinished_intent(&states, &now) {
-        return resume_if_same_snapshot(&job, servers, intent, &request.snapshot).await;
+        return resume_if_same_snapshot(job, servers, intent, &request.snapshot).await;
     }
-    let (snapshot, first) = source::choose(&job, &mut servers, request).await?;
-    let mut notes = check::run_checks(&job, &mut servers, &states, &first, Some(&snapshot)).await?;
-    notes.extend(addresses::check(&addresses::plan(&job, &mut servers).await?)?);
+    let (snapshot, first) = source::choose(job, &mut servers, request).await?;
+    let mut notes = check::run_checks(job, &mut servers, &states, &first, Some(&snapshot)).await?;
+    notes.extend(addresses::check(&addresses::plan(job, &mut servers).await?)?);
     let intent = job.new_intent(FenceOperation::Restore, first, &states, &now)?;
     notes.insert(0, snapshot.describe());
     let views = || servers.connected.iter().filter_map(|server| server.view.as_ref());
-    if context.options.check && views().any(|view| view.leader_id.is_some()) {
-        notes.extend(loss::describe(&job, &snapshot, &intent.first).await);
+    if job.context.options.check && views().any(|view| view.leader_id.is_some()) {
+        notes.extend(loss::describe(job, &snapshot, &intent.first).await);
     }
     let question = format!(
         "Replace the state of cluster {} with this snapshot? Everything written after it \
@@ -68,25 +76,29 @@ pub async fn restore(
 /// Continues an unfinished restore, and rejoins servers that came back with old data. The servers in
 /// `leave_out` are unreachable and do not take part.
 pub async fn resume(context: &Context, leave_out: &[String]) -> Result<RestoreOutcome, Failure> {
-    let job = RestoreJob::new("restore", context, leave_out)?;
-    let mut servers = RestoreServers::connect(&job).await?;
-    let states = servers.observe(None).await?;
-    match find_unfinished_intent(&states, &now_unix_s().to_string()) {
-        None => Ok(RestoreOutcome::NothingToResume),
-        Some(intent) if intent.operation == FenceOperation::Rollback => {
-            undo_last(&job, servers, &states).await
+    RestoreJob::run(OperationSpec::RESTORE, context, leave_out, async |job| {
+        let mut servers = RestoreServers::connect(job).await?;
+        let states = servers.observe(None).await?;
+        match find_unfinished_intent(&states, &now_unix_s().to_string()) {
+            None => Ok(RestoreOutcome::NothingToResume),
+            Some(intent) if intent.operation == FenceOperation::Rollback => {
+                undo_last(job, servers, &states).await
+            }
+            Some(intent) => continue_unfinished(job, servers, intent).await,
         }
-        Some(intent) => continue_unfinished(&job, servers, intent).await,
-    }
+    })
+    .await
 }
 
 /// Returns the cluster to its state before the last restore. The servers in `leave_out` are
 /// unreachable and do not take part.
 pub async fn rollback(context: &Context, leave_out: &[String]) -> Result<RestoreOutcome, Failure> {
-    let job = RestoreJob::new("restore", context, leave_out)?;
-    let mut servers = RestoreServers::connect(&job).await?;
-    let states = servers.observe(None).await?;
-    undo_last(&job, servers, &states).await
+    RestoreJob::run(OperationSpec::RESTORE, context, leave_out, async |job| {
+        let mut servers = RestoreServers::connect(job).await?;
+        let states = servers.observe(None).await?;
+        undo_last(job, servers, &states).await
+    })
+    .await
 }
 
 /// Rebuilds a cluster that has lost its quorum from the data of one surviving server. On K3s, this
@@ -95,8 +107,15 @@ pub async fn recover(
     context: &Context,
     request: &RecoverRequest,
 ) -> Result<RestoreOutcome, Failure> {
-    let job = RestoreJob::new("recover", context, &request.leave_out)?;
-    let mut servers = RestoreServers::connect(&job).await?;
+    let command = async |job: &RestoreJob<'_>| recover_quorum(job, request).await;
+    RestoreJob::run(OperationSpec::RECOVER, context, &request.leave_out, command).await
+}
+
+async fn recover_quorum(
+    job: &RestoreJob<'_>,
+    request: &RecoverRequest,
+) -> Result<RestoreOutcome, Failure> {
+    let mut servers = RestoreServers::connect(job).await?;
     let mut states = servers.observe(None).await?;
     let from = request.from.as_deref();
     let is_other_source = |first: &str| from.is_some_and(|from| from != first);
@@ -115,18 +134,18 @@ pub async fn recover(
             let message = format!("an unfinished recovery has already reset {}", intent.first);
             return Err(check::refusal_error(message).hint("`k3sup-rs recover` continues it"));
         }
-        return continue_unfinished(&job, servers, intent).await;
+        return continue_unfinished(job, servers, intent).await;
     }
-    let address_plan = addresses::plan(&job, &mut servers).await?;
+    let address_plan = addresses::plan(job, &mut servers).await?;
     if !address_plan.needs_reset() {
         recovery::require_no_leader(&servers)?;
     }
-    let logs = recovery::ServerLogs::read(&job, &mut servers).await?;
+    let logs = recovery::ServerLogs::read(job, &mut servers).await?;
     if !address_plan.needs_reset() && from.is_none() {
         logs.require_lost_majority(&servers, &states)?;
     }
     let (first, mut notes) = logs.select(from)?;
-    notes.extend(check::run_checks(&job, &mut servers, &states, &first, None).await?);
+    notes.extend(check::run_checks(job, &mut servers, &states, &first, None).await?);
     notes.extend(addresses::check(&address_plan)?);
     let intent = job.new_intent(FenceOperation::Recover, first, &states, &now)?;
     let question = format!(

@@ -6,14 +6,14 @@ use k3sup_rs_core::error::Failure;
 use super::job::RestoreJob;
 use super::servers::RestoreServers;
 use crate::client::ClientResult;
-use crate::operation::ActiveOperation;
+use crate::step_journal::StepJournal;
 
 /// Takes a snapshot of the current state, if that is still possible. The old data is kept aside in
 /// any case.
 pub(super) async fn take(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    operation: &mut ActiveOperation,
+    journal: &mut StepJournal,
 ) -> Result<(), Failure> {
     let text = match save(job, servers).await {
         None => "the cluster is not serving, so no safety snapshot was taken; the old data that \
@@ -21,11 +21,11 @@ pub(super) async fn take(
             .to_owned(),
         Some(Ok(server)) => {
             let text = format!("a safety snapshot of the current state is on {server}");
-            operation.record_step(&server, "take a safety snapshot", Ok(Some(text.clone())));
+            journal.record_step(&server, "take a safety snapshot", Ok(Some(text.clone())));
             format!("{text}: {SAFETY_BASE}-{server}-…")
         }
         Some(Err(error)) => {
-            operation.record_failure("all", "take a safety snapshot", error.to_string());
+            journal.record_failure("all", "take a safety snapshot", error.to_string());
             format!(
                 "cannot take a safety snapshot ({error}); the old data that is kept aside \
                      preserves the current state"

@@ -1,4 +1,4 @@
-//! The servers of a restore as a group: connecting, observing, locking, and steps in parallel.
+//! The servers of a restore as a group: connecting, observing, and steps in parallel.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +21,6 @@ use crate::client::put_private_file;
 pub(crate) struct RestoreServers<'a> {
     hosts: Vec<&'a Host>,
     pub(crate) connected: Vec<RestoreServer>,
-    lock: Option<String>,
 }
 
 impl<'a> RestoreServers<'a> {
@@ -58,7 +57,7 @@ impl<'a> RestoreServers<'a> {
                 "{name}: `data-dir` is the relative path {path}; make it absolute"
             )));
         }
-        Ok(Self { hosts, connected, lock: None })
+        Ok(Self { hosts, connected })
     }
 
     /// Observes all servers. With an intent, also detects the data that this restore has moved
@@ -129,30 +128,6 @@ impl<'a> RestoreServers<'a> {
             cluster: (!fence.cluster.is_empty()).then(|| fence.cluster.clone()),
             servers: fence.servers.clone(),
         })
-    }
-
-    /// Takes the operation lock on all servers. With `steal`, takes it even if another run holds
-    /// it.
-    pub(crate) async fn lock(&mut self, purpose: &str, steal: bool) -> Result<(), Failure> {
-        let id = format!("{}-{}", crate::journal::now_unix_s(), std::process::id());
-        self.lock = Some(id.clone());
-        for server in &mut self.connected {
-            if let Err(error) = server.client.lock(&server.lab_root(), &id, purpose, steal).await {
-                self.unlock().await;
-                return Err(error.into());
-            }
-        }
-        Ok(())
-    }
-
-    /// Releases the lock.
-    pub(crate) async fn unlock(&mut self) {
-        let Some(id) = self.lock.take() else { return };
-        let id = &id;
-        let releases = self.connected.iter_mut().map(|server| async move {
-            server.client.unlock(&server.lab_root(), id).await;
-        });
-        join_all(releases).await;
     }
 
     /// Uploads the snapshot to the server that is restored first, and returns its path there.

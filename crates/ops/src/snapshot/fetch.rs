@@ -18,7 +18,7 @@ use super::error::SnapshotError;
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::{KeySource, settings, token};
 use crate::context::Context;
-use crate::operation::ActiveOperation;
+use crate::step_journal::StepJournal;
 use crate::{cluster_state, failures};
 
 /// The size of the chunks in which a file is downloaded, in bytes.
@@ -53,14 +53,14 @@ pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSn
     let selected =
         select_snapshot(&snapshots, &request.name, request.from.as_deref(), &stores.problems)?;
     // No lock is needed, because nothing changes on any host.
-    let mut operation = ActiveOperation::start(context, "snapshot fetch", &inventory)?;
+    let mut journal = StepJournal::start(context, "snapshot fetch", &inventory)?;
     let result = download_to_file(context, request, &inventory, &mut stores, &selected, key).await;
     let journal_message = result.as_ref().map(|view| {
         Some(format!("revision {}, saved as {}", view.revision, request.file.display()))
     });
     let step = format!("fetch {}", selected.view.name);
-    operation.record_step(&selected.place, &step, journal_message);
-    Ok(StoredSnapshot { view: operation.end(result)?, place: selected.place })
+    journal.record_step(&selected.place, &step, journal_message);
+    Ok(StoredSnapshot { view: journal.end(result)?, place: selected.place })
 }
 
 /// Downloads and verifies the snapshot, and writes it to the requested file, as a bundle if there

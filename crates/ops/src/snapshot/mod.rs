@@ -13,6 +13,7 @@ mod push;
 pub(crate) mod reader;
 mod rehearsal;
 mod remove;
+pub(crate) mod safety;
 mod save;
 mod settings;
 pub(crate) mod stores;

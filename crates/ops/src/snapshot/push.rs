@@ -14,7 +14,8 @@ use super::token::{WRONG_BUNDLED_TOKEN, bundle_opens};
 use super::{KeySource, SnapshotEvent, settings};
 use crate::client::put_private_file;
 use crate::context::Context;
-use crate::operation::ActiveOperation;
+use crate::operation::{OperationRequest, OperationSpec};
+use crate::step_journal::StepJournal;
 use crate::token::{self, LocalTokens};
 use crate::{cluster_state, distribution, failures, units};
 
@@ -88,23 +89,27 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
         failures::combined(ExitCode::Unreachable, &summary, &stores.problems)
     })?;
     let mut outcome = PushOutcome { server: server_name, name, snapshot: view, uploaded: false };
-    if context.options.check {
-        return Ok(outcome);
-    }
-    let action = async |stores: &mut SnapshotStores, operation: &mut ActiveOperation| {
+    let action = async |stores: &mut SnapshotStores, journal: &mut StepJournal| {
         let server_name = &outcome.server;
         let server = stores.server(server_name)?;
         let upload_result =
             upload_and_verify(server, &path, &outcome.snapshot, &outcome.name).await;
         let record = upload_result.as_ref().map(|_| Some(outcome.describe()));
-        operation.record_step(server_name, "push", record);
+        journal.record_step(server_name, "push", record);
         outcome.uploaded = upload_result?;
         context.observer().snapshot_event(&SnapshotEvent::Pushed(&outcome))?;
         manifest.map_or(Ok(()), |manifest| {
             store_token(context, &inventory, &manifest, &outcome.snapshot)
         })
     };
-    stores.with_lock(context, &inventory, "snapshot push", action).await?;
+    OperationRequest::new(context, OperationSpec::PUSH_SNAPSHOT, &inventory)
+        .run(async |operation| {
+            if context.options.check {
+                return Ok(());
+            }
+            stores.execute(operation, "Upload the snapshot?", action).await
+        })
+        .await?;
     Ok(outcome)
 }
 

@@ -12,7 +12,8 @@ use super::{SnapshotEvent, SnapshotList, settings};
 use crate::context::Context;
 use crate::failures;
 use crate::journal::now_unix_s;
-use crate::operation::ActiveOperation;
+use crate::operation::{Operation, OperationRequest, OperationSpec};
+use crate::step_journal::StepJournal;
 
 /// A request to remove the oldest snapshots of each server.
 #[derive(Clone, Debug, Default)]
@@ -61,7 +62,9 @@ pub async fn remove(
         }
         selected.extend(matching);
     }
-    confirm_and_remove(context, &inventory, "snapshot rm", stores, &listed, selected).await
+    OperationRequest::new(context, OperationSpec::REMOVE_SNAPSHOTS, &inventory)
+        .run(async |operation| confirm_and_remove(operation, stores, &listed, selected).await)
+        .await
 }
 
 /// Removes the oldest snapshots, counted separately for each server on its disk and in S3.
@@ -74,7 +77,28 @@ pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOu
         request.keep.or(settings.s3.as_ref().map(|s3| s3.retention)).unwrap_or(retention);
     let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
     let listed = stores.list().await;
-    let own_clusters = own_clusters(&mut stores).await;
+    let keep = |place: &str| if place == S3 { s3_retention } else { retention };
+    let mut selected = expired(&inventory, &mut stores, &listed, base, keep).await;
+    selected.retain(|it| request.from.as_ref().is_none_or(|from| *from == it.place));
+    if selected.is_empty() {
+        return Ok(RemoveOutcome::NothingToRemove {
+            problems: failures::messages(&stores.problems),
+        });
+    }
+    OperationRequest::new(context, OperationSpec::PRUNE_SNAPSHOTS, &inventory)
+        .run(async |operation| confirm_and_remove(operation, stores, &listed, selected).await)
+        .await
+}
+
+/// Returns those of the `listed` snapshots of `base` that exceed the number to `keep` in their place.
+pub(super) async fn expired(
+    inventory: &Inventory,
+    stores: &mut SnapshotStores,
+    listed: &[StoredSnapshot],
+    base: &str,
+    keep: impl Fn(&str) -> usize,
+) -> Vec<StoredSnapshot> {
+    let own_clusters = own_clusters(stores).await;
     // An etcd snapshot does not record its cluster.
     let may_be_own = |view: &&SnapshotView| {
         view.format == SnapshotFormat::Etcd
@@ -83,27 +107,18 @@ pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOu
     };
     let mut selected = Vec::new();
     let servers: Vec<&str> = inventory.servers().map(|host| host.name.as_str()).collect();
-    let locations = servers.iter().copied().chain([S3]);
-    for location in
-        locations.filter(|location| request.from.as_deref().is_none_or(|from| from == *location))
-    {
-        let keep = if location == S3 { s3_retention } else { retention };
+    for location in servers.iter().copied().chain([S3]) {
         let in_location: Vec<&StoredSnapshot> =
             listed.iter().filter(|snapshot| snapshot.place == location).collect();
         for node in &servers {
             let views = in_location.iter().map(|snapshot| &snapshot.view).filter(may_be_own);
-            let expired_names = expired_snapshots(views, base, node, keep, now_unix_s());
+            let expired_names = expired_snapshots(views, base, node, keep(location), now_unix_s());
             let snapshot =
                 in_location.iter().filter(|snapshot| expired_names.contains(&snapshot.view.name));
             selected.extend(snapshot.map(|snapshot| (*snapshot).clone()));
         }
     }
-    if selected.is_empty() {
-        return Ok(RemoveOutcome::NothingToRemove {
-            problems: failures::messages(&stores.problems),
-        });
-    }
-    confirm_and_remove(context, &inventory, "snapshot prune", stores, &listed, selected).await
+    selected
 }
 
 /// Returns the IDs that the cluster has now and had before its restores.
@@ -122,13 +137,12 @@ async fn own_clusters(stores: &mut SnapshotStores) -> Vec<String> {
 }
 
 async fn confirm_and_remove(
-    context: &Context,
-    inventory: &Inventory,
-    command: &str,
+    operation: &Operation<'_>,
     mut stores: SnapshotStores,
     listed: &[StoredSnapshot],
     selected: Vec<StoredSnapshot>,
 ) -> Result<RemoveOutcome, Failure> {
+    let context = operation.context;
     let check = context.options.check;
     context
         .observer()
@@ -148,24 +162,24 @@ async fn confirm_and_remove(
             problems: failures::messages(&stores.problems),
         }));
     }
-    context.confirm(&format!("Permanently remove {} snapshot files?", selected.len()))?;
-    let action = async |stores: &mut SnapshotStores, operation: &mut ActiveOperation| {
-        remove_all(context, stores, operation, selected).await
+    let question = format!("Permanently remove {} snapshot files?", selected.len());
+    let action = async |stores: &mut SnapshotStores, journal: &mut StepJournal| {
+        remove_all(context, stores, journal, selected).await
     };
-    stores.with_lock(context, inventory, command, action).await.map(RemoveOutcome::Removed)
+    stores.execute(operation, &question, action).await.map(RemoveOutcome::Removed)
 }
 
 async fn remove_all(
     context: &Context,
     stores: &mut SnapshotStores,
-    operation: &mut ActiveOperation,
+    journal: &mut StepJournal,
     selected: Vec<StoredSnapshot>,
 ) -> Result<Vec<StoredSnapshot>, Failure> {
     let mut problems = std::mem::take(&mut stores.problems);
     let mut removed = Vec::new();
     for snapshot in selected {
         let result = remove_one(stores, &snapshot).await.map_err(Failure::from);
-        operation.record_step(
+        journal.record_step(
             &snapshot.place,
             &format!("remove {}", snapshot.view.name),
             result.as_ref().map(|()| None),
@@ -191,7 +205,7 @@ async fn remove_all(
     Err(failures::combined(ExitCode::HostFailed, "the removal is incomplete", &problems))
 }
 
-async fn remove_one(
+pub(super) async fn remove_one(
     stores: &mut SnapshotStores,
     snapshot: &StoredSnapshot,
 ) -> Result<(), SnapshotError> {

@@ -8,7 +8,8 @@ use super::stores::{SnapshotServer, SnapshotStores};
 use super::{SnapshotEvent, SnapshotList, StoredSnapshot, settings};
 use crate::client::NewSnapshot;
 use crate::context::Context;
-use crate::operation::ActiveOperation;
+use crate::operation::{OperationRequest, OperationSpec};
+use crate::step_journal::StepJournal;
 use crate::{failures, units};
 
 /// The servers on which a snapshot is saved.
@@ -59,16 +60,20 @@ pub async fn save(context: &Context, request: &SaveRequest) -> Result<SaveOutcom
         }
         stores.servers.retain(|server| server.name == *server_name);
     }
-    if context.options.check {
-        let servers = stores.servers.into_iter().map(|server| server.name).collect();
-        return Ok(SaveOutcome::Planned { servers });
-    }
     let required_count =
         if request.target == SaveTarget::All { inventory.servers().count() } else { 1 };
-    let action = async |stores: &mut SnapshotStores, operation: &mut ActiveOperation| {
-        save_on_servers(context, request, stores, operation, required_count).await
+    let action = async |stores: &mut SnapshotStores, journal: &mut StepJournal| {
+        save_on_servers(context, request, stores, journal, required_count).await
     };
-    stores.with_lock(context, &inventory, "snapshot save", action).await.map(SaveOutcome::Saved)
+    OperationRequest::new(context, OperationSpec::SAVE_SNAPSHOT, &inventory)
+        .run(async |operation| {
+            if context.options.check {
+                let servers = stores.servers.into_iter().map(|server| server.name).collect();
+                return Ok(SaveOutcome::Planned { servers });
+            }
+            stores.execute(operation, "Save a snapshot?", action).await.map(SaveOutcome::Saved)
+        })
+        .await
 }
 
 /// Saves snapshots until there are `required_count` of them, and reports them even if there are
@@ -77,7 +82,7 @@ async fn save_on_servers(
     context: &Context,
     request: &SaveRequest,
     stores: &mut SnapshotStores,
-    operation: &mut ActiveOperation,
+    journal: &mut StepJournal,
     required_count: usize,
 ) -> Result<SnapshotList, Failure> {
     let mut saved = Vec::new();
@@ -85,7 +90,7 @@ async fn save_on_servers(
     for server in &mut stores.servers {
         let result = save_and_verify(server, &request.name).await.map_err(Failure::from);
         let journal_message = result.as_ref().map(|(view, _)| Some(describe_saved(view)));
-        operation.record_step(&server.name, "save", journal_message);
+        journal.record_step(&server.name, "save", journal_message);
         match result {
             Ok((view, warning)) => {
                 problems.extend(warning.map(|text| {
@@ -118,7 +123,7 @@ pub fn describe_saved(view: &SnapshotView) -> String {
 
 /// Saves a snapshot on `server` and verifies it there. Also returns any warning, such as a failed
 /// S3 upload.
-async fn save_and_verify(
+pub(super) async fn save_and_verify(
     server: &mut SnapshotServer,
     base: &str,
 ) -> Result<(SnapshotView, Option<String>), SnapshotError> {

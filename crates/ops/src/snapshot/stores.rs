@@ -17,11 +17,11 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use super::SnapshotSettings;
 use super::error::SnapshotError;
 use crate::client::{ClientResult, HostClient, put_private_file};
-use crate::context::Context;
 use crate::distribution::{self, Distribution};
 use crate::failures;
-use crate::operation::ActiveOperation;
+use crate::operation::Operation;
 use crate::server::ServerSession;
+use crate::step_journal::StepJournal;
 
 /// The name of S3 in [`StoredSnapshot::place`] and wherever a server can be named.
 pub const S3: &str = "s3";
@@ -129,29 +129,26 @@ impl SnapshotStores {
         snapshot_list
     }
 
-    /// Runs `action` with all reachable servers locked, and journals it as `command`.
-    pub(crate) async fn with_lock<T>(
+    /// Begins `operation` with `question`, and runs `action` with a journal.
+    pub(crate) async fn execute<T>(
         &mut self,
-        context: &Context,
-        inventory: &Inventory,
-        command: &str,
-        action: impl AsyncFnOnce(&mut Self, &mut ActiveOperation) -> Result<T, Failure>,
+        operation: &Operation<'_>,
+        question: &str,
+        action: impl AsyncFnOnce(&mut Self, &mut StepJournal) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut operation = ActiveOperation::start(context, command, inventory)?;
-        let result = match self.lock(&mut operation).await {
-            Ok(()) => action(self, &mut operation).await,
-            Err(failure) => Err(failure),
-        };
-        for server in &mut self.servers {
-            operation.unlock(&mut server.client, &server.lab_root).await;
-        }
-        operation.end(result)
+        operation.begin(question).await?;
+        self.share_lock(operation).await?;
+        let envelope = operation.envelope;
+        let mut journal =
+            StepJournal::start(operation.context, &envelope.command_line, &envelope.inventory)?;
+        let result = action(self, &mut journal).await;
+        journal.end(result)
     }
 
-    /// Takes or renews the lock on all reachable servers.
-    pub(crate) async fn lock(&mut self, operation: &mut ActiveOperation) -> Result<(), Failure> {
+    /// Makes the sessions of all reachable servers hold the lock. Fails if it was broken.
+    pub(crate) async fn share_lock(&mut self, operation: &Operation<'_>) -> Result<(), Failure> {
         for server in &mut self.servers {
-            operation.lock(&mut server.client, &server.lab_root).await?;
+            operation.share_lock(&mut server.client, &server.lab_root).await?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ pub use monitor::{Monitor, Sample};
 pub use overview::{ApiServerStatus, Overview};
 
 use crate::client::ErrorCause;
-use crate::{Context, distribution, server};
+use crate::{Context, distribution, operation, server};
 
 /// Returns the cluster view of the first server that responds. If none responds, the error explains
 /// the state of each.
@@ -53,6 +53,17 @@ async fn read_view(
     connector: &InventoryConnector,
 ) -> Result<(ClusterView, Vec<(String, String)>), Failure> {
     let (active, errors) = server::probe_servers(inventory, connector).await;
+    // Every server has the records, so those that may be unreachable are not waited for.
+    let mut reachable = inventory.clone();
+    reachable.hosts.retain(|host| match &active {
+        Some(active) => host.name == active.host.name,
+        None => !errors
+            .iter()
+            .any(|it| it.host == host.name && matches!(it.cause, ErrorCause::Connection(_))),
+    });
+    for warning in operation::records(context, &reachable).await.unwrap_or_default().warnings {
+        context.warning(&format!("warning: {warning}"));
+    }
     let Some(active) = active else {
         return Err(outage::explain(&errors, inventory, connector, &inventory_flag(context)).await);
     };

@@ -16,8 +16,9 @@ use k3sup_rs_runner::token::{TokenState, TokenSurvey};
 pub(crate) use policy::{LocalTokens, RunToken};
 pub(crate) use store::TokenStore;
 
-use crate::maintenance::{RESTART_PHASES, check_files};
+use crate::maintenance::check_files;
 use crate::observer::Discard;
+use crate::operation::{Operation, OperationRequest, OperationSpec};
 use crate::playbook_run::PlaybookRun;
 use crate::preflight::read_only_job;
 use crate::{Context, cluster_state, distribution, server};
@@ -47,12 +48,23 @@ pub async fn rotate(
         return Err(Failure::new(ExitCode::BadInput, message)
             .hint("change `token` in the inventory and omit --new-token-file"));
     }
+    OperationRequest::new(context, OperationSpec::ROTATE_TOKEN, &inventory)
+        .run(async |operation| replace_token(operation, inventory, new_token).await)
+        .await
+}
+
+async fn replace_token(
+    operation: &Operation<'_>,
+    inventory: Inventory,
+    new_token: Option<Secret>,
+) -> Result<TokenRotation, Failure> {
+    let context = operation.context;
     let distribution = distribution::select(inventory.distribution);
     distribution.check_token_rotation(context, &inventory, new_token.as_ref()).await?;
     let survey = refresh(context, &inventory).await?;
     let local = LocalTokens::new(&inventory, context.options.check)?;
     let next = next_token(&local, &survey, new_token.as_ref())?;
-    let playbook = |token| PlaybookRun::maintenance(PLAYBOOK).with_token(token);
+    let playbook = |token| PlaybookRun::of(OperationSpec::ROTATE_TOKEN, PLAYBOOK).with_token(token);
     if context.options.check {
         playbook(next.text()).run_to_success(context).await?;
         return Ok(TokenRotation::default());
@@ -61,9 +73,10 @@ pub async fn rotate(
     let restarts = distribution.descriptor().token_rotation_restarts;
     let restart = if restarts { ", and all nodes are restarted" } else { "" };
     let source = if inventory.token.is_some() { " with the one in the inventory" } else { "" };
-    context.confirm(&format!(
+    let question = format!(
         "Replace the token of cluster {cluster}{source}? The old one stops working{restart}"
-    ))?;
+    );
+    operation.begin(&question).await?;
     local.keep_all(&survey, Some(&next))?;
     let is_consistent = survey.outdated.is_empty() && survey.misconfigured.is_empty();
     if let Some(current) = survey.token()
@@ -124,7 +137,7 @@ async fn restart_silent_servers(
         server::wait_for_active(context, inventory, &context.connector(inventory)?).await.map(drop)
     } else {
         let context = context.with_options(|options| options.limit = Some(survey.silent.join(",")));
-        let restart = PlaybookRun::with_phases("restart.yml", RESTART_PHASES);
+        let restart = PlaybookRun::of(OperationSpec::RESTART, "restart.yml");
         restart.with_token(current.text()).run_to_success(&context).await.map(drop)
     };
     result.map_err(|failure| failure.hint(UNCHANGED))

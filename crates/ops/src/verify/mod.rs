@@ -26,6 +26,7 @@ pub use virtual_ip::VirtualIpFailover;
 use virtual_ip::VirtualIpProbe;
 
 use crate::distribution::verify::Workload;
+use crate::operation::{Operation, OperationRequest, OperationSpec};
 use crate::playbook_run::{PlaybookRun, Purpose};
 use crate::{Context, distribution, server};
 
@@ -43,7 +44,7 @@ impl VerifyRequest {
         if self.quorum_loss {
             PlaybookRun::new("verify-quorum.yml", Purpose::LoseQuorum)
         } else {
-            PlaybookRun::maintenance("verify.yml")
+            PlaybookRun::of(OperationSpec::VERIFY, "verify.yml")
         }
     }
 }
@@ -77,10 +78,22 @@ pub async fn verify(
 ) -> Result<Option<VerifyOutcome>, Failure> {
     let context = &with_drill_vars(context, request)?;
     let inventory = context.inventory()?;
+    let context = &context.with_options(|options| options.assume_yes |= is_lab(&inventory));
+    OperationRequest::new(context, OperationSpec::VERIFY, &inventory)
+        .run(async |operation| run_drill(operation, inventory, request).await)
+        .await
+}
+
+async fn run_drill(
+    operation: &Operation<'_>,
+    inventory: Inventory,
+    request: VerifyRequest,
+) -> Result<Option<VerifyOutcome>, Failure> {
+    let context = operation.context;
     if context.options.check {
         return request.playbook().run_to_success(context).await.map(|_| None);
     }
-    confirm_unless_lab(context, request, &inventory)?;
+    operation.begin(&question(request, &inventory)).await?;
     let connector = context.connector(&inventory)?;
     let view = current_view(context, &inventory, &connector).await?;
     let workload = distribution::select(inventory.distribution)
@@ -181,23 +194,20 @@ async fn current_view(
     })
 }
 
-fn confirm_unless_lab(
-    context: &Context,
-    request: VerifyRequest,
-    inventory: &Inventory,
-) -> Result<(), Failure> {
+fn is_lab(inventory: &Inventory) -> bool {
     let is_lab_host = |host: &Host| {
         let is_marked_lab = matches!(host.vars.get("lab"), Some(Var::Plain(value) | Var::Template(value)) if *value == true);
         is_marked_lab || matches!(host.connection(), Connection::Lab { .. })
     };
-    if inventory.hosts.iter().all(is_lab_host) {
-        return Ok(());
-    }
+    inventory.hosts.iter().all(is_lab_host)
+}
+
+fn question(request: VerifyRequest, inventory: &Inventory) -> String {
     let action = if request.quorum_loss {
         "Break the QUORUM of"
     } else {
         "Stop and KILL every server in turn, and stop the load balancers, in"
     };
     let name = &inventory.cluster_name;
-    context.confirm(&format!("{action} the cluster {name}, which is not marked as a lab?"))
+    format!("{action} the cluster {name}, which is not marked as a lab?")
 }

@@ -16,7 +16,7 @@ use chrono::{DateTime, FixedOffset, Local, Utc};
 use k3sup_rs_ansible::config::Config;
 use k3sup_rs_ansible::playbook::{SourceFile, read_vars};
 use k3sup_rs_ansible::template::{
-    LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport,
+    InputTrace, LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport,
 };
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
@@ -42,6 +42,7 @@ pub struct ControlMachine {
     warnings: Mutex<Warnings>,
     /// Whether a lookup may have changed files since the run last asked.
     has_side_effects: AtomicBool,
+    trace: InputTrace,
 }
 
 /// The distinct warnings of lookups, and how many of them have been reported.
@@ -64,6 +65,7 @@ impl ControlMachine {
             config: OnceLock::new(),
             warnings: Mutex::default(),
             has_side_effects: AtomicBool::new(false),
+            trace: InputTrace::default(),
         }
     }
 
@@ -99,6 +101,10 @@ fn vault_values(plain: &str) -> Vec<Secret> {
 }
 
 impl LookupContext for ControlMachine {
+    fn trace(&self) -> Option<&InputTrace> {
+        Some(&self.trace)
+    }
+
     fn open_vault(&self, encrypted: &str) -> Result<Secret, String> {
         if let Some(plain) = self.decrypted.lock().get(encrypted) {
             return Ok(plain.clone());

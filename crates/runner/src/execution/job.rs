@@ -279,7 +279,6 @@ pub(crate) fn fill_node_defaults(
         match (module, &cluster.workloads) {
             ("kube_nodes", Some(workloads)) => {
                 set("metadata", json!(workloads.nodes));
-                set("misspellings", json!(workloads.misspellings));
             }
             ("kube_manifests", Some(workloads)) => {
                 set("manifests", json!(workloads.objects));

@@ -259,7 +259,7 @@ impl Run<'_> {
     }
 
     /// Returns the jobs of `step`, planned as far as possible.
-    async fn plan_jobs(
+    pub(crate) async fn plan_jobs(
         &mut self,
         step: &TaskStep,
         vars: &PlayVars,

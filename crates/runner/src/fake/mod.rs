@@ -50,6 +50,8 @@ pub(super) struct FakeWorld {
     /// The number of readiness checks that the API servers of started nodes have yet to fail.
     pub(super) unready_replies: Arc<Mutex<u32>>,
     pub(super) hosts: BTreeMap<String, FakeHost>,
+    /// The entry of `hosts` that a name in the inventory leads to, if it is not the one of that name.
+    pub(super) machines: BTreeMap<String, String>,
     /// The members of each cluster, mapping member ID to node name.
     pub(super) clusters: BTreeMap<String, BTreeMap<String, String>>,
     /// The number of clusters that were created.
@@ -174,6 +176,8 @@ impl FakeWorld {
 
     fn read(&self, name: &str, read: &Read) -> ReadResult {
         let host = &self.hosts[name];
+        let is_for_k3s = matches!(read, Read::K3sDisk { .. } | Read::K3sCluster { .. });
+        let is_own_distribution = is_for_k3s == (self.distribution == Distribution::K3s);
         match read {
             Read::Facts => ReadResult::Facts(Box::new(facts(name, host))),
             Read::Path { path, hash, follow } => {
@@ -215,10 +219,11 @@ impl FakeWorld {
             }
             Read::Kubernetes { query, .. } => kubernetes::answer(query),
             Read::Disk { .. } | Read::K3sDisk { .. } => {
-                ReadResult::Disk(host.disk.as_ref().and_then(FakeDisk::view))
+                let disk = host.disk.as_ref().filter(|_| is_own_distribution);
+                ReadResult::Disk(disk.and_then(FakeDisk::view))
             }
             Read::Cluster { .. } | Read::K3sCluster { .. } => {
-                ReadResult::Cluster(self.view(name).map(Box::new))
+                ReadResult::Cluster(self.view(name).filter(|_| is_own_distribution).map(Box::new))
             }
             Read::Ready { .. } | Read::K3sReady { .. } => ReadResult::Ready(self.ready(name)),
             Read::ServiceLog { .. } => ReadResult::Text("the node's last words".to_owned()),
@@ -484,14 +489,15 @@ impl Connector for FakeConnector {
         user: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Box<dyn Session>, RemoteError>> {
         Box::pin(async move {
-            if self.0.lock().hosts[&host.name].unreachable {
+            let name = self.0.lock().machines.get(&host.name).unwrap_or(&host.name).clone();
+            if self.0.lock().hosts[&name].unreachable {
                 return Err(unreachable_error("no route to host"));
             }
-            if user.is_some() && self.0.lock().hosts[&host.name].refuses_become {
+            if user.is_some() && self.0.lock().hosts[&name].refuses_become {
                 return Err(RemoteError::Become { message: "wrong".to_owned(), hint: None });
             }
             let session = FakeSession {
-                name: host.name.clone(),
+                name,
                 becomes: user.is_some(),
                 world: Arc::clone(&self.0),
                 round_trips: 0,

@@ -69,6 +69,7 @@ impl Run<'_> {
             if let Some(location) = self.cluster.locations.get(host.name()) {
                 if self.has_phase(Phase::ObserveCluster) {
                     planned_reads.extend(location.state_reads());
+                    planned_reads.extend(crate::envelope::reads(host, location));
                     if host.fleet.role != Some(Role::LoadBalancer) {
                         planned_reads.push(location.config_read());
                     }

@@ -70,6 +70,12 @@ impl RunLock {
         self.is_acquired = false;
     }
 
+    /// Returns the name of each locked host, with the path of its lock.
+    pub(crate) fn paths(&self, hosts: &[HostRun]) -> Vec<(String, String)> {
+        let locked = self.locked_hosts.iter().filter_map(|index| hosts.get(*index));
+        locked.map(|host| (host.name().to_owned(), host.run_files.lock.clone())).collect()
+    }
+
     /// Acquires the lock, unless it is already held. An operation locks the servers, and the hosts
     /// on which it has seen a lock. A user's playbook, which may not involve any server, locks the
     /// hosts that it has observed. The first server, or else the first host, is locked first, so that
@@ -79,7 +85,8 @@ impl RunLock {
         context: &RunContext<'_>,
         hosts: &mut [HostRun],
     ) -> Result<(), Failure> {
-        if self.is_acquired {
+        // A built-in playbook runs only commands that change nothing in check mode.
+        if self.is_acquired || (context.options.check && !context.library.is_user_playbook()) {
             return Ok(());
         }
         let usable = |host: &HostRun| host.run_files.has_paths() && !host.is_out;
@@ -120,12 +127,12 @@ impl RunLock {
         Ok(())
     }
 
-    /// Releases the lock wherever it is held. On a host that was lost, the lock expires by itself.
+    /// Releases the lock, unless it is borrowed. On a host that was lost, it expires by itself.
     pub(crate) async fn release(&mut self, context: &RunContext<'_>, hosts: &mut [HostRun]) {
         self.is_acquired = false;
         let locked_hosts = std::mem::take(&mut self.locked_hosts);
         let holds = |host_index: usize, host: &HostRun| {
-            locked_hosts.contains(&host_index) && host.is_connected()
+            locked_hosts.contains(&host_index) && host.is_connected() && !is_borrowed(context, host)
         };
         let hosts =
             hosts.iter_mut().enumerate().filter(|(host_index, host)| holds(*host_index, host));
@@ -142,6 +149,20 @@ impl RunLock {
     }
 }
 
+/// Returns whether the run's command holds the lock on `host` beyond the end of the run.
+fn is_borrowed(context: &RunContext<'_>, host: &HostRun) -> bool {
+    context.participation.is_some_and(|it| it.envelope().holds_lock(host.name()))
+}
+
+/// Returns whether the run `id` holds the lock on `host`, and is not known to have died.
+pub(crate) fn is_held_by_live_run(host: &HostRun, id: &str) -> bool {
+    host.run_files.holder.as_ref().zip(host.facts()).is_some_and(|(holder, facts)| {
+        holder.id.split('@').next() == Some(id)
+            && facts.clock_unix_ms < holder.expires_unix_ms
+            && !is_stale_local_lock(holder)
+    })
+}
+
 /// Acquires the lock on one host.
 async fn lock(context: &RunContext<'_>, host: &mut HostRun) -> Result<(), Failure> {
     let change = Change::Lock {
@@ -153,8 +174,9 @@ async fn lock(context: &RunContext<'_>, host: &mut HostRun) -> Result<(), Failur
             ..LockHolder::default()
         },
         ttl_ms: TTL_MS,
-        steal: context.options.break_lock
-            || host.run_files.holder.as_ref().is_some_and(is_stale_local_lock),
+        steal: !is_borrowed(context, host)
+            && (context.options.break_lock
+                || host.run_files.holder.as_ref().is_some_and(is_stale_local_lock)),
     };
     if let Change::Lock { steal: true, .. } = &change
         && let Some(holder) = &host.run_files.holder
@@ -207,9 +229,9 @@ fn pid_namespace_id() -> Option<String> {
     Some(hex::encode(Sha256::digest(name)).split_at(16).0.to_owned())
 }
 
-/// Returns this run's lock holder ID.
-fn holder_id(context: &RunContext<'_>) -> String {
-    qualified_holder_id(&context.id)
+/// Returns the lock holder ID, which all runs of a command share.
+pub(crate) fn holder_id(context: &RunContext<'_>) -> String {
+    qualified_holder_id(context.participation.map_or(&context.id, |it| &it.envelope().id))
 }
 
 fn qualified_holder_id(id: &str) -> String {

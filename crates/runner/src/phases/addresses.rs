@@ -1,7 +1,7 @@
 //! Compares the nodes' addresses with the inventory's.
 
 use k3sup_rs_cluster::addresses::{
-    AddressPlan, ClusterAddresses, NodeAddresses, Obstacle, ObstacleKind, address_of_url, refuse,
+    AddressPlan, ClusterAddresses, NodeAddresses, address_of_url, refuse,
 };
 use k3sup_rs_cluster::protocol::{HostAnswer, HostQuery, Read, ReadResult};
 use k3sup_rs_core::address::authority;
@@ -22,14 +22,10 @@ impl Run<'_> {
         }
         let nodes: Vec<NodeAddresses> =
             self.hosts.iter().filter_map(|host| self.addresses_of(host)).collect();
-        let all_hosts = self.fleet.hosts.iter();
-        let names: Vec<String> =
-            all_hosts.map(|host| self.cluster.node_name(&host.name).to_owned()).collect();
         let is_unreachable = |host: &&HostRun| {
             host.is_server() && host.is_out && self.cluster.components(host.name()).store
         };
         let mut cluster = ClusterAddresses::default();
-        cluster.names = &names;
         cluster.view = self.best_view();
         cluster.has_fixed_members = self.cluster.locations.values().any(|it| it.k3s.is_some());
         cluster.unreachable_servers = self.hosts.iter().filter(is_unreachable).count();
@@ -61,7 +57,7 @@ impl Run<'_> {
         is_needed.then(|| HostQuery::K3sPeerUrl { store_dir }.into())
     }
 
-    pub(super) fn addresses_of(&self, host: &HostRun) -> Option<NodeAddresses> {
+    pub(crate) fn addresses_of(&self, host: &HostRun) -> Option<NodeAddresses> {
         let location = self.cluster.locations.get(host.name()).filter(|_| !host.is_out)?;
         let state = &host.host_state;
         let ReadResult::File(config) = state.peek(&location.config_read())? else { return None };
@@ -107,29 +103,19 @@ impl Run<'_> {
         }
     }
 
-    /// Refuses to work on the wrong machine. A run that sets up nodes also refuses addresses that it
-    /// cannot apply, and names those that change.
+    /// In a run that sets up nodes, refuses the addresses that it cannot apply, and names those that
+    /// change.
     pub(super) fn check_addresses(&self) -> Result<(), Failure> {
-        let (plan, options) = (&self.cluster.addresses, &self.context.options);
-        let sets_up_nodes = self.has_phase(Phase::CheckBootstrap);
-        let is_maintenance = !options.ends_cluster && !self.context.library.is_user_playbook();
-        let target =
-            |name: &str| self.hosts.iter().find(|it| it.name() == name && !it.observe_only);
-        let applies = |obstacle: &&Obstacle| {
-            target(&obstacle.host).is_some_and(|host| match obstacle.kind {
-                ObstacleKind::OtherNode => sets_up_nodes || is_maintenance,
-                // `replace --check` has not removed the old node.
-                ObstacleKind::RunsElsewhere
-                    if options.check && host.fleet.vars.get("k3sup_joining_hosts").is_some() =>
-                {
-                    false
-                }
-                // A restore has checked the servers before it stopped them.
-                _ => sets_up_nodes && !options.past_fence,
-            })
+        let plan = &self.cluster.addresses;
+        let is_set_up = |name: &str| {
+            self.has_phase(Phase::CheckBootstrap)
+                && self.hosts.iter().any(|it| it.name() == name && !it.observe_only)
         };
-        refuse(&plan.obstacles.iter().filter(applies).collect::<Vec<_>>())?;
-        for change in plan.changes.iter().filter(|it| sets_up_nodes && target(&it.host).is_some()) {
+        // A restore has checked the servers before it stopped them.
+        if !self.context.options.past_fence {
+            refuse(&plan.obstacles.iter().filter(|it| is_set_up(&it.host)).collect::<Vec<_>>())?;
+        }
+        for change in plan.changes.iter().filter(|it| is_set_up(&it.host)) {
             self.context.warn(change.to_string());
         }
         Ok(())

@@ -33,8 +33,9 @@ use crate::variables::vars::PlayVars;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Phase {
-    /// Reads the state of all servers, targeted or not, and refuses settings that must be equal on
-    /// them but differ. Every other phase implies it.
+    /// Reads the state of all servers, targeted or not. Refuses hosts that are not what the
+    /// inventory says, and settings that must be equal on the servers but differ.
+    /// Every other phase implies it.
     ObserveCluster,
     /// Finds or downloads the release of K3s or Kubernetes, and checks that the hosts can run it.
     ResolveRelease,
@@ -155,6 +156,7 @@ impl Run<'_> {
     async fn run_phase(&mut self, phase: Phase, playbook: &Playbook) -> Result<(), Failure> {
         match phase {
             Phase::ObserveCluster => {
+                crate::envelope::identify(self).await?;
                 self.check_addresses()?;
                 self.refuse_differing_settings()?;
                 self.plan_bootstrap();

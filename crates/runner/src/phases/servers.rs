@@ -78,9 +78,14 @@ impl Run<'_> {
     /// Refuses to run while a server is fenced. A fence is a file on the server that marks an
     /// unfinished restore or recovery, and only the command that set it knows what remains to be done.
     pub(super) fn check_fences(&self) -> Result<(), Failure> {
-        if self.context.options.past_fence {
-            return Ok(());
+        match self.describe_fences().filter(|_| !self.context.options.past_fence) {
+            Some((message, advice)) => Err(Failure::new(ExitCode::Refused, message).hint(advice)),
+            None => Ok(()),
         }
+    }
+
+    /// Names the fenced servers, and returns the advice for them.
+    pub(crate) fn describe_fences(&self) -> Option<(String, String)> {
         let fence = |host: &HostRun| {
             let location = self.cluster.locations.get(host.name())?;
             match host.host_state.peek(&fence_read(&location.layout.data_dir)) {
@@ -93,7 +98,7 @@ impl Run<'_> {
             }
         };
         let fences: Vec<(String, Fence)> = self.hosts.iter().filter_map(fence).collect();
-        let Some((_, fence)) = fences.first() else { return Ok(()) };
+        let (_, fence) = fences.first()?;
         let names: Vec<&str> = fences.iter().map(|(name, _)| name.as_str()).collect();
         let since = std::time::UNIX_EPOCH + std::time::Duration::from_secs(fence.since_unix_s);
         let message = format!(
@@ -103,6 +108,6 @@ impl Run<'_> {
             fence.by,
             fence.reason
         );
-        Err(Failure::new(ExitCode::Refused, message).hint(fence.advice()))
+        Some((message, fence.advice()))
     }
 }

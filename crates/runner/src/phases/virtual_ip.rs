@@ -10,14 +10,13 @@ use k3sup_rs_cluster::protocol::{CommandSpec, MeasureRequest, ProbeEndpoint, Rea
 use k3sup_rs_cluster::virtual_ip::{
     CONFIG_FILE, SERVICE, SYSTEM_CONFIG_FILE, VirtualIp, VirtualIpHost, parse_address,
 };
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::{configured_address, eval_host_var, server_port};
 use serde_json::json;
 
 use crate::Run;
 use crate::hosts::fleet::FleetHost;
 use crate::hosts::host::HostRun;
-use crate::workloads::misspelling;
 
 /// Prints the neighbour table's entry for `$1`, once the kernel has tested an old one again.
 const NEIGHBOUR_SCRIPT: &str = r#"PATH=$PATH:/usr/sbin:/sbin
@@ -79,7 +78,7 @@ impl Run<'_> {
 
     /// Refuses an address that the servers cannot hold.
     pub(super) async fn check_virtual_ip(&mut self) -> Result<(), Failure> {
-        let Some(vip) = self.virtual_ip() else { return self.check_removal() };
+        let Some(vip) = self.virtual_ip() else { return Ok(()) };
         for server in vip.servers.iter().filter(|it| !it.is_excluded) {
             if let Some(peer) = self.postponing_peer(&vip, server) {
                 self.context.warn(format!(
@@ -114,19 +113,6 @@ impl Run<'_> {
             self.context.warn(finding.line());
         }
         Ok(())
-    }
-
-    /// Refuses to take the address away from its clients because of a misspelt variable.
-    fn check_removal(&self) -> Result<(), Failure> {
-        let mut holders = self.hosts.iter().filter(|host| host.is_server() && is_installed(host));
-        let other = holders.find_map(|host| misspelling(&host.fleet.vars, "api_vip"));
-        let Some(other) = other.filter(|_| !self.context.options.past_fence) else { return Ok(()) };
-        let message = format!(
-            "the servers would give up their virtual IP, but `{other}` may be a misspelling of \
-             `api_vip`"
-        );
-        Err(Failure::new(ExitCode::Refused, message)
-            .hint(format!("correct the name; to remove the address, delete or rename `{other}`")))
     }
 
     /// Returns the findings of `preflight` or, if the cluster `should_run`, of `doctor`.

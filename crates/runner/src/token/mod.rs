@@ -310,7 +310,7 @@ impl Run<'_> {
         self.hosts.iter().filter(|host| host.is_server()).map(observe).collect()
     }
 
-    fn configured_token(&self, host: &HostRun) -> Option<Token> {
+    pub(crate) fn configured_token(&self, host: &HostRun) -> Option<Token> {
         token_in(host, self.token_path(host)?)
     }
 

@@ -12,7 +12,6 @@ mod releases;
 mod sources;
 mod variables;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::template::{Var, Vars};
@@ -22,7 +21,6 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState as _;
 use serde_json::json;
 
-pub(crate) use self::variables::misspelling;
 use crate::Run;
 
 /// The inventory's Kubernetes objects.
@@ -30,8 +28,6 @@ use crate::Run;
 pub(crate) struct Workloads {
     pub(crate) objects: ManifestSet,
     pub(crate) nodes: Vec<NodeMetadata>,
-    /// A message for each node whose labels or taints may be in a misspelt variable.
-    pub(crate) misspellings: BTreeMap<String, String>,
 }
 
 impl Run<'_> {
@@ -72,9 +68,6 @@ impl Run<'_> {
             if self.cluster.has_kubelet(host.name) {
                 let name = self.cluster.node_name(host.name);
                 workloads.nodes.push(nodes::metadata(engine, vars, name).map_err(invalid)?);
-                workloads
-                    .misspellings
-                    .extend(nodes::misspelling(vars).map(|message| (name.to_owned(), message)));
             }
         }
         if has_kubernetes && !self.context.options.past_fence {

@@ -4,8 +4,6 @@ use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::protocol::NodeMetadata;
 use serde_json::json;
 
-use super::variables;
-
 const LABELS: &str = "{{ [k3sup_role_labels | default([]), node_labels | default([]), \
     (config | default({}))['node-label'] | default([])] | flatten }}";
 
@@ -36,13 +34,5 @@ pub(super) fn metadata(engine: &Engine, vars: &Vars, name: &str) -> Result<NodeM
         name: name.to_owned(),
         labels: items(LABELS)?.iter().map(pair).collect(),
         taints: items(TAINTS)?,
-    })
-}
-
-/// Describes a variable that was probably meant to set the node's labels or taints.
-pub(super) fn misspelling(vars: &Vars) -> Option<String> {
-    ["node_labels", "node_taints", "dedicated_control_plane"].into_iter().find_map(|name| {
-        let other = variables::misspelling(vars, name).filter(|_| vars.get(name).is_none())?;
-        Some(format!("`{other}` may be a misspelling of `{name}`; rename it, or set `{name}`"))
     })
 }

@@ -102,5 +102,8 @@ pub(super) fn render(
         let (name, line) = (path.display(), error.line.map(|line| format!(":{line}")).unwrap_or_default());
         format!("{name}{line}: {error}; if the file is not a template, list it as `{{src: …, template: false}}`")
     })?;
+    if let Some(trace) = vars.outside().and_then(|context| context.trace()) {
+        trace.locate(&template.text, &yaml::SourcePosition::new(path.display().to_string(), 1, 1));
+    }
     Ok(RenderedText { secret: rendered.secret || template.secret, ..rendered })
 }

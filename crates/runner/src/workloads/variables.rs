@@ -3,7 +3,6 @@
 use k3sup_rs_ansible::inventory::variables::validation_problem;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::protocol::EmptySource;
-use k3sup_rs_core::yaml::edit_distance;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 
@@ -38,17 +37,6 @@ pub(super) fn is_defined(engine: &Engine, vars: &Vars, name: &str) -> bool {
     vars.get(name).is_some() && engine.condition(&format!("{name} is defined"), vars) == Ok(true)
 }
 
-/// Returns a variable whose name may be a misspelling of `name`.
-pub(crate) fn misspelling<'a>(vars: &'a Vars, name: &str) -> Option<&'a str> {
-    let letters = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
-    let wanted = letters(name);
-    vars.names().into_iter().find(|other| {
-        *other != name
-            && other.len().abs_diff(name.len()) <= "k3s_".len()
-            && edit_distance(letters(other).trim_start_matches("k3s"), &wanted) <= 1
-    })
-}
-
 /// Returns the reasons to doubt that the variable `name` of the `servers` lists everything.
 pub(super) fn omissions(engine: &Engine, servers: &[&Vars], name: &str) -> Vec<EmptySource> {
     let without: Vec<_> = servers.iter().filter(|vars| !is_defined(engine, vars, name)).collect();
@@ -64,10 +52,6 @@ pub(super) fn omissions(engine: &Engine, servers: &[&Vars], name: &str) -> Vec<E
         let hosts = without.iter().map(|vars| vars.host().unwrap_or_default());
         hosts.map(|host| undefined(&format!(" for {host}"))).collect()
     };
-    if let Some(other) = servers.iter().find_map(|vars| misspelling(vars, name)) {
-        let message = format!("`{other}` may be a misspelling of `{name}`; rename it");
-        omissions.push(EmptySource::new(format!("`{other}`"), message));
-    }
     // The ledger compares the lists of two runs.
     omissions.sort_by(|first, second| first.name.cmp(&second.name));
     omissions
@@ -94,21 +78,6 @@ mod tests {
         };
         assert!(names("charts", "charts").is_empty());
         assert_eq!(names("site", "site"), ["`charts`"]);
-        assert_eq!(names("charts", "chart"), ["`chart`", "`charts` for b"]);
-    }
-
-    #[test]
-    fn only_similar_names_are_misspellings() {
-        let is_misspelt = |name: &str| misspelling(&host("a", name), "node_labels").is_some();
-        assert!(
-            ["node_label", "nodeLabels", "node_lables", "k3s_node_labels"]
-                .into_iter()
-                .all(is_misspelt)
-        );
-        assert!(
-            !["node_labels", "node_taints", "node_name", "node_names", "pod_labels"]
-                .into_iter()
-                .any(is_misspelt)
-        );
+        assert_eq!(names("charts", "chart"), ["`charts` for b"]);
     }
 }

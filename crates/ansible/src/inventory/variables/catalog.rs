@@ -43,15 +43,20 @@ pub(super) fn find(name: &str) -> Option<&'static Variable> {
     all().find(|variable| variable.name == name)
 }
 
-/// Returns the default of a variable or of a key in one, such as `hooks.timeout`, if it is a fixed
-/// value.
-pub(crate) fn default_value(path: &str, distribution: Distribution) -> Option<Json> {
+/// Returns a variable or a key in one, such as `hooks.timeout`.
+pub(super) fn find_path(path: &str) -> Option<&'static Variable> {
     let mut names = path.split('.');
     let mut variable = find(names.next()?)?;
     for name in names {
         let (Record(keys) | OptionalRecord(keys)) = variable.form else { return None };
         variable = keys.iter().find(|key| key.name == name)?;
     }
+    Some(variable)
+}
+
+/// Returns the default of the variable or key at `path`, if it is a fixed value.
+pub(crate) fn default_value(path: &str, distribution: Distribution) -> Option<Json> {
+    let variable = find_path(path)?;
     let text = variable.default?.value(distribution)?;
     match variable.form {
         Text(_) | Choice(_) => Some(text.into()),
@@ -378,8 +383,8 @@ const S3_KEYS: &[Variable] = &[
     variable("skip_ssl_verify", Boolean, "Do not verify the service's certificate")
         .default_value("false"),
     variable("insecure", Boolean, "Use HTTP instead of HTTPS").default_value("false"),
-    variable("access_key", LINE, "The access key").default("The server's instance role"),
-    variable("secret_key", LINE, "The secret key"),
+    variable("access_key", LINE, "The access key").default("The server's instance role").credential(),
+    variable("secret_key", LINE, "The secret key").credential(),
     variable("session_token", LINE, "The session token of temporary credentials"),
     variable("bucket", LINE, "The bucket"),
     variable("bucket_lookup_type", LINE, "How the bucket is addressed: `auto`, `dns` or `path`")

@@ -40,11 +40,7 @@ impl<'a> Definitions<'a> {
     pub(in crate::inventory) fn new(sources: &'a InventorySources, extra: &'a [Document]) -> Self {
         let mut definitions =
             Self { sources, by_position: BTreeMap::new(), extra: BTreeMap::new() };
-        let directories = sources.beside_inventory.iter().chain([&sources.beside_playbook]);
-        let vars_files = directories
-            .flat_map(|files| files.groups.values().chain(files.hosts.values()))
-            .flatten();
-        for file in sources.inventory.iter().chain(vars_files) {
+        for file in sources.documents() {
             definitions.index(file.document.root(), &file.document);
         }
         for document in extra {

@@ -110,6 +110,8 @@ pub(super) struct Variable {
     pub(super) needs_kubernetes: bool,
     /// Whether a mapping must have this key.
     pub(super) is_required: bool,
+    /// Whether an empty value makes the node use other credentials.
+    pub(super) is_credential: bool,
     /// The roles on which the variable has an effect.
     pub(super) roles: &'static [Role],
     pub(super) strictness: Strictness,
@@ -132,6 +134,7 @@ pub(super) const fn variable(name: &'static str, form: Form, help: &'static str)
         distribution: None,
         needs_kubernetes: false,
         is_required: false,
+        is_credential: false,
         roles: NODES,
         strictness: Strictness::Error,
     }
@@ -169,6 +172,10 @@ impl Variable {
 
     pub(super) const fn required(self) -> Self {
         Self { is_required: true, ..self }
+    }
+
+    pub(super) const fn credential(self) -> Self {
+        Self { is_credential: true, ..self }
     }
 
     pub(super) const fn on(self, roles: &'static [Role]) -> Self {

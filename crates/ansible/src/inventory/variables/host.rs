@@ -15,7 +15,7 @@ use super::syntax::Syntax;
 use crate::template::{Engine, ErrorKind, Trust, UndefinedValue, Var, Vars};
 
 /// The variables that are merged into `config`, from the lowest precedence to the highest.
-const SETTINGS: [&str; 5] =
+pub(super) const SETTINGS: [&str; 5] =
     ["server_config_yaml", "agent_config_yaml", "extra_server_args", "extra_agent_args", CONFIG];
 
 /// The variables that a run reads before its first task, taking one that fails for unset.

@@ -16,6 +16,7 @@ mod description;
 mod foreign;
 mod host;
 mod input;
+mod inputs;
 mod kubelet_fields;
 mod labels;
 mod node_settings;
@@ -30,6 +31,10 @@ mod usage;
 pub(crate) use catalog::default_value;
 pub(super) use definitions::Definitions;
 pub use host::validation_problem;
+#[doc(hidden)]
+pub use inputs::{
+    InputKind, InventoryInput, SettingDescription, describe_setting, intended_setting, read_inputs,
+};
 pub(crate) use labels::is_reserved_label;
 pub use outline::{InventoryOutline, OutlineHost};
 pub use schema::{SchemaSubject, json_schema};

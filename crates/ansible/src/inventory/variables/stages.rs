@@ -175,7 +175,7 @@ fn assignments<'a>(
     assignments.collect()
 }
 
-fn value_of(var: &Var) -> Option<Json> {
+pub(super) fn value_of(var: &Var) -> Option<Json> {
     match var {
         Var::Template(value) | Var::Plain(value) | Var::Sensitive { value, .. } => {
             Some(value.clone())

@@ -221,7 +221,7 @@ fn undescribed(usage: &Usage<'_>, distribution: Distribution) -> Option<SourceDi
 
 /// Returns the cluster variable that `name` probably misspells. This tolerates fewer edits than
 /// `did_you_mean`, because any name may belong to the user's own playbooks.
-fn similar_variable(name: &str) -> Option<&'static str> {
+pub(super) fn similar_variable(name: &str) -> Option<&'static str> {
     let aliases = ALIASES.iter().map(|(_, alias)| *alias);
     let known = || catalog::all().map(|variable| variable.name).chain(aliases.clone());
     let letters = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();

@@ -1,8 +1,6 @@
 //! The `kube_nodes` module: sets the labels and taints that the inventory gives nodes, or waits
 //! until nodes are Ready.
 
-use std::collections::BTreeMap;
-
 use k3sup_rs_cluster::protocol::{ApiAction, ApiQuery, NodeMetadata, ObjectChange};
 use serde::Deserialize;
 
@@ -33,14 +31,10 @@ struct Args {
     /// The labels and taints of all nodes. The runner sets this field.
     #[serde(default)]
     metadata: Vec<NodeMetadata>,
-    /// A message for each node whose labels or taints may be in a misspelt variable. The runner sets
-    /// this field.
-    #[serde(default)]
-    misspellings: BTreeMap<String, String>,
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
-    let Args { nodes, state, timeout, mut metadata, misspellings } = input.decode()?;
+    let Args { nodes, state, timeout, mut metadata } = input.decode()?;
     let api = Api::of(input, host_state)?;
     let mut plan = ModulePlan::default();
     if nodes.is_empty() {
@@ -49,24 +43,15 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     match state {
         State::Labelled => {
             metadata.retain(|node| nodes.contains(&node.name));
-            let mut changes = api.changes(ApiQuery::NodeMetadata(metadata.clone()))?.to_vec();
-            changes.retain(|change| {
-                let (name, removed) = (change.object.trim_start_matches("Node "), removals(change));
-                if removed.is_empty() {
-                    return true;
+            let changes = api.changes(ApiQuery::NodeMetadata(metadata.clone()))?;
+            for change in changes {
+                let (node, removed) = (&change.object, removals(change));
+                if !removed.is_empty() {
+                    plan.warn(format!("{node} loses what has left the inventory: {removed}"));
                 }
-                let Some(reason) = misspellings.get(name) else {
-                    plan.warn(format!("Node {name} loses what has left the inventory: {removed}"));
-                    return true;
-                };
-                plan.warn(format!(
-                    "Node {name} is not changed, because it would lose {removed}: {reason}"
-                ));
-                metadata.retain(|node| node.name != name);
-                false
-            });
+            }
             if !changes.is_empty() {
-                describe_changes(&mut plan, &changes, input.diff);
+                describe_changes(&mut plan, changes, input.diff);
                 plan.changes.push(api.change(ApiAction::SetNodeMetadata(metadata)));
             }
         }
@@ -101,22 +86,21 @@ mod tests {
     use crate::modules::tests::{input, plan_with};
 
     #[test]
-    fn removals_are_named_and_a_misspelt_variable_causes_none() {
+    fn removals_are_named() {
         let change = |name: &str, after: &str| ObjectChange {
             object: format!("Node {name}"),
             kind: ObjectChangeKind::Update,
             before: Some("label zone=1\n".to_owned()),
             after: Some(after.to_owned()),
         };
-        let changes = vec![change("a", ""), change("b", ""), change("c", "label zone=2\n")];
-        let nodes = ["a", "b", "c"];
+        let changes = vec![change("a", ""), change("c", "label zone=2\n")];
+        let nodes = ["a", "c"];
         let metadata = nodes.map(|name| json!({ "name": name, "labels": {}, "taints": [] }));
         let args = input(json!({
             "api": { "kubeconfig": "admin.yaml" },
             "state": "labelled",
             "nodes": nodes,
             "metadata": metadata,
-            "misspellings": { "b": "misspelt", "c": "misspelt" },
         }));
         let answer = ApiAnswer::Changes(changes);
         let plan =
@@ -127,10 +111,7 @@ mod tests {
             panic!("{plan:?}")
         };
         assert!(set.iter().map(|node| node.name.as_str()).eq(["a", "c"]), "{set:?}");
-        let warnings = json!([
-            "Node a loses what has left the inventory: label zone=1",
-            "Node b is not changed, because it would lose label zone=1: misspelt",
-        ]);
+        let warnings = json!(["Node a loses what has left the inventory: label zone=1",]);
         assert_eq!(plan.result["warnings"], warnings);
     }
 }

@@ -26,6 +26,7 @@ use super::json::{from_json, mapping, to_json};
 use super::limits::Size;
 use super::lookup_context::PluginKind;
 use super::scope::{TemplateScope, current_scope, lookup_context};
+use super::trace::LookupOutcome;
 use super::trust::Trust::{self, Trusted, Untrusted};
 
 /// One invocation of a built-in lookup.
@@ -153,8 +154,11 @@ fn call_lookup(
     let errors = general.choice("errors", &["strict", "warn", "ignore"])?;
     let scope = current_scope()?;
     let terms = terms.into_iter().map(|term| render_literal_term(&scope, term));
+    let terms: Vec<Value> = terms.collect::<Result<_, _>>()?;
     // `errors` covers what the lookup finds, not a mistake in the call.
-    match run(&scope, name, terms.collect::<Result<_, _>>()?, named, None)? {
+    let results = run(&scope, name, terms.clone(), named, None)?;
+    trace_lookup(&scope, name, &terms, results.as_deref().unwrap_or_default());
+    match results {
         Ok(results) if wants_list => Ok(Value::from(results)),
         Ok(results) => join_results(results),
         Err(error)
@@ -168,6 +172,40 @@ fn call_lookup(
                 lookup_context()?.warn(format!("the `{name}` lookup failed: {reason}"));
             }
             Ok(if wants_list { Value::from(Vec::<Value>::new()) } else { Value::from(()) })
+        }
+    }
+}
+
+/// Notes whether a lookup that reads something outside the inventory has found a value.
+fn trace_lookup(scope: &TemplateScope, name: &str, terms: &[Value], results: &[Value]) {
+    let name = match find(name) {
+        Some(lookup) if lookup.trust == Trusted => return,
+        lookup => lookup.map_or(name, |lookup| lookup.name),
+    };
+    let Some((trace, context)) = scope.trace().zip(scope.vars.outside()) else { return };
+    let outcome = |has_value| if has_value { LookupOutcome::Value } else { LookupOutcome::Nothing };
+    let terms: Vec<String> = terms.iter().map(ToString::to_string).collect();
+    match name {
+        "config" | "inventory_hostnames" | "template" | "varnames" => {}
+        // The result may be the option `default`.
+        "env" => {
+            for term in terms {
+                let has_value = context.environment(term.trim()).is_some_and(|it| !it.is_empty());
+                trace.add_lookup(name, term, outcome(has_value));
+            }
+        }
+        "password" => {
+            for (term, password) in terms.iter().zip(results) {
+                let path = term.split(' ').next().unwrap_or_default();
+                let password = LookupOutcome::Password(password.to_string().as_str().into());
+                if path != "/dev/null" {
+                    trace.add_lookup(name, path.to_owned(), password);
+                }
+            }
+        }
+        _ => {
+            let has_value = |it: &Value| !it.is_none() && !it.is_undefined() && it.len() != Some(0);
+            trace.add_lookup(name, terms.join(", "), outcome(results.iter().any(has_value)));
         }
     }
 }

@@ -8,11 +8,11 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
-use k3sup_rs_runner::Phase;
 
 use super::{Builtin, key_rotation, rotation_marker};
 use crate::certificate::{CaRotation, RotateCaRequest, RotationScope};
 use crate::distribution::credentials::Credentials;
+use crate::operation::{Operation, OperationSpec};
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun};
 use crate::up::ClientCredentials;
 use crate::{Context, bundle, cluster_state, kubeconfig, kubernetes};
@@ -21,8 +21,6 @@ const CHECK: &str = "certificate-rotate-ca-check.yml";
 const TRUST: &str = "certificate-rotate-ca-trust.yml";
 const SIGN: &str = "certificate-rotate-ca-sign.yml";
 const DROP: &str = "certificate-rotate-ca-drop.yml";
-
-const CHECK_PHASES: &[Phase] = &[Phase::ObserveCluster, Phase::FindToken, Phase::RequireAllNodes];
 
 #[async_trait(?Send)]
 impl Credentials for Builtin {
@@ -50,7 +48,7 @@ impl Credentials for Builtin {
 
     async fn rotate_ca(
         &self,
-        context: &Context,
+        operation: &Operation<'_>,
         inventory: &Inventory,
         request: &RotateCaRequest,
         scope: RotationScope,
@@ -60,7 +58,8 @@ impl Credentials for Builtin {
                 "--path requires `distribution: k3s`: the built-in node generates its own CAs";
             return Err(Failure::new(ExitCode::BadInput, message));
         }
-        let check = PlaybookRun::with_phases(CHECK, CHECK_PHASES).validation_only();
+        let context = operation.context;
+        let check = PlaybookRun::of(OperationSpec::ROTATE_CA, CHECK).validation_only();
         let checked = check.run_to_success(context).await.map_err(|failure| {
             failure
                 .hint("no key was changed; all nodes must take part, so remove those that are gone")
@@ -75,7 +74,7 @@ impl Credentials for Builtin {
             if context.options.check {
                 return Err(Failure::new(ExitCode::WouldChange, "a run would drop the old CAs"));
             }
-            context.confirm(&format!("Stop trusting the old CAs of cluster {cluster}?"))?;
+            operation.begin(&format!("Stop trusting the old CAs of cluster {cluster}?")).await?;
             return drop_old_cas(context, &checked).await;
         }
         if context.options.check {
@@ -83,13 +82,13 @@ impl Credentials for Builtin {
             return Ok(CaRotation::Checked);
         }
         if scope == RotationScope::CasAndServiceAccountKey {
-            context.confirm(&format!(
+            operation.begin(&format!(
                 "Replace the CAs and the service account key of cluster {cluster}? Tokens that were \
                  copied out of the cluster stop working"
-            ))?;
+            )).await?;
             key_rotation::add_service_account_key(context).await?;
         } else {
-            context.confirm(&format!("Replace the CAs of cluster {cluster}?"))?;
+            operation.begin(&format!("Replace the CAs of cluster {cluster}?")).await?;
         }
         run_stage(context, TRUST).await?;
         let ca = cluster_state::directory(cluster)?.join("ca.crt");

@@ -212,7 +212,7 @@ impl RestoreSteps for Builtin {
         if execution.intent.operation == FenceOperation::Rollback {
             start_members_first(execution, servers).await?;
         }
-        let outcome = execution.bring_up(servers, execution.participants_pattern(), None).await?;
+        let outcome = execution.bring_up(execution.participants_pattern(), None).await?;
         let intent = execution.intent;
         if intent.operation == FenceOperation::Restore && kubernetes::is_enabled(&outcome.inventory)
         {
@@ -253,7 +253,7 @@ async fn start_members_first(
     let members: Vec<&str> =
         states.iter().filter(|it| it.disk.is_some()).map(|it| it.name.as_str()).collect();
     if !members.is_empty() && members.len() < states.len() {
-        execution.bring_up(servers, Some(members.join(",")), None).await?;
+        execution.bring_up(Some(members.join(",")), None).await?;
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::K3s;
 use crate::certificate::{CaRotation, RotateCaRequest, RotationScope};
 use crate::distribution::credentials::Credentials;
-use crate::maintenance::RESTART_PHASES;
+use crate::operation::{Operation, OperationSpec};
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, ensure_success};
 use crate::up::ClientCredentials;
 use crate::{Context, cluster_state, kubeconfig, token};
@@ -42,7 +42,7 @@ impl Credentials for K3s {
 
     async fn rotate_ca(
         &self,
-        context: &Context,
+        operation: &Operation<'_>,
         inventory: &Inventory,
         request: &RotateCaRequest,
         scope: RotationScope,
@@ -52,6 +52,7 @@ impl Credentials for K3s {
             return Err(Failure::new(ExitCode::BadInput, message)
                 .hint("K3s takes a new key from DIR/tls/service.key, with --path DIR"));
         }
+        let context = operation.context;
         let options = &context.options;
         if request.until.is_some() {
             let message = "K3s rotates the CAs of all nodes in a single run";
@@ -63,10 +64,11 @@ impl Credentials for K3s {
             return run(context, ROTATE_CA).await.map(|_| CaRotation::Checked);
         }
         let cluster = &inventory.cluster_name;
-        context.confirm(&format!("Replace the CAs of cluster {cluster} and restart its nodes?"))?;
         // This also fails if a node is offline, whose token would still name the old CA.
-        let check = PlaybookRun::with_phases(ROTATE_CA, RESTART_PHASES);
+        let check = PlaybookRun::of(OperationSpec::RESTART, ROTATE_CA);
         check.run_to_success(&preconditions_only(context)).await?;
+        let question = format!("Replace the CAs of cluster {cluster} and restart its nodes?");
+        operation.begin(&question).await?;
         cluster_state::strip_ca_hash(cluster)?;
         run(context, ROTATE_CA).await?;
         run(context, "restart.yml").await?;

@@ -8,10 +8,10 @@ use k3sup_rs_kube::Client;
 use k3sup_rs_kube::discovery::Discovery;
 
 use super::list_problems;
-use crate::context::Context;
-use crate::operation::ActiveOperation;
+use crate::operation::Operation;
 use crate::restore::RestoreEvent;
 use crate::snapshot::stores::SnapshotStores;
+use crate::step_journal::StepJournal;
 
 const LOCK_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -21,9 +21,9 @@ const BINDING_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct Execution<'a> {
-    context: &'a Context,
+    operation: &'a Operation<'a>,
     stores: &'a mut SnapshotStores,
-    operation: &'a mut ActiveOperation,
+    journal: &'a mut StepJournal,
     /// The target namespace, under which the journal lists the steps.
     namespace: &'a str,
     locked_at: Instant,
@@ -32,15 +32,15 @@ pub(super) struct Execution<'a> {
 
 impl<'a> Execution<'a> {
     pub(super) fn new(
-        context: &'a Context,
+        operation: &'a Operation<'a>,
         stores: &'a mut SnapshotStores,
-        operation: &'a mut ActiveOperation,
+        journal: &'a mut StepJournal,
         namespace: &'a str,
     ) -> Self {
         Self {
-            context,
-            stores,
             operation,
+            stores,
+            journal,
             namespace,
             locked_at: Instant::now(),
             failures: Vec::new(),
@@ -107,7 +107,7 @@ impl<'a> Execution<'a> {
 
     async fn renew_lock(&mut self) -> Result<(), Failure> {
         if self.locked_at.elapsed() > LOCK_RENEWAL_INTERVAL {
-            self.stores.lock(self.operation).await?;
+            self.stores.share_lock(self.operation).await?;
             self.locked_at = Instant::now();
         }
         Ok(())
@@ -120,14 +120,17 @@ impl<'a> Execution<'a> {
             None => format!("{kind} {object}"),
             Some(notes) => format!("{kind} {object}: {notes}"),
         };
-        self.operation.record_step(self.namespace, &format!("restore {object}"), Ok(notes));
-        self.context.observer().restore_event(&RestoreEvent::Notice { kind, message: &message })
+        self.journal.record_step(self.namespace, &format!("restore {object}"), Ok(notes));
+        self.operation
+            .context
+            .observer()
+            .restore_event(&RestoreEvent::Notice { kind, message: &message })
     }
 
     fn record_failure(&mut self, step: &Step, reason: String) {
         let object = &step.object;
         self.failures.push(format!("{object}: {reason}"));
-        self.operation.record_failure(self.namespace, &format!("restore {object}"), reason);
+        self.journal.record_failure(self.namespace, &format!("restore {object}"), reason);
     }
 
     fn check(&self) -> Result<(), Failure> {

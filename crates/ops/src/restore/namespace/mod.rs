@@ -13,6 +13,7 @@ use k3sup_rs_kube::Client;
 
 use crate::context::Context;
 use crate::kubernetes;
+use crate::operation::{OperationRequest, OperationSpec};
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::{SnapshotAccess, SnapshotOrigin};
 
@@ -87,6 +88,17 @@ pub async fn prepare<'a>(
     })
 }
 
+/// Returns the command-line options that select `scope` within its namespace.
+fn options_of(scope: &Scope) -> Vec<String> {
+    let Scope { namespace: _, into, only, exclude, overwrite, drop_unknown_fields } = scope;
+    let mut options = Vec::from_iter(into.as_ref().map(|name| format!("--into={name}")));
+    options.extend(only.iter().map(|selector| format!("--only={selector}")));
+    options.extend(exclude.iter().map(|selector| format!("--exclude={selector}")));
+    options.extend(overwrite.then(|| "--overwrite".to_owned()));
+    options.extend(drop_unknown_fields.then(|| "--drop-unknown-fields".to_owned()));
+    options
+}
+
 fn list_problems(problems: &[String]) -> String {
     let mut lines: Vec<_> = problems.iter().take(PROBLEMS_MAX).cloned().collect();
     if problems.len() > PROBLEMS_MAX {
@@ -100,24 +112,29 @@ impl NamespaceRestore<'_> {
     /// reported as a [`RestoreEvent::Notice`](super::RestoreEvent::Notice). Does nothing in check mode.
     pub async fn execute(&mut self) -> Result<(), Failure> {
         let Self { snapshot, plan, context, request, inventory, reader, client } = self;
-        if context.options.check || !plan.has_changes() {
-            return Ok(());
-        }
         let Scope { namespace, .. } = &request.scope;
-        context.confirm(&format!(
+        let question = format!(
             "Restore {namespace} into namespace {} of cluster {}? Objects to create: {}, to overwrite: {}.",
             request.scope.target(),
             inventory.cluster_name,
             plan.count(Action::Create),
             plan.count(Action::Overwrite),
-        ))?;
-        let command = format!("restore --snapshot {} --namespace {namespace}", snapshot.name);
-        let stores = reader.stores().await?;
-        stores
-            .with_lock(context, inventory, &command, async |stores, operation| {
-                execution::Execution::new(context, stores, operation, request.scope.target())
-                    .run(client, plan)
-                    .await
+        );
+        let target = request.scope.target();
+        OperationRequest::new(context, OperationSpec::RESTORE_NAMESPACE, inventory)
+            .about(namespace)
+            .with_arguments(["--snapshot", &snapshot.name])
+            .with_arguments(options_of(&request.scope).iter().map(String::as_str))
+            .run(async |operation| {
+                if context.options.check || !plan.has_changes() {
+                    return Ok(());
+                }
+                let action = async |stores: &mut _, journal: &mut _| {
+                    execution::Execution::new(operation, stores, journal, target)
+                        .run(client, plan)
+                        .await
+                };
+                reader.stores().await?.execute(operation, &question, action).await
             })
             .await
     }

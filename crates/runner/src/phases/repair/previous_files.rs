@@ -18,7 +18,7 @@ use crate::hosts::host::HostRun;
 const RESTART: &str = "restart the node";
 
 /// The marker of that notification.
-pub(super) const RESTART_MARKER: &str = "restart_the_node";
+pub(crate) const RESTART_MARKER: &str = "restart_the_node";
 
 const INDEX_BYTES_MAX: u64 = 1 << 20;
 

@@ -26,7 +26,7 @@ impl Execution<'_> {
         }
         // Unless the reset was completed, the agents have only ever seen the old data.
         if self.intent.operation == FenceOperation::Rollback && self.intent.cluster.is_none() {
-            return self.bring_up(servers, self.participants_pattern(), None).await;
+            return self.bring_up(self.participants_pattern(), None).await;
         }
         let first = servers.get(&self.intent.first)?;
         let has_new_credentials =
@@ -37,7 +37,7 @@ impl Execution<'_> {
             "restart"
         };
         let variables = json!({ "k3s_after_restore": agent_action }).to_string();
-        self.bring_up(servers, self.participants_pattern(), Some(variables)).await
+        self.bring_up(self.participants_pattern(), Some(variables)).await
     }
 
     /// Returns whether agents use a separate token that the inventory lacks. They must never get
@@ -67,7 +67,7 @@ impl Execution<'_> {
             return first.forget_passwords(&names).await;
         }
         // The first server only runs etcd, so there is no API until the other servers have joined.
-        self.bring_up(servers, Some(self.intent.servers.join(",")), None).await?;
+        self.bring_up(Some(self.intent.servers.join(",")), None).await?;
         match servers.participants(self.intent).find(|server| has_api(server)) {
             Some(server) => server.forget_passwords(&names).await,
             None => Ok(()),

@@ -169,9 +169,7 @@ impl RestoreSteps for K3s {
         // No task runs: starting the playbook validates the settings and downloads K3s.
         context.options.skip_tags = vec!["all".to_owned()];
         context.options.verbosity = 0;
-        execution
-            .run_playbook(servers, &context, Execution::install_playbook().validation_only())
-            .await?;
+        execution.run_playbook(&context, Execution::install_playbook().validation_only()).await?;
         if has_snapshot {
             execution.stage_snapshot(servers.get(first)?).await?;
         }

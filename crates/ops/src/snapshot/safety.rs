@@ -1,0 +1,62 @@
+//! Saves the state of a cluster before a change that cannot be undone.
+
+use futures::future::LocalBoxFuture;
+use k3sup_rs_cluster::snapshots::CHANGE_SAFETY_BASE;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::envelope::{Envelope, SafetySnapshot};
+
+use super::remove::{expired, remove_one};
+use super::save::save_and_verify;
+use super::settings;
+use super::stores::SnapshotStores;
+use crate::Context;
+
+/// The number of these snapshots that each server keeps.
+const RETENTION: usize = 3;
+
+/// The snapshot that precedes the command of `envelope`.
+pub(crate) struct SnapshotBeforeChange<'a> {
+    pub(crate) context: &'a Context,
+    pub(crate) envelope: &'a Envelope,
+}
+
+impl SafetySnapshot for SnapshotBeforeChange<'_> {
+    fn save(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async {
+            self.context.warning(&match self.save_and_prune().await {
+                Ok(name) => format!("note: the current state is saved in the snapshot {name}"),
+                Err(failure) => {
+                    format!("warning: no snapshot was saved first: {}", failure.message)
+                }
+            });
+        })
+    }
+}
+
+impl SnapshotBeforeChange<'_> {
+    /// Saves the snapshot on a server that stays in the cluster, and returns its name.
+    async fn save_and_prune(&self) -> Result<String, Failure> {
+        let leaving = self.envelope.leaving_node().unwrap_or_default();
+        let inventory = self.envelope.inventory.clone().without(leaving);
+        let connector = self.context.connector(&inventory)?;
+        let mut stores =
+            SnapshotStores::open(&inventory, &connector, &settings(&inventory)?).await?;
+        let mut result = Err(Failure::new(ExitCode::Unreachable, "no server is reachable"));
+        for server in &mut stores.servers {
+            result = save_and_verify(server, CHANGE_SAFETY_BASE).await.map_err(Failure::from);
+            if result.is_ok() {
+                break;
+            }
+        }
+        let (saved, _) = result?;
+        let listed = stores.list().await;
+        for old in
+            expired(&inventory, &mut stores, &listed, CHANGE_SAFETY_BASE, |_| RETENTION).await
+        {
+            if let Err(error) = remove_one(&mut stores, &old).await {
+                self.context.warning(&format!("warning: cannot remove {}: {error}", old.view.name));
+            }
+        }
+        Ok(saved.name)
+    }
+}

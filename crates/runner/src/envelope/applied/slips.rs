@@ -1,0 +1,272 @@
+//! Tells a slip from a deliberate edit. A loss alone is an edit; a slip also leaves evidence.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k3sup_rs_ansible::inventory::variables::{InputKind, describe_setting, intended_setting};
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_core::yaml::did_you_mean;
+
+use super::super::plan::list;
+use super::{Difference, Input};
+
+/// Evidence that an inventory does not say what its author meant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::envelope) struct Slip {
+    /// The position and the evidence.
+    pub(in crate::envelope) message: String,
+    pub(in crate::envelope) hint: &'static str,
+}
+
+const CHECK_SPELLING: &str = "check the spelling and the indentation";
+const SUPPLY_VALUE: &str = "supply the value or, if it is no longer needed, delete the lookup";
+
+fn slip(input: &Input, evidence: &str, hint: &'static str) -> Slip {
+    let separator = if input.position.is_empty() { "" } else { ": " };
+    Slip { message: format!("{}{separator}{evidence}", input.position), hint }
+}
+
+fn quoted(inputs: &[&Input]) -> String {
+    let names: BTreeSet<String> = inputs.iter().map(|it| format!("`{}`", it.name)).collect();
+    list(&Vec::from_iter(names))
+}
+
+/// The inputs of the search for slips.
+pub(in crate::envelope) struct SlipSearch<'a> {
+    pub(in crate::envelope) difference: &'a Difference<'a>,
+    pub(in crate::envelope) distribution: Distribution,
+    /// Returns whether one of the user's own playbooks or templates reads a variable.
+    pub(in crate::envelope) is_used_by_project: &'a dyn Fn(&str) -> bool,
+    /// What the run would take from a cluster that has no record to compare with.
+    pub(in crate::envelope) unrecorded_losses: Vec<String>,
+}
+
+impl SlipSearch<'_> {
+    pub(in crate::envelope) fn find(&self) -> BTreeSet<Slip> {
+        let lost = self.lost_inputs();
+        let mut slips = BTreeSet::new();
+        if !lost.is_empty() {
+            slips.extend(self.stray_variables(&lost));
+            slips.extend(self.unreached_definitions(&lost));
+            slips.extend(self.missing_files(&lost));
+        }
+        slips.extend(self.difference.current.inputs.iter().filter_map(|it| self.lost_value(it)));
+        slips.extend(self.without_record());
+        slips
+    }
+
+    /// Returns the used inputs that are gone, or have fallen back to a value that they overrode.
+    fn lost_inputs(&self) -> Vec<&Input> {
+        let Difference { previous, current, changes } = self.difference;
+        let is_lost = |old: &Input, new: Option<&Input>| {
+            let mut definitions = current.inputs.iter().filter(|it| it.is_defined_like(old));
+            match new {
+                _ if !matches!(old.kind, InputKind::Setting | InputKind::Variable) => false,
+                // The keys of a variable are not listed once nothing reads it.
+                None if old.kind == InputKind::Variable => {
+                    !current.of_kind(InputKind::Unused).any(|it| it.name == old.variable())
+                }
+                None => true,
+                Some(new) => {
+                    definitions.next().is_none()
+                        && previous.inputs.iter().any(|it| it.is_defined_like(new))
+                }
+            }
+        };
+        changes.iter().filter_map(|it| it.before.filter(|old| is_lost(old, it.after))).collect()
+    }
+
+    /// Finds the new variables and keys that `lost` settings may have turned into.
+    fn stray_variables(&self, lost: &[&Input]) -> Vec<Slip> {
+        let Difference { previous, changes, .. } = self.difference;
+        let mut slips = Vec::new();
+        for new in changes.iter().filter(|it| it.before.is_none()).filter_map(|it| it.after) {
+            let select = |is_related: &dyn Fn(&Input) -> bool| -> Vec<&Input> {
+                lost.iter().copied().filter(|old| is_related(old)).collect()
+            };
+            let (name, indented) = (&new.name, select(&|old| self.is_indented(old, new)));
+            if !indented.is_empty() {
+                slips.push(slip(
+                    new,
+                    &format!("{} has become `{name}`", quoted(&indented)),
+                    CHECK_SPELLING,
+                ));
+            }
+            let is_known = |old: &Input| match old.kind {
+                InputKind::Variable => old.variable() == new.variable(),
+                // The host has joined the variable's group. A `--limit` may also have hidden a slip.
+                InputKind::Unused => {
+                    old.name == *name && select(&|it| resembles(it, new)).is_empty()
+                }
+                _ => false,
+            };
+            if new.kind != InputKind::Unused
+                || !indented.is_empty()
+                || previous.inputs.iter().any(is_known)
+            {
+                continue;
+            }
+            let mut related = select(&|old| resembles(old, new));
+            let is_key_of_setting = describe_setting(new.variable(), self.distribution).is_some();
+            if related.is_empty()
+                && (is_key_of_setting || !(self.is_used_by_project)(new.variable()))
+            {
+                related = lost.to_vec();
+            }
+            if !related.is_empty() {
+                let evidence = format!(
+                    "`{name}` is new and nothing uses it, while the inventory loses {}",
+                    quoted(&related)
+                );
+                slips.push(slip(new, &evidence, CHECK_SPELLING));
+            }
+        }
+        slips
+    }
+
+    /// Returns whether `new` is the setting `old` inside a mapping that was its neighbour.
+    fn is_indented(&self, old: &Input, new: &Input) -> bool {
+        let is_same = new.kind == InputKind::Unused || new.has_value_of(old);
+        let starts = [0].into_iter().chain(old.name.match_indices('.').map(|(index, _)| index + 1));
+        let mut splits = starts.map(|start| old.name.split_at(start));
+        is_same
+            && new.file == old.file
+            && splits.any(|(parent, moved)| {
+                let key = moved.split(['.', '[']).next().unwrap_or_default();
+                let below = new.name.strip_prefix(parent).unwrap_or_default();
+                [moved, key].iter().any(|it| below.ends_with(&format!(".{it}")))
+                    && describe_setting(&format!("{parent}{key}"), self.distribution).is_some()
+            })
+    }
+
+    /// Finds `lost` variables that are still written, but newly in a place that no host reads.
+    fn unreached_definitions(&self, lost: &[&Input]) -> Vec<Slip> {
+        let Difference { previous, current, .. } = self.difference;
+        let is_evidence = |new: &&Input| {
+            lost.iter().any(|old| old.variable() == new.name)
+                && !previous.inputs.iter().any(|old| old.is_defined_like(new))
+        };
+        let describe = |new: &Input| {
+            let evidence =
+                format!("`{}` has become `{}`, which applies to no host", new.name, new.definition);
+            slip(new, &evidence, CHECK_SPELLING)
+        };
+        current.of_kind(InputKind::Unreached).filter(is_evidence).map(describe).collect()
+    }
+
+    fn missing_files(&self, lost: &[&Input]) -> Vec<Slip> {
+        let is_missing = |file: &&String| {
+            !file.is_empty()
+                && self.difference.current.of_kind(InputKind::File).all(|it| it.name != **file)
+        };
+        let mut by_file: BTreeMap<&String, Vec<&Input>> = BTreeMap::new();
+        for input in lost {
+            if let Some(file) = input.file.as_ref().filter(is_missing) {
+                by_file.entry(file).or_default().push(input);
+            }
+        }
+        let describe = |(file, inputs): (&String, Vec<&Input>)| {
+            let evidence = format!(
+                "{file} is missing, empty or no longer read; it supplied {}",
+                quoted(&inputs)
+            );
+            Some(slip(
+                inputs.first()?,
+                &evidence,
+                "restore the file, or pass it again; to drop all its settings, leave `{}` in it",
+            ))
+        };
+        by_file.into_iter().filter_map(describe).collect()
+    }
+
+    /// Returns the slip if `new` is an outside value that has gone.
+    fn lost_value(&self, new: &Input) -> Option<Slip> {
+        let Difference { previous, current, .. } = self.difference;
+        let name = &new.name;
+        let is_same = |old: &Input| old.name == *name && old.digest == new.digest;
+        let is_accepted = || previous.of_kind(new.kind).any(is_same);
+        match new.kind {
+            InputKind::EmptyLookup if previous.of_kind(InputKind::Lookup).any(is_same) => {
+                Some(slip(new, &format!("{name} had a value, and now has none"), SUPPLY_VALUE))
+            }
+            InputKind::EmptyLookup if !is_accepted() => {
+                let is_gone = |old: &&Input| {
+                    old.definition == new.definition
+                        && !current
+                            .inputs
+                            .iter()
+                            .any(|it| it.is_lookup() && it.digest == old.digest)
+                };
+                let old = previous.of_kind(InputKind::Lookup).find(is_gone)?;
+                Some(slip(
+                    new,
+                    &format!("{name} has no value, and replaces {}, which had one", old.name),
+                    SUPPLY_VALUE,
+                ))
+            }
+            InputKind::Password
+                if !is_accepted() && previous.of_kind(new.kind).any(|it| it.name == *name) =>
+            {
+                let evidence =
+                    format!("{name} yields another password, as it does if its file was missing");
+                Some(slip(
+                    new,
+                    &evidence,
+                    "copy the password's file from the control node that has it",
+                ))
+            }
+            InputKind::BlankCredential if !is_accepted() => {
+                let evidence = format!(
+                    "`{name}` is empty, so the servers would use their own credentials, such as an instance role"
+                );
+                Some(slip(
+                    new,
+                    &evidence,
+                    "supply the value or, if that is intended, delete the key",
+                ))
+            }
+            _ => None,
+        }
+    }
+
+    /// Without a record nothing is known to be new, so only a likely cause of a loss is evidence.
+    fn without_record(&self) -> Vec<Slip> {
+        let current = self.difference.current;
+        let describe = |input: &Input| {
+            let (cause, hint) = match input.kind {
+                InputKind::EmptyLookup => (format!("{} has no value", input.name), SUPPLY_VALUE),
+                InputKind::Unused => {
+                    let is_unset = |meant: &String| {
+                        current
+                            .of_kind(InputKind::Setting)
+                            .all(|it| it.name != *meant && it.variable() != meant)
+                    };
+                    let meant = intended_setting(&input.name).filter(is_unset)?;
+                    (
+                        format!("nothing uses `{}`, which may be meant as `{meant}`", input.name),
+                        CHECK_SPELLING,
+                    )
+                }
+                _ => return None,
+            };
+            let losses = list(&self.unrecorded_losses);
+            Some(slip(
+                input,
+                &format!("{cause}, and the run would remove or overwrite {losses}"),
+                hint,
+            ))
+        };
+        current
+            .inputs
+            .iter()
+            .filter(|_| !self.unrecorded_losses.is_empty())
+            .filter_map(describe)
+            .collect()
+    }
+}
+
+/// Returns whether the name of `new` is like one of the keys that lead to `old`.
+fn resembles(old: &Input, new: &Input) -> bool {
+    let key = new.name.rsplit('.').next().unwrap_or_default();
+    let keys = || old.name.split(['.', '[', ']']).filter(|it| !it.is_empty());
+    keys().any(|it| it == key) || did_you_mean(key, keys()).is_some()
+}

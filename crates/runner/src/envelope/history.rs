@@ -1,0 +1,149 @@
+//! The servers' record of the operations on a cluster and of what was applied. Performs no I/O.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+
+use super::applied::AppliedRecord;
+use super::spec::{OperationSpec, Resume};
+
+/// The number of completed operations that are kept.
+const OPERATIONS_MAX: usize = 100;
+
+/// The last second of the year 9999, after which a time cannot be formatted.
+const UNIX_S_MAX: u64 = 253_402_300_799;
+
+/// The record, of which every server has a copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct History {
+    /// The number of writes. A server that was offline has a lower one.
+    pub(super) serial: u64,
+    /// The operations, oldest first.
+    pub(super) operations: Vec<OperationRecord>,
+    pub(super) applied: Option<AppliedRecord>,
+}
+
+/// One run of a command that changed a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OperationRecord {
+    /// The run's unique ID.
+    pub id: String,
+    /// The name of the command's [`OperationSpec`].
+    pub command: String,
+    /// The command with the arguments that repeat it.
+    pub command_line: String,
+    /// The node, namespace or `--limit` to which the run was confined.
+    pub scope: Option<String>,
+    /// The user, machine and process.
+    pub by: String,
+    /// The start, in seconds since the Unix epoch.
+    pub started_unix_s: u64,
+    /// The end, or the start while there is none.
+    pub ended_unix_s: u64,
+    /// The exit code; `None` if the run is in progress or was killed.
+    pub exit: Option<u8>,
+    /// Whether the run may have left work that no later one has done.
+    pub is_unfinished: bool,
+    /// The Git commit of the inventory.
+    pub commit: Option<String>,
+    /// The lines of its plan.
+    pub changes: Vec<String>,
+}
+
+impl OperationRecord {
+    /// Returns whether the success of this run has done what `earlier` left undone.
+    fn completes(&self, earlier: &Self) -> bool {
+        let resume = |record: &Self| OperationSpec::named(&record.command).map(|spec| spec.resume);
+        let is_whole = self.scope.is_none();
+        if self.command == earlier.command {
+            return is_whole || self.scope == earlier.scope;
+        }
+        let is_complete_up = is_whole && self.command == OperationSpec::UP.command;
+        resume(self) == Some(Resume::Fence)
+            || (is_complete_up && resume(earlier) != Some(Resume::Repeat))
+    }
+}
+
+impl History {
+    /// Adds `operation`, or replaces its earlier entry.
+    pub(super) fn record(&mut self, operation: OperationRecord) {
+        self.forget(&operation.id);
+        for earlier in &mut self.operations {
+            let is_repeated =
+                operation.exit.is_some() && earlier.command_line == operation.command_line;
+            earlier.is_unfinished &= !is_repeated;
+        }
+        self.operations.push(operation);
+        if self.operations.len() > OPERATIONS_MAX {
+            let oldest = self.operations.iter().position(|it| !it.is_unfinished);
+            self.operations.remove(oldest.unwrap_or(0));
+        }
+    }
+
+    /// Removes the entry of a run that has changed nothing.
+    pub(super) fn forget(&mut self, id: &str) {
+        self.operations.retain(|operation| operation.id != id);
+    }
+
+    /// Marks the operations that the success of `operation` has completed.
+    pub(super) fn complete_with(&mut self, operation: &OperationRecord) {
+        for earlier in &mut self.operations {
+            earlier.is_unfinished &= !operation.completes(earlier);
+        }
+    }
+}
+
+/// Formats a time from a record.
+pub(super) fn format_time(unix_s: u64) -> String {
+    let time = UNIX_EPOCH + Duration::from_secs(unix_s.min(UNIX_S_MAX));
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn operation(line: &str) -> OperationRecord {
+        let (command, scope) = line.split_once(':').map_or((line, None), |it| (it.0, Some(it.1)));
+        OperationRecord {
+            id: line.to_owned(),
+            command: command.to_owned(),
+            command_line: line.to_owned(),
+            scope: scope.map(str::to_owned),
+            ..OperationRecord::default()
+        }
+    }
+
+    #[test]
+    fn only_a_run_that_covers_an_unfinished_one_completes_it() {
+        for (earlier, later, expected) in [
+            ("upgrade", "upgrade", true),
+            ("upgrade:agents", "upgrade", true),
+            ("upgrade", "upgrade:agents", false),
+            ("remove:a", "remove:b", false),
+            ("remove:a", "up", true),
+            ("remove:a", "up:agents", false),
+            ("reboot", "up", false),
+            ("reboot", "restart", false),
+            ("secrets-encrypt rotate-keys", "restore", true),
+        ] {
+            assert_eq!(
+                operation(later).completes(&operation(earlier)),
+                expected,
+                "{earlier}, {later}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_unfinished_operation_outlasts_the_limit() {
+        let mut history = History::default();
+        history.record(OperationRecord { is_unfinished: true, ..operation("reboot") });
+        for number in 0..2 * OPERATIONS_MAX {
+            history.record(operation(&format!("up:{number}")));
+        }
+        assert_eq!(history.operations.len(), OPERATIONS_MAX);
+        assert_eq!(history.operations[0].command, "reboot");
+    }
+}

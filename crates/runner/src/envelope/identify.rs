@@ -1,0 +1,224 @@
+//! The first step of an envelope: applies a command's policy to the verdicts on its hosts.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, node_of};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::quorum::quorum;
+
+use super::identity::{
+    ClusterIdentity, Comparison, Evidence, HostEvidence, Verdict, VerdictKind, compare,
+};
+use super::observation::{Depth, Observation, observe};
+use super::spec::{IdentityPolicy, Resume, SettingsPolicy};
+use super::{Envelope, Participation, unfinished};
+use crate::execution::wait::pause;
+use crate::{Phase, Run};
+
+/// A built-in agent stays ready for 20 seconds after the loss of its servers.
+const AGENT_SAMPLES: u32 = 12;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
+
+/// Refuses a playbook whose hosts are not what the inventory says, and reports lesser differences.
+pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
+    let verdicts = if let Some(Participation::Owner(envelope, _)) = run.context.participation {
+        admit(run, envelope).await?
+    } else {
+        let verdicts = compare(&Observation::of(run).evidence(run)).verdicts;
+        refuse(run, verdicts.iter().filter(|verdict| stops_playbook(run, verdict)))?;
+        verdicts
+    };
+    // A step works on an edited inventory, and on hosts that are between two states.
+    let is_whole_command = run.context.participation.is_none_or(|it| match it {
+        Participation::Owner(envelope, _) => envelope.spec.identity == IdentityPolicy::Exact,
+        Participation::Step(envelope) => envelope.spec.settings == SettingsPolicy::Ignore,
+    });
+    for Verdict { kind, message, procedure, .. } in verdicts.iter().filter(|_| is_whole_command) {
+        let text = format!("{message}; {procedure}");
+        if *kind == VerdictKind::MissingServer {
+            run.report_findings(&[SafetyFinding::new(SafetyRule::UnknownMember, text)], false);
+        } else if !kind.is_conflict() && run.has_phase(Phase::CheckBootstrap) {
+            run.context.warn(text);
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `verdict` stops a run that owns no envelope.
+fn stops_playbook(run: &Run<'_>, verdict: &Verdict) -> bool {
+    let Some(participation) = run.context.participation else {
+        let changes_nodes =
+            run.has_phase(Phase::CheckBootstrap) || !run.context.library.is_user_playbook();
+        return changes_nodes && verdict.kind.is_conflict();
+    };
+    // The supervisor has judged all hosts but those that it could not reach.
+    let state = participation.envelope().state.lock();
+    match (verdict.kind, &verdict.host) {
+        (VerdictKind::OtherCluster, Some(host)) => !state.observed.records.contains_key(host),
+        (VerdictKind::RenamedCluster, _) => state.observed.installed.is_empty(),
+        _ => false,
+    }
+}
+
+fn refuse<'v>(run: &Run<'_>, verdicts: impl Iterator<Item = &'v Verdict>) -> Result<(), Failure> {
+    let mask = |text| run.context.masker.mask(text);
+    let (messages, mut hints): (Vec<_>, Vec<_>) =
+        verdicts.map(|verdict| (mask(&verdict.message), mask(&verdict.procedure))).unzip();
+    if messages.is_empty() {
+        return Ok(());
+    }
+    hints.dedup();
+    let failure = Failure { hints, ..Failure::new(ExitCode::Refused, messages.join("\n")) };
+    Err(failure.hint("nothing was changed"))
+}
+
+/// Compares the hosts with the inventory, and refuses what the command's policy does not tolerate.
+/// Also returns the targets that the command erases without regard to the cluster.
+pub(super) fn judge(
+    run: &Run<'_>,
+    envelope: &Envelope,
+    observation: &Observation,
+) -> Result<(Comparison, BTreeSet<String>), Failure> {
+    let (policy, from) = (envelope.spec.identity, envelope.from_cluster.as_deref());
+    let mut evidence = observation.evidence(run);
+    if policy == IdentityPolicy::GeneratedInventory {
+        evidence.cluster_name = None;
+    }
+    let comparison = compare(&evidence);
+    let recorded_name = comparison.cluster.as_ref().map(|cluster| cluster.name.as_str());
+    let mut nodes =
+        run.fleet.hosts.iter().filter(|it| matches!(it.role, Some(Role::Server | Role::Agent)));
+    let is_whole = nodes.all(|node| run.limit.contains(&node.name));
+    let is_stranger = |verdict: &Verdict| {
+        let host = evidence.hosts.iter().find(|it| Some(&it.node.host) == verdict.host.as_ref());
+        host.is_some_and(|host| match verdict.kind {
+            _ if policy != IdentityPolicy::Erases => false,
+            VerdictKind::Clone | VerdictKind::RunsElsewhere => !is_whole,
+            kind => kind.is_foreign() && from == Some(evidence.cluster_name_of(host)),
+        })
+    };
+    let strangers = comparison.verdicts.iter().filter(|verdict| is_stranger(verdict));
+    let mut strangers: BTreeSet<String> = strangers.filter_map(|it| it.host.clone()).collect();
+    if !run.limit.is_subset(&strangers) {
+        strangers.clear();
+    }
+    let is_accepted = |verdict: &Verdict| match verdict.kind {
+        VerdictKind::RenamedCluster => from == recorded_name,
+        VerdictKind::RunsElsewhere if verdict.host == envelope.subject => true,
+        kind => policy.tolerates(kind, is_whole) || (is_whole && is_stranger(verdict)),
+    };
+    refuse(run, comparison.verdicts.iter().filter(|it| strangers.is_empty() && !is_accepted(it)))?;
+    if policy == IdentityPolicy::Erases && (is_whole || !strangers.is_empty()) {
+        check_other_members(run, &evidence, &comparison)?;
+    }
+    Ok((comparison, strangers))
+}
+
+/// Refuses to erase voters if that ends the quorum of members which are not in the inventory.
+fn check_other_members(
+    run: &Run<'_>,
+    evidence: &Evidence<'_>,
+    comparison: &Comparison,
+) -> Result<(), Failure> {
+    let is_erased = |host: &&HostEvidence<'_>| {
+        let is_clone = |it: &Verdict| {
+            it.kind == VerdictKind::Clone && it.host.as_ref() == Some(&host.node.host)
+        };
+        run.limit.contains(&host.node.host) && !comparison.verdicts.iter().any(is_clone)
+    };
+    for view in evidence.hosts.iter().filter(is_erased).filter_map(|host| host.view) {
+        let (outside, voters) = evidence.voters_outside(view);
+        if !outside.is_empty() && outside.len() < quorum(voters) {
+            let members: Vec<&str> = view.members.iter().map(|it| node_of(&it.name)).collect();
+            let message = format!(
+                "the hosts share a store of {} with servers that are not in the inventory and would \
+                 lose their quorum: {}",
+                members.join(", "),
+                outside.join(", ")
+            );
+            return Err(Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
+                .hint("to keep those servers, take each other one out with `k3sup-rs remove`")
+                .hint("to erase them too, add them to the inventory; nothing was changed"));
+        }
+    }
+    Ok(())
+}
+
+/// Identifies the hosts for the owner of `envelope`, and names the unfinished operations.
+pub(super) async fn admit(run: &mut Run<'_>, envelope: &Envelope) -> Result<Vec<Verdict>, Failure> {
+    let mut observation = Observation::of(run);
+    for _ in 0..AGENT_SAMPLES {
+        let may_change = |verdict: &Verdict| verdict.kind == VerdictKind::OtherServers;
+        if !compare(&observation.evidence(run)).verdicts.iter().any(may_change) {
+            break;
+        }
+        pause(&run.context, SAMPLE_INTERVAL).await;
+        observe(run, Depth::Nodes).await;
+        observation = Observation::of(run);
+    }
+    for (host, records) in &observation.records {
+        for path in &records.unreadable {
+            run.context.warn(format!("{host}: {path} cannot be read, and is ignored"));
+        }
+    }
+    envelope.state.lock().observed = observation.clone();
+    let (comparison, strangers) = judge(run, envelope, &observation)?;
+    let (history, digest_key) = observation.history();
+    let mut others = unfinished::find(run, &history);
+    others.retain(|it| match it.spec.resume {
+        Resume::Fence => envelope.spec.resume != Resume::Fence,
+        _ => {
+            it.spec.command != envelope.spec.command
+                || (it.scope.is_some() && it.scope != envelope.scope(run))
+        }
+    });
+    for operation in &others {
+        run.context.warn(operation.to_string());
+    }
+    let mut state = envelope.state.lock();
+    state.cluster = identity_to_record(run, envelope, &comparison);
+    // A fence refuses a playbook with the same advice.
+    let others = others.iter().filter(|it| it.spec.resume != Resume::Fence);
+    state.unfinished = others.map(ToString::to_string).collect();
+    (state.history, state.strangers) = (history, strangers);
+    state.digest_key = digest_key.unwrap_or_default();
+    Ok(comparison.verdicts)
+}
+
+fn identity_to_record(
+    run: &Run<'_>,
+    envelope: &Envelope,
+    comparison: &Comparison,
+) -> Option<ClusterIdentity> {
+    if envelope.spec.settings == SettingsPolicy::Ignore {
+        return None;
+    }
+    let name = run.fleet.cluster_name.clone();
+    let has = |kind| comparison.verdicts.iter().any(|verdict| verdict.kind == kind);
+    let is_renamed = has(VerdictKind::RenamedCluster);
+    match &envelope.from_cluster {
+        Some(from) if is_renamed => {
+            run.context.warn(format!("cluster {from} is renamed to {name}"));
+        }
+        Some(from) => run
+            .context
+            .warn(format!("--from-cluster has no effect: the hosts are not cluster {from}")),
+        None => {}
+    }
+    match comparison.cluster.clone() {
+        Some(cluster) => {
+            let renames = cluster.renames.saturating_add(is_renamed.into());
+            Some(ClusterIdentity { name, renames, ..cluster })
+        }
+        None if has(VerdictKind::MissingServer) => {
+            run.context
+                .warn("the cluster's name is not recorded until the inventory has all its servers");
+            None
+        }
+        None => {
+            Some(ClusterIdentity { id: hex::encode(rand::random::<[u8; 16]>()), name, renames: 0 })
+        }
+    }
+}

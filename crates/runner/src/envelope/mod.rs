@@ -1,0 +1,226 @@
+//! The steps that surround every command that changes a cluster.
+//!
+//! | Step | Module |
+//! |---|---|
+//! | Identify the hosts, and notice unfinished operations | `identify` |
+//! | Compare the inventory with what was applied, and show the plan | `review` |
+//! | Lock, check that nothing has changed since, record the start, and save a snapshot | `recording` |
+//! | Verify the servers | `supervisor` |
+//! | Record the result | `recording` |
+//!
+//! An [`OperationSpec`] has a command's policy for each. One run *owns* the envelope and performs
+//! these steps. For `up` that is the run of its only playbook, so they need no round trips of their
+//! own. For other commands it is a [`Supervisor`], whose lock their playbooks borrow.
+
+mod applied;
+mod forecast;
+mod git;
+mod history;
+mod identify;
+mod identity;
+mod inspect;
+mod observation;
+mod plan;
+mod project;
+mod recording;
+mod records;
+mod review;
+mod spec;
+mod supervisor;
+#[cfg(test)]
+mod tests;
+mod unfinished;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::LocalBoxFuture;
+pub use history::OperationRecord;
+pub(crate) use identify::identify;
+pub(crate) use inspect::findings;
+pub use inspect::{ClusterRecords, read_records};
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_core::error::Failure;
+pub(crate) use observation::reads;
+use parking_lot::Mutex;
+pub use plan::ChangePlan;
+pub use spec::OperationSpec;
+pub use supervisor::{Supervisor, supervise};
+
+use self::applied::{AppliedRecord, DigestKey};
+use self::history::History;
+use self::identity::ClusterIdentity;
+use self::observation::Observation;
+use crate::event::EventSink;
+use crate::token::TokenPolicy;
+use crate::{Job, Phase, Run, RunSummary};
+
+/// One run of a command that changes a cluster.
+pub struct Envelope {
+    /// The command's policy.
+    pub spec: &'static OperationSpec,
+    /// The run's unique ID, which also identifies it in the lock.
+    pub id: String,
+    /// The inventory.
+    pub inventory: Inventory,
+    /// The command with the arguments that repeat it, apart from `--limit` and the inventory.
+    pub command_line: String,
+    /// The node that leaves the cluster, or the namespace that is restored.
+    pub subject: Option<String>,
+    /// Whether the user accepts the inventory despite evidence of a slip.
+    pub accepts_inventory: bool,
+    /// Whether the user has answered the ordinary questions in advance.
+    pub assume_yes: bool,
+    /// The cluster that the user expects the hosts to record, instead of the inventory's.
+    pub from_cluster: Option<String>,
+    state: Mutex<State>,
+}
+
+/// What the steps pass on to later ones.
+#[derive(Default)]
+struct State {
+    /// The records as the owner found them.
+    observed: Observation,
+    /// The identity that the hosts are to record; `None` if the inventory cannot be trusted with it.
+    cluster: Option<ClusterIdentity>,
+    /// The targets that are no part of the cluster, if all of them are such.
+    strangers: BTreeSet<String>,
+    history: History,
+    digest_key: DigestKey,
+    /// The advice for the unfinished runs of other commands.
+    unfinished: Vec<String>,
+    /// The inventory's inputs, once they have passed the review.
+    inputs: Option<AppliedRecord>,
+    plan: ChangePlan,
+    /// The path of the lock on each host on which it is held until the command ends.
+    locks: BTreeMap<String, String>,
+    /// Whether the history has an entry for the start of this run.
+    has_started: bool,
+    has_changed: bool,
+}
+
+impl Envelope {
+    /// Creates the envelope of the run `id`.
+    pub fn new(spec: &'static OperationSpec, id: String, inventory: Inventory) -> Self {
+        Self {
+            spec,
+            id,
+            inventory,
+            command_line: spec.command.to_owned(),
+            subject: None,
+            accepts_inventory: false,
+            assume_yes: false,
+            from_cluster: None,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Returns the node that the command takes out of the cluster.
+    pub fn leaving_node(&self) -> Option<&str> {
+        self.subject.as_deref().filter(|_| self.spec.identity != spec::IdentityPolicy::SameCluster)
+    }
+
+    /// Notes that the command has taken the lock on `host` in order to change it without a playbook.
+    /// `root` is the directory that acts as `/` on a lab host.
+    pub fn adopt_lock(&self, host: &str, root: &str) {
+        let mut state = self.state.lock();
+        state
+            .locks
+            .insert(host.to_owned(), format!("{root}{}", crate::hosts::run_files::LOCK_PATH));
+        state.has_changed = true;
+    }
+
+    /// Returns whether the command holds the lock on `host` until it ends.
+    pub fn holds_lock(&self, host: &str) -> bool {
+        self.state.lock().locks.contains_key(host)
+    }
+
+    /// Returns whether all targets are clones or hosts of another cluster, which are erased without
+    /// regard to the inventory's cluster.
+    pub fn targets_only_strangers(&self) -> bool {
+        !self.state.lock().strangers.is_empty()
+    }
+
+    /// Puts the advice for unfinished operations first, since they are a likely cause of `failure`.
+    fn explain(&self, mut failure: Failure) -> Failure {
+        if failure.code != k3sup_rs_core::error::ExitCode::WouldChange {
+            failure.hints.splice(..0, self.state.lock().unfinished.iter().cloned());
+        }
+        failure
+    }
+}
+
+/// Saves the snapshot that precedes a command's changes.
+pub trait SafetySnapshot {
+    /// Saves it, and reports the result to the user.
+    fn save(&self) -> LocalBoxFuture<'_, ()>;
+}
+
+/// The part that a run has in an envelope.
+#[derive(Clone, Copy)]
+#[non_exhaustive]
+pub enum Participation<'a> {
+    /// The run is the whole command.
+    Owner(&'a Envelope, &'a dyn SafetySnapshot),
+    /// The run is one step of a command that has a [`Supervisor`].
+    Step(&'a Envelope),
+}
+
+impl<'a> Participation<'a> {
+    pub(crate) fn envelope(self) -> &'a Envelope {
+        match self {
+            Self::Owner(envelope, _) | Self::Step(envelope) => envelope,
+        }
+    }
+}
+
+/// Like [`crate::execute_with_phases`], for a run that may be part of an envelope.
+pub fn execute<'a>(
+    job: Job<'a>,
+    participation: Option<Participation<'a>>,
+    phases: &'a [Phase],
+    token_policy: Option<&'a dyn TokenPolicy>,
+    sink: &'a mut dyn EventSink,
+) -> LocalBoxFuture<'a, Result<RunSummary, Failure>> {
+    // The future is boxed so that the engine is compiled in this crate, not in the caller's.
+    Box::pin(crate::run(job, participation, phases, token_policy, sink))
+}
+
+/// Performs the steps between a playbook's phases, whose result is `phases`, and its first play.
+pub(crate) async fn before_plays(
+    run: &mut Run<'_>,
+    playbook: &Playbook,
+    phases: Result<(), Failure>,
+) -> Result<(), Failure> {
+    let Some(Participation::Owner(envelope, snapshot)) = run.context.participation else {
+        return phases;
+    };
+    if let Err(failure) = phases {
+        return Err(review::find_cause(run, envelope, failure).await);
+    }
+    review::review(run, envelope, Some(playbook)).await?;
+    // A run that may have nothing to do locks only when it makes its first change.
+    let has_work = !envelope.state.lock().plan.is_empty();
+    if has_work {
+        recording::start(run, envelope, snapshot).await?;
+    }
+    Ok(())
+}
+
+/// Performs the steps that follow a playbook's plays, whose result is `plays`.
+pub(crate) async fn after_plays(
+    run: &mut Run<'_>,
+    plays: Result<(), Failure>,
+) -> Result<(), Failure> {
+    match run.context.participation {
+        Some(Participation::Owner(envelope, _)) => {
+            recording::finish_playbook(run, envelope, plays.as_ref().err()).await;
+            plays.map_err(|failure| envelope.explain(failure))
+        }
+        Some(Participation::Step(envelope)) => {
+            recording::finish_step(run, envelope).await;
+            plays
+        }
+        None => plays,
+    }
+}

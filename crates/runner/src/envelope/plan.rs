@@ -1,0 +1,71 @@
+//! The change that a command makes, in the inventory's terms.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::Serialize;
+
+/// The number of names that a line of text lists. JSON has all.
+const NAMES_MAX: usize = 20;
+
+/// The settings, objects and nodes that a command changes. It contains no secrets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(tag = "event", rename = "plan")]
+pub struct ChangePlan {
+    pub(super) settings: Vec<SettingChange>,
+    /// The Kubernetes objects, by what happens to them: `create`, `update` or `delete`.
+    pub(super) objects: BTreeMap<&'static str, Vec<String>>,
+    /// The hosts, by what happens to their node: `install`, `start` or `restart`.
+    pub(super) nodes: BTreeMap<&'static str, Vec<String>>,
+    /// Whether applying the earlier inventory would not undo the change.
+    #[serde(skip)]
+    pub(super) is_destructive: bool,
+}
+
+/// The change of one setting.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) struct SettingChange {
+    pub(super) name: String,
+    /// The values; `None` if the setting is not set.
+    pub(super) before: Option<String>,
+    pub(super) after: Option<String>,
+    pub(super) default: Option<String>,
+    /// The hosts on which it changes; empty if these are all that have it.
+    pub(super) hosts: Vec<String>,
+    /// A consequence that the values do not show.
+    pub(super) effect: Option<String>,
+}
+
+pub(super) fn list(names: &[impl AsRef<str>]) -> String {
+    let shown: Vec<&str> = names.iter().take(NAMES_MAX).map(AsRef::as_ref).collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+impl fmt::Display for SettingChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let unset =
+            self.default.as_ref().map_or("(not set)".to_owned(), |it| format!("{it} (default)"));
+        let [before, after] = [&self.before, &self.after].map(|it| it.as_ref().unwrap_or(&unset));
+        write!(f, "{}: {before} → {after}", self.name)?;
+        if !self.hosts.is_empty() {
+            write!(f, " on {}", list(&self.hosts))?;
+        }
+        self.effect.iter().try_for_each(|effect| write!(f, "; {effect}"))
+    }
+}
+
+impl ChangePlan {
+    pub(super) fn is_empty(&self) -> bool {
+        self.settings.is_empty() && self.objects.is_empty() && self.nodes.is_empty()
+    }
+
+    /// Returns the plan as text.
+    pub fn lines(&self) -> Vec<String> {
+        let actions = self.objects.iter().chain(&self.nodes);
+        let actions = actions.map(|(action, names)| format!("{action} {}", list(names)));
+        self.settings.iter().map(ToString::to_string).chain(actions).collect()
+    }
+}

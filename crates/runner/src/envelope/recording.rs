@@ -1,0 +1,256 @@
+//! Takes the lock, and writes the hosts' records at the start and at the end of a command.
+//!
+//! A record that cannot be written is a warning: the command may be the repair of a full disk.
+
+use std::collections::BTreeSet;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::history::{History, OperationRecord};
+use super::identity::HostIdentity;
+use super::observation::{Depth, Observation, observe};
+use super::spec::{Resume, SettingsPolicy, SnapshotPolicy};
+use super::{Envelope, SafetySnapshot, State};
+use crate::hosts::host::HostRun;
+use crate::operator::owner;
+use crate::{Phase, Run};
+
+/// The number of lines of a plan that the history keeps.
+const CHANGES_MAX: usize = 50;
+
+pub(super) fn now_unix_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+impl Envelope {
+    /// Returns the part of the cluster to which the command is confined.
+    pub(super) fn scope(&self, run: &Run<'_>) -> Option<String> {
+        self.subject.clone().or_else(|| run.context.options.limit.clone())
+    }
+
+    fn is_recorded(&self, run: &Run<'_>) -> bool {
+        self.spec.resume != Resume::Unneeded
+            && !run.context.options.check
+            && !self.targets_only_strangers()
+    }
+
+    fn entry(&self, run: &Run<'_>, state: &State, exit: Option<ExitCode>) -> OperationRecord {
+        let limit = run.context.options.limit.as_deref().map(shell_words::quote);
+        let limit = limit.map(|pattern| format!(" --limit {pattern}")).unwrap_or_default();
+        let started = state.history.operations.iter().find(|it| it.id == self.id);
+        OperationRecord {
+            id: self.id.clone(),
+            command: self.spec.command.to_owned(),
+            command_line: format!("{}{limit}", self.command_line),
+            scope: self.scope(run),
+            by: owner(),
+            started_unix_s: started.map_or_else(now_unix_s, |it| it.started_unix_s),
+            ended_unix_s: now_unix_s(),
+            exit: exit.map(|code| code as u8),
+            is_unfinished: exit != Some(ExitCode::Ok),
+            commit: state.inputs.as_ref().and_then(|it| Some(it.commit.as_ref()?.to_string())),
+            changes: state.plan.lines().into_iter().take(CHANGES_MAX).collect(),
+        }
+    }
+}
+
+/// Takes the lock, records the start, and saves the snapshot. Does nothing in check mode.
+pub(super) async fn start(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+    snapshot: &dyn SafetySnapshot,
+) -> Result<(), Failure> {
+    if run.context.options.check || envelope.state.lock().has_started {
+        return Ok(());
+    }
+    let is_serving =
+        run.best_view().is_some_and(|it| it.leader_id.is_some() && !it.members.is_empty());
+    run.lock.acquire(&run.context, &mut run.hosts).await?;
+    envelope.state.lock().locks.extend(run.lock.paths(&run.hosts));
+    if !envelope.is_recorded(run) {
+        return Ok(());
+    }
+    observe(run, Depth::Files).await;
+    let observation = Observation::of(run);
+    let needs_snapshot = {
+        let mut state = envelope.state.lock();
+        require_unchanged(run, &state.history, &observation.history().0)?;
+        let entry = envelope.entry(run, &state, None);
+        // The snapshot of an earlier attempt shows the cluster before any of the changes.
+        let mut earlier = state.history.operations.iter();
+        let is_resumed =
+            earlier.any(|it| it.is_unfinished && it.command_line == entry.command_line);
+        state.history.record(entry);
+        state.history.serial = state.history.serial.saturating_add(1);
+        state.has_started = true;
+        match envelope.spec.snapshot {
+            SnapshotPolicy::IfPossible => !is_resumed,
+            SnapshotPolicy::IfDestructive => state.plan.is_destructive,
+            SnapshotPolicy::Never(_) => false,
+        }
+    };
+    write(run, changes(run, envelope, &observation, false)).await;
+    if needs_snapshot && is_serving {
+        snapshot.save().await;
+    }
+    Ok(())
+}
+
+/// Refuses to carry out a plan that predates another operator's change.
+fn require_unchanged(run: &Run<'_>, planned: &History, current: &History) -> Result<(), Failure> {
+    let is_new = |it: &&OperationRecord| {
+        current.serial > planned.serial && planned.operations.last() != Some(it)
+    };
+    let Some(OperationRecord { command_line, by, .. }) = current.operations.last().filter(is_new)
+    else {
+        return Ok(());
+    };
+    let message = format!("{by} has run `{command_line}` since this command inspected the cluster");
+    Err(Failure::new(ExitCode::Locked, run.context.masker.mask(&message))
+        .hint("nothing was changed; run the same command again"))
+}
+
+/// Returns `history` with the result of the command.
+fn concluded(run: &Run<'_>, envelope: &Envelope, history: &History, exit: ExitCode) -> History {
+    let (state, mut next) = (envelope.state.lock(), history.clone());
+    let entry = envelope.entry(run, &state, Some(exit));
+    let options = &run.context.options;
+    let has_all_tasks = options.tags.is_empty() && options.skip_tags.is_empty();
+    if exit == ExitCode::Ok && has_all_tasks {
+        next.complete_with(&entry);
+    }
+    let has_effect = state.has_changed || (exit == ExitCode::Ok && !state.plan.is_empty());
+    if has_effect {
+        next.record(entry);
+    } else {
+        next.forget(&envelope.id);
+    }
+    let records_inputs =
+        envelope.spec.settings == SettingsPolicy::Record && (has_effect || exit == ExitCode::Ok);
+    if let Some(inputs) = state.inputs.as_ref().filter(|_| records_inputs) {
+        let is_done = has_all_tasks && matches!(exit, ExitCode::Ok | ExitCode::Unreachable);
+        let done = run.hosts.iter().filter(|it| is_done && !it.observe_only && !it.is_out);
+        let done: BTreeSet<&str> = done.map(HostRun::name).collect();
+        let nodes = run.fleet.hosts.iter().filter(|host| host.role.is_some());
+        let pending =
+            nodes.map(|host| host.name.as_str()).filter(|it| !done.contains(it)).collect();
+        let applied = inputs.merged_with(history.applied.as_ref(), &pending);
+        if has_effect || history.applied.as_ref().is_none_or(|it| !it.has_inputs_of(&applied)) {
+            next.applied = Some(applied);
+        }
+    }
+    if next != *history {
+        next.serial = next.serial.saturating_add(1);
+    }
+    next
+}
+
+/// Records the end of a command that consists of one playbook.
+pub(super) async fn finish_playbook(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+    failure: Option<&Failure>,
+) {
+    let is_out = |host: &&HostRun| !host.observe_only && (host.is_out || host.flow.is_dead());
+    let is_lost = run.hosts.iter().filter(is_out).map(|host| host.lost_reason.is_some()).min();
+    let exit = match (failure, is_lost) {
+        (Some(failure), _) => failure.code,
+        (None, Some(true)) if run.remaining_plays.is_empty() => ExitCode::Unreachable,
+        (None, Some(_)) => ExitCode::HostFailed,
+        (None, None) => ExitCode::Ok,
+    };
+    let (observed, history, has_started) = {
+        let mut state = envelope.state.lock();
+        state.has_changed = run.changed;
+        (state.observed.clone(), state.history.clone(), state.has_started)
+    };
+    let stamps = run.changed || matches!(exit, ExitCode::Ok | ExitCode::Unreachable);
+    let has_news = || {
+        concluded(run, envelope, &history, exit) != history
+            || changes(run, envelope, &observed, true).iter().any(|it| !it.is_empty())
+    };
+    if envelope.is_recorded(run) && (has_started || (stamps && has_news())) {
+        match run.lock.acquire(&run.context, &mut run.hosts).await {
+            Ok(()) => finish(run, envelope, exit, stamps).await,
+            Err(failure) => {
+                run.context.warn(format!("the run is not recorded: {}", failure.message));
+            }
+        }
+    }
+    envelope.state.lock().locks.clear();
+}
+
+/// Records the result under the lock. With `stamps`, hosts that have no records get them.
+pub(super) async fn finish(run: &mut Run<'_>, envelope: &Envelope, exit: ExitCode, stamps: bool) {
+    // A host whose task has failed must still learn the result.
+    let were_out: Vec<bool> = run.hosts.iter().map(|host| host.is_out).collect();
+    for host in &mut run.hosts {
+        host.is_out &= !host.is_connected();
+    }
+    observe(run, Depth::Files).await;
+    let mut observation = Observation::of(run);
+    for (host, was_out) in run.hosts.iter_mut().zip(were_out) {
+        host.is_out |= was_out;
+    }
+    let known = envelope.state.lock().history.clone();
+    let history = std::cmp::max_by_key(observation.history().0, known, |it| it.serial);
+    let history = concluded(run, envelope, &history, exit);
+    envelope.state.lock().history = history;
+    observation.records.retain(|_, records| stamps || records.history.is_some());
+    write(run, changes(run, envelope, &observation, stamps)).await;
+}
+
+/// Gives the hosts that one step of a command has set up their records.
+pub(super) async fn finish_step(run: &mut Run<'_>, envelope: &Envelope) {
+    if !run.changed || !envelope.is_recorded(run) {
+        return;
+    }
+    envelope.state.lock().has_changed = true;
+    if run.has_phase(Phase::CheckBootstrap) {
+        observe(run, Depth::Files).await;
+        write(run, changes(run, envelope, &Observation::of(run), true)).await;
+    }
+}
+
+/// Returns the changes that bring the records of each host up to date.
+fn changes(
+    run: &Run<'_>,
+    envelope: &Envelope,
+    observation: &Observation,
+    stamps: bool,
+) -> Vec<Vec<Change>> {
+    let state = envelope.state.lock();
+    let of_host = |host: &HostRun| {
+        let (name, role) = (host.name(), host.fleet.role?);
+        let is_set_up = match role {
+            Role::LoadBalancer => run.remaining_plays.is_empty() && !host.is_out,
+            _ => observation.installed.contains(name),
+        };
+        let records = observation.records.get(name).filter(|_| is_set_up)?;
+        let node = observation.node_names.get(name)?.clone();
+        let cluster = state.cluster.clone().filter(|_| stamps);
+        let identity = cluster.map(|cluster| HostIdentity { cluster, node, role });
+        let history = host.is_server().then_some((&state.history, &state.digest_key));
+        Some(records.changes(host, identity.as_ref(), history))
+    };
+    run.hosts.iter().map(|host| of_host(host).unwrap_or_default()).collect()
+}
+
+async fn write(run: &mut Run<'_>, changes: Vec<Vec<Change>>) {
+    let context = &run.context;
+    let hosts = run.hosts.iter_mut().zip(changes).filter(|(_, changes)| !changes.is_empty());
+    let tasks = hosts.map(async |(host, changes)| {
+        let user = host.writing_user();
+        let error = match host.apply_idempotent(context, user.as_deref(), changes).await {
+            Ok(results) => results.into_iter().find_map(Result::err).map(|error| error.message),
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(error) = error {
+            host.warn_once(context, &format!("cannot write the cluster's records: {error}"));
+        }
+    });
+    context.for_all_hosts(tasks).await;
+}

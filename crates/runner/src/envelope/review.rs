@@ -1,0 +1,215 @@
+//! Compares the inventory with what was last applied, shows the plan, and stops at a slip.
+
+use std::collections::BTreeSet;
+
+use k3sup_rs_ansible::inventory::variables::read_inputs;
+use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_distribution::RunState as _;
+
+use super::applied::{AppliedRecord, Difference, DigestKey, Input, Slip, SlipSearch};
+use super::forecast::{Forecast, expiring_snapshots, forecast};
+use super::git::Commit;
+use super::history::format_time;
+use super::observation::{Depth, Observation, observe};
+use super::plan::{ChangePlan, list};
+use super::recording::now_unix_s;
+use super::spec::SettingsPolicy;
+use super::{Envelope, project};
+use crate::operator::owner;
+use crate::{Phase, Run};
+
+/// Reviews the inventory. With the `playbook` that applies it, the plan also has nodes and objects.
+pub(super) async fn review(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+    playbook: Option<&Playbook>,
+) -> Result<(), Failure> {
+    if envelope.spec.settings == SettingsPolicy::Ignore {
+        return Ok(());
+    }
+    let (previous, key, installed) = {
+        let state = envelope.state.lock();
+        (state.history.applied.clone(), state.digest_key.clone(), state.observed.installed.clone())
+    };
+    let Forecast { mut plan, losses } = if let Some(playbook) = playbook {
+        forecast(run, playbook, &installed).await
+    } else {
+        read_templates(run, envelope).await;
+        Forecast::default()
+    };
+    let current =
+        AppliedRecord { commit: Commit::of(&run.fleet.directory), ..capture(run, envelope, &key) };
+    let losses = losses.into_iter().filter(|_| previous.is_none()).collect();
+    let previous = previous.unwrap_or_default();
+    let difference = Difference::new(&previous, &current);
+    plan.settings = difference.settings(run.fleet.distribution);
+    add_effects(run, &mut plan).await;
+    if !plan.is_empty() {
+        run.context.sinks.lock().report.plan(&plan);
+    }
+    stop_at_slips(run, envelope, &find_slips(run, &difference, losses), &previous)?;
+    warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;
+    let mut state = envelope.state.lock();
+    (state.inputs, state.plan) = (Some(current), plan);
+    Ok(())
+}
+
+/// Returns the refusal of a slip if there is one, because it may be why a phase has ended with
+/// `failure`: without its file of variables, a run may look for the wrong release.
+pub(super) async fn find_cause(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+    failure: Failure,
+) -> Failure {
+    let is_reviewed =
+        envelope.spec.settings != SettingsPolicy::Ignore && !envelope.accepts_inventory;
+    if !is_reviewed || failure.code == ExitCode::Interrupted {
+        return failure;
+    }
+    let (mut history, mut key, is_identified) = {
+        let state = envelope.state.lock();
+        (state.history.clone(), Some(state.digest_key.clone()), !state.observed.records.is_empty())
+    };
+    if !is_identified {
+        observe(run, Depth::Files).await;
+        (history, key) = Observation::of(run).history();
+    }
+    let Some((previous, key)) = history.applied.zip(key) else { return failure };
+    let slips =
+        find_slips(run, &Difference::new(&previous, &capture(run, envelope, &key)), Vec::new());
+    if slips.is_empty() {
+        return failure;
+    }
+    let mut refusal = refusal(run, &slips, &previous);
+    refusal.hints.push(format!("as it is, the run would also fail: {}", failure.message));
+    refusal.hints.extend(failure.hints);
+    refusal
+}
+
+/// Evaluates what the command's playbooks will, to learn which variables and lookups are used. The
+/// playbooks report any errors and warnings themselves.
+async fn read_templates(run: &mut Run<'_>, envelope: &Envelope) {
+    run.context.is_muted.set(true);
+    if run.complete_cluster_variables().is_ok()
+        && envelope.spec.needs.contains(&Phase::ReadWorkloads)
+        && run.prepare_distribution().await.is_ok()
+    {
+        drop(run.cluster.plan_bootstrap(&run.hosts));
+        drop(run.prepare_workloads().await);
+    }
+    run.context.is_muted.set(false);
+}
+
+fn capture(run: &Run<'_>, envelope: &Envelope, key: &DigestKey) -> AppliedRecord {
+    let mut hosts = run.hosts_with_vars();
+    hosts.retain(|(host, _)| host.role.is_some() && host.facts.is_some() && !host.is_read_only);
+    let hosts = hosts.into_iter().map(|(host, vars)| (host.name, vars)).collect();
+    let inputs = read_inputs(&run.context.engine, &envelope.inventory, &hosts).into_iter();
+    AppliedRecord {
+        by: owner(),
+        unix_s: now_unix_s(),
+        commit: None,
+        hosts: hosts.into_keys().map(str::to_owned).collect(),
+        inputs: inputs
+            .map(|it| Input::new(it, key, |text| run.context.masker.mask(text)))
+            .collect(),
+    }
+}
+
+async fn add_effects(run: &mut Run<'_>, plan: &mut ChangePlan) {
+    let names = ["snapshot.retention", "config.etcd-snapshot-retention"];
+    let retention = plan.settings.iter_mut().find(|it| names.contains(&it.name.as_str()));
+    if let Some(change) = retention {
+        change.effect = match expiring_snapshots(run).await {
+            0 => None,
+            1 => Some("deletes 1 snapshot".to_owned()),
+            count => Some(format!("deletes {count} snapshots")),
+        };
+    }
+}
+
+fn find_slips(
+    run: &Run<'_>,
+    difference: &Difference<'_>,
+    unrecorded_losses: Vec<String>,
+) -> BTreeSet<Slip> {
+    let is_used_by_project = &|name: &str| project::reads_variable(&run.fleet.directory, name);
+    SlipSearch {
+        difference,
+        distribution: run.fleet.distribution,
+        is_used_by_project,
+        unrecorded_losses,
+    }
+    .find()
+}
+
+fn refusal(run: &Run<'_>, slips: &BTreeSet<Slip>, previous: &AppliedRecord) -> Failure {
+    let reference = if previous.hosts.is_empty() {
+        String::new()
+    } else {
+        format!(", compared with what {} applied at {}", previous.by, format_time(previous.unix_s))
+    };
+    let lines: Vec<&str> = slips.iter().map(|slip| slip.message.as_str()).collect();
+    let message = format!("the inventory seems to have a mistake{reference}\n{}", lines.join("\n"));
+    let hints: BTreeSet<String> = slips.iter().map(|slip| slip.hint.to_owned()).collect();
+    Failure {
+        hints: Vec::from_iter(hints),
+        ..Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
+    }
+    .hint("nothing was changed; if this is what you want, add --accept-inventory")
+}
+
+/// Asks a user at a terminal. Returns `None` if there is none, or nothing is going to change.
+fn ask(run: &Run<'_>, question: &str) -> Option<Result<(), Failure>> {
+    if run.context.options.check {
+        return None;
+    }
+    let answer = run.context.prompt(&format!("{question} [y/N]"), true)?;
+    Some(match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::new(ExitCode::Declined, "not confirmed; nothing was changed")),
+    })
+}
+
+fn stop_at_slips(
+    run: &Run<'_>,
+    envelope: &Envelope,
+    slips: &BTreeSet<Slip>,
+    previous: &AppliedRecord,
+) -> Result<(), Failure> {
+    if slips.is_empty() || envelope.accepts_inventory {
+        for slip in slips {
+            run.context.warn(format!("accepted: {}", slip.message));
+        }
+        return Ok(());
+    }
+    let refusal = refusal(run, slips, previous);
+    ask(run, &format!("{}\nApply it anyway?", refusal.message)).unwrap_or(Err(refusal))
+}
+
+fn warn_about_old_checkout(
+    run: &Run<'_>,
+    envelope: &Envelope,
+    previous: &AppliedRecord,
+    current: &AppliedRecord,
+    plan: &ChangePlan,
+) -> Result<(), Failure> {
+    let Some((commit, applied)) = current.commit.as_ref().zip(previous.commit.as_ref()) else {
+        return Ok(());
+    };
+    if plan.is_empty() || !commit.is_older_than(applied, &run.fleet.directory) {
+        return Ok(());
+    }
+    run.context.warn(format!(
+        "this checkout ({commit}) is older than the commit {applied} that {} applied at {}, and \
+         reverts it: {}",
+        previous.by,
+        format_time(previous.unix_s),
+        list(&plan.lines())
+    ));
+    if envelope.accepts_inventory || envelope.assume_yes {
+        return Ok(());
+    }
+    ask(run, "Apply the older checkout?").unwrap_or(Ok(()))
+}

@@ -1,0 +1,409 @@
+//! The policy of every command that changes a cluster.
+//!
+//! No field has a default, and a step that a command omits needs a reason. The table in
+//! `docs/reference/safeguards.md` and the tests of identity are generated from these specifications.
+
+use super::identity::VerdictKind;
+use crate::Phase;
+
+/// The policy of one command for each step of its envelope.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct OperationSpec {
+    /// The command, as the user types it.
+    pub command: &'static str,
+    pub(crate) identity: IdentityPolicy,
+    pub(crate) resume: Resume,
+    /// The paths that exist on a node while the command is unfinished. Earlier releases left only these.
+    pub(crate) markers: &'static [Marker],
+    pub(crate) settings: SettingsPolicy,
+    /// The phases that its playbook needs besides [`Phase::MAINTENANCE`].
+    pub(crate) needs: &'static [Phase],
+    pub(crate) confirm: Step,
+    pub(crate) snapshot: SnapshotPolicy,
+    /// Whether every server that was ready at the start must be ready at the end.
+    pub(crate) verify: Step,
+}
+
+/// Whether the envelope performs a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Always,
+    /// It does not, for this reason.
+    Never(&'static str),
+}
+
+/// The conflicts between hosts and inventory with which a command can run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IdentityPolicy {
+    /// None.
+    Exact,
+    /// Any within the right cluster, because the command changes no node.
+    SameCluster,
+    /// Renamed hosts, because the command creates all members again.
+    NewMembers,
+    /// Any that do not matter once the hosts are erased.
+    Erases,
+    /// Those that follow from a generated inventory, which has no name and may lack servers.
+    GeneratedInventory,
+}
+
+impl IdentityPolicy {
+    /// Returns whether the command runs despite `kind`. `is_whole` says that it targets all nodes.
+    pub(crate) fn tolerates(self, kind: VerdictKind, is_whole: bool) -> bool {
+        use VerdictKind::{ChangedRole, Clone, OtherMembers, RenamedHost, WrongMachine};
+        !kind.is_conflict()
+            || match self {
+                Self::Exact => false,
+                Self::SameCluster => {
+                    matches!(kind, RenamedHost | WrongMachine | Clone | ChangedRole)
+                        || kind == VerdictKind::RunsElsewhere
+                }
+                Self::NewMembers => kind == RenamedHost,
+                Self::Erases => is_whole && matches!(kind, RenamedHost | WrongMachine | Clone),
+                Self::GeneratedInventory => kind == OtherMembers,
+            }
+    }
+}
+
+/// The way in which an unfinished run of a command is completed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Resume {
+    /// By running it again.
+    Repeat,
+    /// By running it again, or by a complete `up`.
+    RepeatOrUp,
+    /// By the command that its fence names. It replaces all other unfinished operations.
+    Fence,
+    /// It leaves no node between two states. Such a command is not recorded.
+    Unneeded,
+}
+
+/// A path that shows an unfinished operation.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Marker {
+    /// A path in a server's data directory.
+    Data(&'static str),
+    /// A suffix of the node's binary.
+    Binary(&'static str),
+}
+
+/// What a command does with the inventory's settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SettingsPolicy {
+    /// It applies none.
+    Ignore,
+    /// It applies some of them, so it looks for slips.
+    Review,
+    /// It applies all of them, so it also records them.
+    Record,
+}
+
+/// The snapshot that precedes a command's changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SnapshotPolicy {
+    /// One is saved if the store serves. The command may be the repair, so a failure is a warning.
+    IfPossible,
+    /// The same, if the plan deletes objects or installs another release of K3s.
+    IfDestructive,
+    /// The envelope saves none, for this reason.
+    Never(&'static str),
+}
+
+impl OperationSpec {
+    /// Returns the phases that precede the command's playbook.
+    pub fn phases(&self) -> Vec<Phase> {
+        [Phase::MAINTENANCE, self.needs].concat()
+    }
+
+    /// Returns whether the command asks before it changes anything.
+    pub fn asks(&self) -> bool {
+        self.confirm == Step::Always
+    }
+
+    pub(super) fn named(command: &str) -> Option<&'static Self> {
+        Self::ALL.iter().copied().find(|spec| spec.command == command)
+    }
+}
+
+const STORE_UNCHANGED: SnapshotPolicy = SnapshotPolicy::Never("it leaves the stored data alone");
+const STOPS_NO_NODE: Step = Step::Never("it stops no node");
+const DELETES_NOTHING: Step = Step::Never("it deletes nothing");
+const UNATTENDED: Step = Step::Never("scripts run it unattended");
+const WAITS_FOR_NODES: Step = Step::Never("its last play waits for every node");
+const COMPARES_MEMBERS: Step = Step::Never("it compares the members' data instead");
+
+const SETS_UP_NODES: &[Phase] = &[
+    Phase::ResolveRelease,
+    Phase::CheckBootstrap,
+    Phase::RequireToken,
+    Phase::ReadWorkloads,
+    Phase::CheckSnapshots,
+    Phase::Preflight,
+    Phase::RequireServers,
+];
+
+/// Defines a constant for each command, and `ALL`, so that the generated tests miss none.
+macro_rules! specifications {
+    ($($name:ident $command:literal { $($field:ident: $value:expr,)* })*) => {
+        impl OperationSpec {
+            $(
+                #[doc = concat!("The policy of `", $command, "`.")]
+                pub const $name: &Self = &Self { command: $command, $($field: $value),* };
+            )*
+
+            /// All commands that change a cluster.
+            pub const ALL: &[&Self] = &[$(Self::$name),*];
+        }
+    };
+}
+
+specifications! {
+    UP "up" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::RepeatOrUp,
+        markers: &[],
+        settings: SettingsPolicy::Record,
+        needs: SETS_UP_NODES,
+        confirm: UNATTENDED,
+        snapshot: SnapshotPolicy::IfDestructive,
+        verify: WAITS_FOR_NODES,
+    }
+    JOIN "join" {
+        identity: IdentityPolicy::GeneratedInventory,
+        resume: Resume::Unneeded,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: SETS_UP_NODES,
+        confirm: UNATTENDED,
+        snapshot: SnapshotPolicy::Never("it only adds a node"),
+        verify: WAITS_FOR_NODES,
+    }
+    UPGRADE "upgrade" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::RepeatOrUp,
+        markers: &[Marker::Binary(".upgrading")],
+        settings: SettingsPolicy::Ignore,
+        needs: &[Phase::ResolveRelease],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::Never("it needs `pre-upgrade`, which is never deleted"),
+        verify: Step::Always,
+    }
+    RESTART "restart" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Repeat,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[Phase::RequireServers, Phase::RequireAddresses, Phase::RequireFiles],
+        confirm: Step::Always,
+        snapshot: STORE_UNCHANGED,
+        verify: Step::Always,
+    }
+    REBOOT "reboot" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Repeat,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        // Unlike a restart, a reboot may give a host its address back.
+        needs: &[Phase::RequireServers],
+        confirm: Step::Always,
+        snapshot: STORE_UNCHANGED,
+        verify: Step::Always,
+    }
+    OS_UPGRADE "os upgrade" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Repeat,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: STORE_UNCHANGED,
+        verify: Step::Always,
+    }
+    REMOVE "remove" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::RepeatOrUp,
+        markers: &[],
+        settings: SettingsPolicy::Review,
+        // `up` follows, which must not find bad input once the node has left.
+        needs: &[Phase::ReadWorkloads],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::IfPossible,
+        verify: Step::Always,
+    }
+    REPLACE "replace" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::RepeatOrUp,
+        markers: &[],
+        settings: SettingsPolicy::Review,
+        needs: &[Phase::ReadWorkloads],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::IfPossible,
+        verify: Step::Always,
+    }
+    ROTATE_CERTIFICATES "certificate rotate" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Repeat,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: UNATTENDED,
+        snapshot: STORE_UNCHANGED,
+        verify: Step::Always,
+    }
+    ROTATE_CA "certificate rotate-ca" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Repeat,
+        markers: &[
+            Marker::Data("server/tls/next"),
+            Marker::Data("server/tls/previous"),
+            Marker::Data("server/tls/last-stage"),
+            Marker::Data("server/k3sup-next-ca"),
+        ],
+        settings: SettingsPolicy::Ignore,
+        needs: &[Phase::RequireAllNodes],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::IfPossible,
+        verify: Step::Always,
+    }
+    ENCRYPT_SECRETS "secrets-encrypt enable" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Repeat,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::Never("it would hold the Secrets in plain text"),
+        verify: Step::Always,
+    }
+    ROTATE_KEYS "secrets-encrypt rotate-keys" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Repeat,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::IfPossible,
+        verify: Step::Always,
+    }
+    ROTATE_TOKEN "token rotate" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::RepeatOrUp,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::Never("the revoked token would open it"),
+        verify: Step::Always,
+    }
+    RESTORE "restore" {
+        identity: IdentityPolicy::NewMembers,
+        resume: Resume::Fence,
+        markers: &[],
+        settings: SettingsPolicy::Review,
+        needs: &[Phase::ResolveRelease, Phase::RequireToken, Phase::ReadWorkloads],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::Never("it saves `before-restore` just before it stops the servers"),
+        verify: COMPARES_MEMBERS,
+    }
+    RECOVER "recover" {
+        identity: IdentityPolicy::NewMembers,
+        resume: Resume::Fence,
+        markers: &[],
+        settings: SettingsPolicy::Review,
+        needs: &[Phase::ResolveRelease, Phase::RequireToken, Phase::ReadWorkloads],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::Never("there is no quorum, and the old data is kept"),
+        verify: COMPARES_MEMBERS,
+    }
+    RESTORE_NAMESPACE "restore --namespace" {
+        identity: IdentityPolicy::SameCluster,
+        resume: Resume::Repeat,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::IfPossible,
+        verify: STOPS_NO_NODE,
+    }
+    DEFRAG "defrag" {
+        identity: IdentityPolicy::SameCluster,
+        resume: Resume::Unneeded,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::Never("the disk may be full, and no key changes"),
+        verify: Step::Always,
+    }
+    VERIFY "verify" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::RepeatOrUp,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::Never("it writes only keys of its own"),
+        verify: COMPARES_MEMBERS,
+    }
+    RESET "reset" {
+        identity: IdentityPolicy::Erases,
+        resume: Resume::RepeatOrUp,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::Never("it would be erased with its server"),
+        verify: Step::Never("it stops nodes for good"),
+    }
+    SAVE_SNAPSHOT "snapshot save" {
+        identity: IdentityPolicy::SameCluster,
+        resume: Resume::Unneeded,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: DELETES_NOTHING,
+        snapshot: STORE_UNCHANGED,
+        verify: STOPS_NO_NODE,
+    }
+    PUSH_SNAPSHOT "snapshot push" {
+        identity: IdentityPolicy::SameCluster,
+        resume: Resume::Unneeded,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: DELETES_NOTHING,
+        snapshot: STORE_UNCHANGED,
+        verify: STOPS_NO_NODE,
+    }
+    REMOVE_SNAPSHOTS "snapshot rm" {
+        identity: IdentityPolicy::SameCluster,
+        resume: Resume::Unneeded,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: STORE_UNCHANGED,
+        verify: STOPS_NO_NODE,
+    }
+    PRUNE_SNAPSHOTS "snapshot prune" {
+        identity: IdentityPolicy::SameCluster,
+        resume: Resume::Unneeded,
+        markers: &[],
+        settings: SettingsPolicy::Review,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: STORE_UNCHANGED,
+        verify: STOPS_NO_NODE,
+    }
+    FIX_HOSTS "preflight --fix" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Unneeded,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: STORE_UNCHANGED,
+        verify: STOPS_NO_NODE,
+    }
+}

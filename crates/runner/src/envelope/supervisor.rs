@@ -1,0 +1,197 @@
+//! Owns the envelope of a command that consists of several playbooks, or of none.
+
+use std::time::{Duration, Instant};
+
+use futures::future::{LocalBoxFuture, join_all};
+use k3sup_rs_cluster::protocol::Change;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use tokio::sync::{Mutex, Notify};
+
+use super::observation::{Depth, Observation, observe};
+use super::spec::{IdentityPolicy, Step};
+use super::{Envelope, Participation, SafetySnapshot, identify, recording, review};
+use crate::event::EventSink;
+use crate::hosts::host::HostRun;
+use crate::hosts::lock::holder_id;
+use crate::{Job, Run};
+
+/// A playbook renews the lock only on the hosts that it changes, which may all be agents.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(120);
+
+/// The time in which the servers must be ready after the command.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 120 });
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The steps of an envelope whose time the command chooses.
+pub trait Supervisor {
+    /// Identifies the hosts of another inventory that the command is going to use.
+    fn identify<'a>(&'a self, job: Job<'a>) -> LocalBoxFuture<'a, Result<(), Failure>>;
+
+    /// Takes the lock, records the start, and saves the snapshot. Does nothing in check mode.
+    fn begin(&self) -> LocalBoxFuture<'_, Result<(), Failure>>;
+}
+
+struct Supervision<'a> {
+    /// A run without a playbook, which stays connected to the servers.
+    run: Mutex<Run<'a>>,
+    envelope: &'a Envelope,
+    snapshot: &'a dyn SafetySnapshot,
+}
+
+/// Runs `command` in its `envelope`, if the hosts of `job` are what the inventory says.
+pub async fn supervise<'a, T>(
+    job: Job<'a>,
+    envelope: &'a Envelope,
+    snapshot: &'a dyn SafetySnapshot,
+    sink: &'a mut dyn EventSink,
+    command: impl AsyncFnOnce(&dyn Supervisor) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let supervision = Supervision::open(job, envelope, snapshot, sink).await?;
+    let mut output = None;
+    let command = Box::pin(async {
+        output = Some(command(&supervision).await?);
+        Ok(())
+    });
+    supervision.surround(command).await?;
+    output.ok_or_else(|| Failure::new(ExitCode::Error, "the command has no result"))
+}
+
+// The futures are boxed so that they are compiled once, and not for each command.
+impl<'a> Supervision<'a> {
+    fn open(
+        job: Job<'a>,
+        envelope: &'a Envelope,
+        snapshot: &'a dyn SafetySnapshot,
+        sink: &'a mut dyn EventSink,
+    ) -> LocalBoxFuture<'a, Result<Self, Failure>> {
+        Box::pin(async move {
+            let mut run = Run::within(job, Some(Participation::Owner(envelope, snapshot)), sink)?;
+            let changes_nodes = envelope.spec.identity != IdentityPolicy::SameCluster;
+            run.hosts
+                .retain(|host| host.is_server() || (changes_nodes && host.fleet.role.is_some()));
+            observe(&mut run, Depth::Nodes).await;
+            identify::admit(&mut run, envelope).await?;
+            review::review(&mut run, envelope, None).await?;
+            // The host of a node that leaves may be erased or exchanged, so each step locks it.
+            let leaving = envelope.leaving_node();
+            run.hosts.retain(|host| host.is_server() && Some(host.name()) != leaving);
+            Ok(Self { run: Mutex::new(run), envelope, snapshot })
+        })
+    }
+
+    fn surround<'s>(
+        &'s self,
+        command: LocalBoxFuture<'s, Result<(), Failure>>,
+    ) -> LocalBoxFuture<'s, Result<(), Failure>> {
+        Box::pin(async move {
+            let (envelope, has_ended) = (self.envelope, Notify::new());
+            let were_ready = ready_servers(&*self.run.lock().await);
+            let command = async {
+                let result = command.await;
+                has_ended.notify_one();
+                result
+            };
+            let renewals = async {
+                while tokio::time::timeout(RENEWAL_INTERVAL, has_ended.notified()).await.is_err() {
+                    renew_locks(&mut *self.run.lock().await).await;
+                }
+            };
+            let (mut result, ()) = futures::join!(command, renewals);
+            let mut run = self.run.lock().await;
+            let (has_started, has_changed) = {
+                let state = envelope.state.lock();
+                (state.has_started, state.has_changed)
+            };
+            if has_changed {
+                renew_locks(&mut run).await;
+            }
+            if result.is_ok() && has_changed && envelope.spec.verify == Step::Always {
+                result = verify(&mut run, &were_ready).await;
+            }
+            if has_started {
+                let exit = result.as_ref().map_or_else(|failure| failure.code, |()| ExitCode::Ok);
+                recording::finish(&mut run, envelope, exit, false).await;
+            }
+            release_locks(&mut run, envelope).await;
+            result.map_err(|failure| envelope.explain(failure))
+        })
+    }
+}
+
+impl Supervisor for Supervision<'_> {
+    fn identify<'a>(&'a self, job: Job<'a>) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let mut events = Vec::new();
+            let mut run = Run::new(job, &mut events)?;
+            observe(&mut run, Depth::Nodes).await;
+            identify::judge(&run, self.envelope, &Observation::of(&run)).map(drop)
+        })
+    }
+
+    fn begin(&self) -> LocalBoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async {
+            recording::start(&mut *self.run.lock().await, self.envelope, self.snapshot).await
+        })
+    }
+}
+
+fn ready_servers(run: &Run<'_>) -> Vec<String> {
+    let is_ready = |host: &&HostRun| run.cluster.view(host).is_some_and(|view| view.ready);
+    run.hosts.iter().filter(is_ready).map(|host| host.name().to_owned()).collect()
+}
+
+/// Waits until the servers that `were_ready` before the command are ready again.
+async fn verify(run: &mut Run<'_>, were_ready: &[String]) -> Result<(), Failure> {
+    let deadline = Instant::now() + VERIFY_TIMEOUT;
+    loop {
+        for host in run.hosts.iter_mut().filter(|host| were_ready.contains(&host.fleet.name)) {
+            host.is_out = false;
+        }
+        run.reobserve_cluster().await;
+        let ready = ready_servers(run);
+        let lost: Vec<&str> =
+            were_ready.iter().filter(|it| !ready.contains(it)).map(String::as_str).collect();
+        if lost.is_empty() {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            let message = format!(
+                "all steps are done, but these servers are no longer ready: {}",
+                lost.join(", ")
+            );
+            return Err(Failure::new(ExitCode::HostFailed, message)
+                .hint("run `k3sup-rs doctor` for the cause"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Sends one change to `host`, on a new connection if the command has rebooted it. A lock that
+/// cannot be reached expires by itself, and the command's next change notices a lost one.
+async fn send(context: &crate::RunContext<'_>, host: &mut HostRun, change: Change) {
+    let user = host.writing_user();
+    if let Err(error) = host.apply_idempotent(context, user.as_deref(), vec![change]).await {
+        tracing::debug!("{}: {error}", host.name());
+    }
+}
+
+/// Renews the lock silently, since a lost connection is expected during a reboot.
+async fn renew_locks(run: &mut Run<'_>) {
+    run.context.is_muted.set(true);
+    let renewals = run.hosts.iter_mut().filter_map(|host| {
+        let lock = host.lock_of(host.writing_user().as_deref())?;
+        Some(send(&run.context, host, lock))
+    });
+    join_all(renewals).await;
+    run.context.is_muted.set(false);
+}
+
+async fn release_locks(run: &mut Run<'_>, envelope: &Envelope) {
+    let mut locks = std::mem::take(&mut envelope.state.lock().locks);
+    let releases = run.hosts.iter_mut().filter_map(|host| {
+        let unlock =
+            Change::Unlock { path: locks.remove(host.name())?, id: holder_id(&run.context) };
+        Some(send(&run.context, host, unlock))
+    });
+    join_all(releases).await;
+}

@@ -1,0 +1,160 @@
+//! The lock, the history and the verification of a command.
+
+use super::super::identity::HostIdentity;
+use super::super::records::decode;
+use super::super::spec::{Resume, SnapshotPolicy, Step};
+use super::*;
+
+const HOSTS: [&str; 4] = ["s1", "s2", "s3", "a1"];
+
+fn locked_servers(project: &Project) -> usize {
+    project.world().hosts.values().filter(|host| host.lock.is_some()).count()
+}
+
+#[test]
+fn an_existing_cluster_gets_its_records_without_a_restart_and_then_no_further_request() {
+    for distribution in DISTRIBUTIONS {
+        let mut project = Project::running(distribution, &HOSTS, "snapshot: {retention: 60}");
+        project.delete_records();
+        project.options.check = true;
+        assert!(!project.up().unwrap().changed && project.record("s1", "identity").is_none());
+        project.options.check = false;
+        assert!(!project.up().unwrap().changed);
+        assert!(HOSTS.iter().all(|host| project.record(host, "identity").is_some()));
+        assert!(project.record("a1", "history").is_none());
+
+        let (envelope, phases) =
+            (project.envelope(OperationSpec::UP).unwrap(), OperationSpec::UP.phases());
+        let bare = block_on(execute(
+            project.job(&envelope, "site.yml"),
+            None,
+            &phases,
+            None,
+            &mut Vec::new(),
+        ))
+        .unwrap();
+        let mut elsewhere = project.fork();
+        elsewhere.edit(SITE, "snapshot", "# A comment moves the line.\nsnapshot");
+        let summary = elsewhere.up().unwrap();
+        assert!(summary.round_trips_max <= bare.round_trips_max, "{summary:?}, {bare:?}");
+        assert_eq!(elsewhere.record("s1", "history"), project.record("s1", "history"));
+        assert!(elsewhere.screen.plan.is_empty(), "{:?}", elsewhere.screen.plan);
+    }
+}
+
+#[test]
+fn the_lock_outlasts_each_playbook_and_a_check_neither_takes_nor_needs_it() {
+    let mut project = Project::running(Distribution::K3s, &HOSTS, "");
+    let result =
+        project.supervise(OperationSpec::RESTART, async |project, envelope, supervisor| {
+            supervisor.begin().await?;
+            let (job, step) =
+                (project.job(envelope, "restart.yml"), Some(Participation::Step(envelope)));
+            assert!(execute(job, step, Phase::MAINTENANCE, None, &mut Vec::new()).await?.changed);
+            assert_eq!(locked_servers(project), 3);
+
+            let mut check = project.job(envelope, "certificate-rotate.yml");
+            check.options.check = true;
+            crate::execute(check, &mut Vec::new()).await?;
+            let rival = crate::execute(project.job(envelope, "restart.yml"), &mut Vec::new()).await;
+            assert_eq!(rival.unwrap_err().code, ExitCode::Locked);
+            Ok(())
+        });
+    result.unwrap();
+    assert_eq!(locked_servers(&project), 0);
+}
+
+#[test]
+fn every_command_names_an_unfinished_one_until_that_is_repeated() {
+    let cluster = Project::running(Distribution::Embedded, &["s1"], "");
+    let is_resumed =
+        |spec: &&&OperationSpec| matches!(spec.resume, Resume::Repeat | Resume::RepeatOrUp);
+    for killed in OperationSpec::ALL.iter().filter(is_resumed) {
+        let mut at_kill = None;
+        let result = cluster.fork().supervise(killed, async |project, _, supervisor| {
+            supervisor.begin().await.map(|()| at_kill = Some(project.fork()))
+        });
+        let mut project = result.ok().and(at_kill).unwrap();
+        project.options.break_lock = true;
+        let advice = format!("to finish it, run `k3sup-rs {}`", killed.command);
+        for spec in OperationSpec::ALL.iter().filter(|spec| spec.command != killed.command) {
+            let failure = project.supervise(spec, async |_, _, _| {
+                Err(Failure::new(ExitCode::Refused, "").hint("other"))
+            });
+            assert!(
+                project.has_warning(&advice) && failure.unwrap_err().hints[0].contains(&advice)
+            );
+        }
+        project.supervise(killed, async |_, _, supervisor| supervisor.begin().await).unwrap();
+        project.admit(OperationSpec::DEFRAG).unwrap();
+        assert!(!project.has_warning("unfinished"), "{}", killed.command);
+    }
+}
+
+#[test]
+fn every_command_saves_and_verifies_as_its_policy_says() {
+    let cluster = Project::running(Distribution::Embedded, &HOSTS[..3], "");
+    for spec in OperationSpec::ALL {
+        let mut project = cluster.fork();
+        let result = project.supervise(spec, async |project, envelope, supervisor| {
+            supervisor.begin().await?;
+            envelope.adopt_lock("s2", "/lab/s2");
+            project.world().host("s2").running = false;
+            Ok(())
+        });
+        let outcome = (result.is_err(), project.snapshots.get() == 1, locked_servers(&project));
+        let expected =
+            (spec.verify == Step::Always, spec.snapshot == SnapshotPolicy::IfPossible, 0);
+        assert_eq!(outcome, expected, "{}", spec.command);
+    }
+}
+
+#[test]
+fn a_plan_that_predates_another_operators_change_is_not_carried_out() {
+    let mut project = Project::running(Distribution::Embedded, &["s1"], "");
+    let mut other = project.fork();
+    other.write(SITE, "snapshot: {retention: 9}");
+    other.up().unwrap();
+    let result = project.supervise(OperationSpec::RESTART, async |project, _, supervisor| {
+        *project.world() = other.world().clone();
+        supervisor.begin().await
+    });
+    assert!(result.unwrap_err().message.contains("has run `up` since"));
+    assert_eq!(locked_servers(&project), 0);
+}
+
+#[test]
+fn a_damaged_record_is_reported_and_replaced_by_another_servers_copy() {
+    let mut project = Project::running(Distribution::Embedded, &HOSTS[..3], "");
+    let records = |project: &Project| {
+        ["identity", "history", "digest-key"].map(|it| project.record("s1", it))
+    };
+    let before = records(&project);
+    for (_, file) in
+        project.world().host("s1").files.iter_mut().filter(|it| it.0.contains("/etc/k3sup/k3sup-"))
+    {
+        file.content = Some("{".into());
+    }
+    project.up().unwrap();
+    assert!(project.has_warning("k3sup-history.json cannot be read"));
+    assert_eq!(records(&project), before);
+}
+
+#[test]
+fn the_records_of_format_1_are_read_and_their_digests_still_match() {
+    let files = [
+        ("identity", include_str!("fixtures/k3sup-identity.json")),
+        ("history", include_str!("fixtures/k3sup-history.json")),
+        ("digest-key", include_str!("fixtures/k3sup-digest-key.json")),
+    ];
+    let site = "agent_token: fixture-secret\nsnapshot: {retention: 60}\n";
+    let mut project = Project::running(Distribution::Embedded, &["s1"], site);
+    assert_eq!(decode::<HostIdentity>(files[0].1.as_bytes()).unwrap().cluster.name, "prod");
+    for (name, text) in files {
+        let path = format!("/lab/s1/etc/k3sup/k3sup-{name}.json");
+        project.world().host("s1").files.get_mut(&path).unwrap().content = Some(text.into());
+    }
+    project.edit(SITE, "60", "61");
+    project.up().unwrap();
+    assert_eq!(project.screen.plan, ["snapshot.retention: 60 → 61", "restart s1"]);
+}

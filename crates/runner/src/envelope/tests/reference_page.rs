@@ -1,0 +1,56 @@
+//! Generates the table of `docs/reference/safeguards.md`.
+
+use super::super::spec::{IdentityPolicy, Resume, SettingsPolicy, SnapshotPolicy, Step};
+use super::*;
+
+const HEADER: &str = "| Command | Runs despite | Settings | Asks | Snapshot | Servers verified | Finished by |\n|---|---|---|---|---|---|---|\n";
+
+fn row(spec: &OperationSpec) -> String {
+    let step = |step| match step {
+        Step::Always => "Yes".to_owned(),
+        Step::Never(reason) => format!("No: {reason}"),
+    };
+    let identity = match spec.identity {
+        IdentityPolicy::Exact => "No conflict",
+        IdentityPolicy::SameCluster => "Conflicts within the cluster",
+        IdentityPolicy::NewMembers => "Renamed hosts",
+        IdentityPolicy::Erases => "Clones; without `--limit`, wrong names",
+        IdentityPolicy::GeneratedInventory => "Any cluster name",
+    };
+    let settings = match spec.settings {
+        SettingsPolicy::Ignore => "Not compared",
+        SettingsPolicy::Review => "Compared",
+        SettingsPolicy::Record => "Compared and recorded",
+    };
+    let snapshot = match spec.snapshot {
+        SnapshotPolicy::IfPossible => "Yes".to_owned(),
+        SnapshotPolicy::IfDestructive => "If it deletes objects or changes K3s".to_owned(),
+        SnapshotPolicy::Never(reason) => step(Step::Never(reason)),
+    };
+    let resume = match spec.resume {
+        Resume::Repeat => "Itself",
+        Resume::RepeatOrUp => "Itself or `up`",
+        Resume::Fence => "What the fence names",
+        Resume::Unneeded => "Not recorded",
+    };
+    let (command, asks, verifies) = (spec.command, step(spec.confirm), step(spec.verify));
+    format!(
+        "| `{command}` | {identity} | {settings} | {asks} | {snapshot} | {verifies} | {resume} |\n"
+    )
+}
+
+#[test]
+fn the_reference_page_is_current() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/safeguards.md");
+    let page = std::fs::read_to_string(path).unwrap();
+    let (before, rest) = page.split_once(HEADER).unwrap();
+    let rows: String = OperationSpec::ALL.iter().copied().map(row).collect();
+    let expected = format!("{before}{HEADER}{rows}\n{}", rest.split_once("\n\n").unwrap().1);
+    if std::env::var_os("UPDATE_REFERENCE").is_some() {
+        std::fs::write(path, &expected).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(path).unwrap() == expected,
+        "run this test with UPDATE_REFERENCE=1"
+    );
+}

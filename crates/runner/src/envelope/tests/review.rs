@@ -1,0 +1,174 @@
+//! The plan of `up`, and the edits that are not those of a single variable.
+
+use std::process::Command;
+
+use super::*;
+use crate::fake::FakeFile;
+
+const SNAPSHOT: &str = "snapshot:\n  s3:\n    bucket: backups\n    access_key: id\n    secret_key: s3-secret\n  retention: 60\n";
+
+fn cluster(site: &str) -> Project {
+    Project::running(Distribution::Embedded, &["s1", "a1"], site)
+}
+
+#[test]
+fn the_plan_names_the_setting_its_effect_and_exactly_the_nodes_that_restart() {
+    for distribution in DISTRIBUTIONS {
+        let mut project = Project::running(distribution, &["s1", "a1"], SNAPSHOT);
+        assert_eq!(project.screen.plan, ["install s1, a1"]);
+        let dir = format!("{}/server/db/snapshots", project.world().layout("s1").data_dir);
+        let names =
+            (0..22).map(|number| format!("{dir}/etcd-snapshot-s1-{}", 1_700_000_000 + number));
+        let files =
+            names.chain([dir.clone()]).map(|path| (path, FakeFile { content: None, mode: 0 }));
+        project.world().host("s1").files.extend(files);
+        project.edit(SITE, "  retention: 60\n", "");
+        project.world().started.clear();
+        for is_check in [true, false] {
+            project.options.check = is_check;
+            project.up().unwrap();
+            assert_eq!(
+                project.screen.plan,
+                ["snapshot.retention: 60 → 5 (default) on s1; deletes 17 snapshots", "restart s1"]
+            );
+        }
+        assert_eq!(project.world().started, ["s1"]);
+    }
+}
+
+#[test]
+fn a_label_restarts_nothing_and_a_new_release_is_preceded_by_a_snapshot() {
+    let mut project = Project::running(Distribution::K3s, &["s1", "a1"], "");
+    project.write("host_vars/a1.yaml", "node_labels: {zone: b}");
+    project.world().started.clear();
+    project.up().unwrap();
+    assert!(project.world().started.is_empty());
+    assert_eq!(project.screen.plan, ["node_labels.zone: (not set) → b on a1"]);
+    assert_eq!(project.snapshots.get(), 0);
+    project.write("newer", "v1.35.7+k3s1");
+    project.edit("inventory.yaml", "/k3s'", "/newer'");
+    project.up().unwrap();
+    assert_eq!(project.snapshots.get(), 1);
+}
+
+#[test]
+fn only_the_flag_or_a_yes_at_a_terminal_accepts_a_slip_and_once_is_enough() {
+    let mut project = cluster(SNAPSHOT);
+    project.edit(SITE, "  retention", "retention");
+    (project.options.force, project.options.check, project.screen.answer) = (true, true, Some("y"));
+    project.assert_refused("site.yaml:6:1: `retention` is new and nothing uses it");
+    (project.options.check, project.screen.answer) = (false, Some(""));
+    assert_eq!(project.up().unwrap_err().code, ExitCode::Declined);
+    for (flag, answer) in [(true, None), (false, Some("y"))] {
+        let mut project = project.fork();
+        (project.accepts_inventory, project.screen.answer) = (flag, answer);
+        assert!(project.up().unwrap().changed);
+        assert!(!project.fork().up().unwrap().changed);
+    }
+}
+
+#[test]
+fn slips_in_the_structure_and_in_the_users_own_variables_are_refused() {
+    let own = "db: {name: shop}\nservice_environment:\n  DB: \"{{ db.name | default('') }}\"\ntls_san: [a.test]\n";
+    let mut cluster = cluster(&[SNAPSHOT, own].concat());
+    cluster.edit("inventory.yaml", "servers:\n", "servers:\n  vars:\n    firewall: false\n");
+    cluster.edit("inventory.yaml", "s1:", "s1: {tls_san: [b.test]}");
+    cluster.up().unwrap();
+    for (file, from, to, expected) in [
+        (SITE, "  retention", "    retention", "has become `snapshot.s3.retention`"),
+        (SITE, "db: {name: shop}", "db: {}\nname: shop", "loses `db.name`"),
+        (SITE, "db:", "bd:", "`bd` is new"),
+        (SITE, "s3-secret", "\"{{ lookup('env', 'K3SUP_UNSET') }}\"", "instance role"),
+        ("inventory.yaml", "{tls_san", "{tls_sna", "loses `tls_san`"),
+        ("inventory.yaml", "    firewall", "  firewall", "applies to no host"),
+    ] {
+        let mut project = cluster.fork();
+        project.edit(file, from, to);
+        project.assert_refused(expected);
+    }
+}
+
+#[test]
+fn deliberate_edits_need_no_flag() {
+    let cluster = cluster("days: 60\nsnapshot:\n  retention: '{{ days }}'\nspare: {a: 1}\n");
+    for site in [
+        "days: 60\n",
+        "{}",
+        "spare: {a: 1, b: 2}\n",
+        "weeks: 9\nsnapshot:\n  retention: '{{ weeks * 7 }}'\n",
+        "days: 60\nsnapshot:\n  retention: '{{ days }}'\nunused: 1\n",
+        "tls_san: [a.test]\nansible_user: \"{{ lookup('env', 'K3SUP_UNSET') or 'ops' }}\"\n",
+        "motd: for the user's own playbook\n",
+    ] {
+        let mut project = cluster.fork();
+        project.write("roles/base/templates/motd.j2", "{{ motd | upper }}");
+        project.write(SITE, site);
+        project.up().unwrap_or_else(|failure| panic!("{site}: {failure:?}"));
+    }
+}
+
+#[test]
+fn a_run_on_some_hosts_does_not_hide_a_slip_from_the_others() {
+    let mut project = cluster(SNAPSHOT);
+    project.edit(SITE, "snapshot", "snapshto");
+    project.options.limit = Some("agents".to_owned());
+    project.up().unwrap();
+    project.options.limit = None;
+    project.assert_refused("`snapshto` is new");
+}
+
+#[test]
+fn a_password_that_another_control_node_makes_up_is_refused() {
+    let mut project =
+        cluster("agent_token: \"{{ lookup('password', inventory_dir ~ '/agent chars=digits') }}\"");
+    assert!(!project.up().unwrap().changed);
+    project.fork().assert_refused("yields another password");
+}
+
+#[test]
+fn without_a_record_a_likely_slip_is_refused_only_if_something_would_be_lost() {
+    let mut project = cluster(&format!("{SNAPSHOT}tls_sna: harmless\n"));
+    project.delete_records();
+    project.fork().up().unwrap();
+    project.edit(SITE, "  retention", "retention");
+    project.assert_refused("may be meant as `snapshot.retention`");
+}
+
+#[test]
+fn secrets_reach_neither_the_record_nor_the_plan() {
+    let site = "agent_token: hush1\nown: hush2\nservice_environment: {DB: hush3}\n\
+        files: [{dest: /etc/a, content: hush4}]\ndrain_selector: \"{{ lookup('pipe', 'echo hush5') }}\"\n\
+        snapshot: {s3: {bucket: b, access_key: hush6, secret_key: hush7, proxy: 'http://u:hush8@p'}}\n";
+    let mut project = cluster(site);
+    project.edit(SITE, "hush", "hushed");
+    project.up().unwrap();
+    assert!(project.screen.plan.contains(&"agent_token: (hidden) → (hidden)".to_owned()));
+    let record = project.record("s1", "history").unwrap();
+    assert!(record.contains("(hidden)") && !record.contains("hush"), "{record}");
+}
+
+#[test]
+#[ignore = "needs Git: run `cargo xtask test`"]
+fn an_older_checkout_is_named_with_what_it_reverts() {
+    let mut project = cluster(SNAPSHOT);
+    let dir = project.dir.path().to_owned();
+    let git = |line: &str| {
+        let author = ["-c", "user.name=test", "-c", "user.email=test@example.test"];
+        let status =
+            Command::new("git").current_dir(&dir).args(author).args(line.split(' ')).status();
+        assert!(status.unwrap().success(), "{line}");
+    };
+    ["init -q", "add .", "commit -qm first"].into_iter().for_each(git);
+    project.edit(SITE, "60", "90");
+    git("commit -qam second");
+    project.up().unwrap();
+    git("checkout -q HEAD~");
+    project.screen.answer = Some("n");
+    assert_eq!(project.up().unwrap_err().code, ExitCode::Declined);
+    project.screen.answer = None;
+    project.up().unwrap();
+    assert!(project.has_warning("reverts it: snapshot.retention: 90 → 60"));
+    git("checkout -q -");
+    project.up().unwrap();
+    assert!(!project.has_warning("older"));
+}
