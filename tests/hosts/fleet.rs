@@ -27,6 +27,8 @@ pub struct Fleet {
     pub vars: BTreeMap<&'static str, String>,
     /// YAML lines with the variables of all hosts.
     pub common: String,
+    /// The product's environment variables, as `NAME=value`.
+    pub environment: Vec<&'static str>,
     /// All output of the product so far.
     pub said: Mutex<Vec<u8>>,
     binary: PathBuf,
@@ -62,6 +64,7 @@ impl Fleet {
             other_hosts: BTreeMap::new(),
             vars,
             common,
+            environment: Vec::new(),
             said: Mutex::default(),
             binary,
         };
@@ -141,6 +144,7 @@ impl Fleet {
         // Playbooks in the working directory would override the built-in ones.
         command.current_dir(&home);
         command.arg("-i").arg("PATH=/usr/sbin:/usr/bin:/sbin:/bin").arg("NO_COLOR=1");
+        command.args(&self.environment);
         command.arg(format!("HOME={}", home.display())).arg(&self.binary).args(args);
         if args.first() == Some(&"up") {
             // All machines share one disk with other tests, so the disk latency check is

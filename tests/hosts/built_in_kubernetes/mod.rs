@@ -6,6 +6,7 @@ mod health;
 mod removal;
 mod rotation;
 mod settings;
+mod slips;
 mod total_loss;
 mod unattended;
 mod virtual_ip;
@@ -32,6 +33,7 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
     let cluster = &mut cluster;
     crate::scenarios![
         virtual_ip::only_clients_use_the_address(cluster),
+        slips::a_copied_inventory_changes_nothing(cluster),
         labels_change_without_a_restart(cluster),
         unattended::archives_are_imported_pinned_and_released(cluster),
         restart_leaves_the_pods_running(cluster),
@@ -62,9 +64,11 @@ fn a_manifest_provides_the_network_with_cni_none() {
     std::fs::write(cluster.file("network.json"), network_plugin().to_string()).unwrap();
     let common = cluster.fleet.common.replace("[web.yaml]", "[web.yaml, network.json]");
     cluster.fleet.common = common + "    cni: none\n" + &settings::variables();
+    slips::configure(&mut cluster);
     cluster.ok("up", &["--yes"]);
     wait_for("the Service", || cluster.is_serving("server1", WEB).then_some(()));
     assert_eq!(cluster.fleet.on("server1", "ls /var/lib/cni/networks").trim(), "pods");
+    slips::are_refused(&mut cluster);
     settings::kubectl_on_the_server_shows_the_kubelets_setting(&mut cluster);
     settings::the_packages_own_containerd_does_not_run(&cluster);
     settings::an_image_comes_from_a_mirror_with_a_password(&cluster);
