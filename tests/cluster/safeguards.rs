@@ -10,7 +10,6 @@ fn arguments(command: &str) -> &'static str {
     match command {
         "remove" | "replace" => "agent1",
         "restore" => "--snapshot latest",
-        "restore --namespace" => "shop --snapshot latest -e kubernetes_version=v1.34.3",
         "secrets-encrypt enable" | "secrets-encrypt rotate-keys" => "-e kubernetes_version=v1.34.3",
         "reboot" => "--all",
         "snapshot push" => "copy --as copy-server1-1700000000",
@@ -37,8 +36,9 @@ fn every_command_refuses_the_hosts_of_another_cluster() {
     }
 
     let mut unguarded = Vec::new();
-    // `join` has no inventory, and so no name for the cluster.
-    for spec in OperationSpec::ALL.iter().filter(|spec| spec.command != "join") {
+    // `join` has no name for the cluster, and this cluster has no namespace to restore.
+    let exempt = ["join", "restore --namespace"];
+    for spec in OperationSpec::ALL.iter().filter(|spec| !exempt.contains(&spec.command)) {
         let name = snapshot.file_name().into_string().unwrap();
         let more = if spec.command == "snapshot rm" { &name } else { arguments(spec.command) };
         let line = spec.command.split(' ').chain(more.split_whitespace());

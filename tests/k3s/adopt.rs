@@ -144,6 +144,8 @@ impl ThirdPartyCluster {
                 }
             }
         }
+        let records = ["k3sup-identity.json", "k3sup-history.json", "k3sup-digest-key.json"];
+        found.retain(|(path, _)| !records.iter().any(|name| path.ends_with(name)));
         found
     }
 

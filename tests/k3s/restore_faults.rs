@@ -25,7 +25,8 @@ fn create(lab: &Lab, name: &str) {
 /// Returns the configuration, binaries and credentials of all servers.
 fn files(lab: &Lab) -> BTreeMap<PathBuf, Vec<u8>> {
     fn collect(path: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
-        if path.is_file() {
+        // The history records the restore and its rollback.
+        if path.is_file() && !path.ends_with("k3sup-history.json") {
             found.insert(path.to_owned(), std::fs::read(path).unwrap());
         }
         std::fs::read_dir(path)

@@ -91,5 +91,5 @@ fn a_run_with_nothing_to_change_starts_no_k3s_and_takes_few_round_trips() {
     assert!(hosts.iter().all(|host| host["changed"] == 0), "{recap:#}");
     let round_trips: Vec<&Json> = hosts.iter().map(|host| &host["round_trips"]).collect();
     let reason = "the first server is also asked for labels, manifests and stuck pods";
-    assert_eq!(round_trips, [6, 3, 3, 3], "{reason}");
+    assert_eq!(round_trips, [5, 3, 3, 3], "{reason}");
 }
