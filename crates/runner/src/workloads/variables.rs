@@ -1,5 +1,6 @@
 //! Reads the list variables, and notices when one may be missing by mistake.
 
+use k3sup_rs_ansible::inventory::variables::intended_setting;
 use k3sup_rs_ansible::inventory::variables::validation_problem;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::protocol::EmptySource;
@@ -37,6 +38,13 @@ pub(super) fn is_defined(engine: &Engine, vars: &Vars, name: &str) -> bool {
     vars.get(name).is_some() && engine.condition(&format!("{name} is defined"), vars) == Ok(true)
 }
 
+/// Returns a variable whose name may be a misspelling of `name`.
+fn misspelling<'a>(vars: &'a Vars, name: &str) -> Option<&'a str> {
+    let is_candidate = |it: &&str| *it != name && it.len().abs_diff(name.len()) <= "k3s_".len();
+    let mut candidates = vars.names().into_iter().filter(is_candidate);
+    candidates.find(|other| intended_setting(other).as_deref() == Some(name))
+}
+
 /// Returns the reasons to doubt that the variable `name` of the `servers` lists everything.
 pub(super) fn omissions(engine: &Engine, servers: &[&Vars], name: &str) -> Vec<EmptySource> {
     let without: Vec<_> = servers.iter().filter(|vars| !is_defined(engine, vars, name)).collect();
@@ -52,6 +60,10 @@ pub(super) fn omissions(engine: &Engine, servers: &[&Vars], name: &str) -> Vec<E
         let hosts = without.iter().map(|vars| vars.host().unwrap_or_default());
         hosts.map(|host| undefined(&format!(" for {host}"))).collect()
     };
+    if let Some(other) = servers.iter().find_map(|vars| misspelling(vars, name)) {
+        let message = format!("`{other}` may be a misspelling of `{name}`; rename it");
+        omissions.push(EmptySource::new(format!("`{other}`"), message));
+    }
     // The ledger compares the lists of two runs.
     omissions.sort_by(|first, second| first.name.cmp(&second.name));
     omissions
@@ -78,6 +90,6 @@ mod tests {
         };
         assert!(names("charts", "charts").is_empty());
         assert_eq!(names("site", "site"), ["`charts`"]);
-        assert_eq!(names("charts", "chart"), ["`charts` for b"]);
+        assert_eq!(names("charts", "chart"), ["`chart`", "`charts` for b"]);
     }
 }
