@@ -47,6 +47,7 @@ impl SlipSearch<'_> {
         if !lost.is_empty() {
             slips.extend(self.stray_variables(&lost));
             slips.extend(self.unreached_definitions(&lost));
+            slips.extend(lost.iter().filter_map(|old| self.shadowed_key(old)));
             slips.extend(self.missing_files(&lost));
         }
         slips.extend(self.difference.current.inputs.iter().filter_map(|it| self.lost_value(it)));
@@ -151,6 +152,25 @@ impl SlipSearch<'_> {
             slip(new, &evidence, CHECK_SPELLING)
         };
         current.of_kind(InputKind::Unreached).filter(is_evidence).map(describe).collect()
+    }
+
+    /// Returns the slip if the mapping of the lost key `old` is still written, but another definition
+    /// replaces it on every host.
+    fn shadowed_key(&self, old: &Input) -> Option<Slip> {
+        let (current, variable) = (self.difference.current, old.variable());
+        let settings =
+            || current.of_kind(InputKind::Setting).filter(|it| it.variable() == variable);
+        let is_shadowed = old.name.strip_prefix(variable)?.starts_with('.')
+            && current.inputs.iter().any(|it| it.is_defined_like(old))
+            && !settings().any(|it| it.is_defined_like(old) || it.name == old.name);
+        let new = settings().find(|it| is_shadowed && !it.hosts.is_disjoint(&old.hosts))?;
+        // An override on the command line is deliberate.
+        new.file.as_ref()?;
+        let evidence = format!(
+            "this `{variable}` replaces the whole mapping that sets `{}` at {}",
+            old.name, old.position
+        );
+        Some(slip(new, &evidence, "mappings are not merged, so keep all their keys in one place"))
     }
 
     fn missing_files(&self, lost: &[&Input]) -> Vec<Slip> {

@@ -89,6 +89,19 @@ fn slips_in_the_structure_and_in_the_users_own_variables_are_refused() {
 }
 
 #[test]
+fn a_mapping_that_hides_the_keys_of_another_from_every_host_is_refused() {
+    let cluster = cluster("snapshot: {retention: 60}\nservice_environment: {A: a}\n");
+    for file in ["group_vars/all/zz.yaml", "group_vars/servers.yaml"] {
+        let mut project = cluster.fork();
+        project.write(file, "snapshot: {compress: true}");
+        project.assert_refused("replaces the whole mapping that sets `snapshot.retention`");
+    }
+    let mut project = cluster.fork();
+    project.write("host_vars/s1.yaml", "snapshot: {retention: 9}\nservice_environment: {B: b}\n");
+    project.up().unwrap();
+}
+
+#[test]
 fn deliberate_edits_need_no_flag() {
     let cluster = cluster("days: 60\nsnapshot:\n  retention: '{{ days }}'\nspare: {a: 1}\n");
     for site in [
