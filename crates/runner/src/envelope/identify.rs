@@ -113,7 +113,26 @@ pub(super) fn judge(
     if policy == IdentityPolicy::Erases && (is_whole || !strangers.is_empty()) {
         check_other_members(run, &evidence, &comparison)?;
     }
+    if policy == IdentityPolicy::NewMembers && !envelope.accepts_inventory {
+        require_all_members(run, &evidence)?;
+    }
     Ok((comparison, strangers))
+}
+
+/// Refuses to form a new store without running voters that are not in the inventory.
+fn require_all_members(run: &Run<'_>, evidence: &Evidence<'_>) -> Result<(), Failure> {
+    let views = evidence.hosts.iter().filter_map(|host| host.view);
+    let outside: BTreeSet<_> = views.flat_map(|view| evidence.voters_outside(view).0).collect();
+    if outside.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "these running servers are not in the inventory, and the new store would exclude them: {}",
+        Vec::from_iter(outside).join(", ")
+    );
+    Err(Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
+        .hint("add them to the inventory, which may be an outdated copy")
+        .hint("nothing was changed; to continue without them, add --accept-inventory"))
 }
 
 /// Refuses to erase voters if that ends the quorum of members which are not in the inventory.

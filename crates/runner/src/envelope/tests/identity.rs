@@ -98,7 +98,8 @@ fn arrange(project: &Project, kind: VerdictKind) -> (&'static str, Option<Verdic
 /// Returns whether a command must refuse the situation of `kind`.
 fn is_refused(policy: IdentityPolicy, kind: VerdictKind) -> bool {
     match (kind, policy) {
-        (MissingServer, IdentityPolicy::Erases) | (OtherDistribution, _) => true,
+        (MissingServer, IdentityPolicy::Erases | IdentityPolicy::NewMembers)
+        | (OtherDistribution, _) => true,
         (Reinstalled | MissingServer | MissingNode, _)
         | (RenamedHost, IdentityPolicy::NewMembers)
         | (RenamedHost | WrongMachine | Clone, IdentityPolicy::Erases) => false,
