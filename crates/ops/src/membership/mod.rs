@@ -92,6 +92,11 @@ async fn assess(
         check_api_remains(&inventory, &connector, &view, node).await?;
     }
     let name = node.to_owned();
+    if !reachable {
+        context.warning(&format!(
+            "warning: {name} cannot be reached, so its service and data stay on that host"
+        ));
+    }
     Ok(LeavingNode { name, node: node_name, inventory, impact, reachable })
 }
 
