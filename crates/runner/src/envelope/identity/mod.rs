@@ -57,7 +57,7 @@ pub(super) struct UnobservedHost {
     pub(super) is_server: bool,
 }
 
-/// The input of [`compare`].
+/// The input of [`compare()`].
 #[derive(Clone, Debug)]
 pub(super) struct Evidence<'a> {
     /// The cluster's name in the inventory; `None` if the user has not written the inventory.
@@ -68,7 +68,7 @@ pub(super) struct Evidence<'a> {
     pub(super) members_have_node_names: bool,
 }
 
-/// The result of [`compare`].
+/// The result of [`compare()`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct Comparison {
     /// The cluster that the hosts record, under its recorded name.

@@ -156,8 +156,8 @@ impl Verdict {
             host,
             format!("{host} was renamed in the inventory: its node is {node}"),
             format!(
-                "call it {node} again. A new name makes a new node, without the local volumes of \
-                 the old one; for that, then {steps}"
+                "call it {node} again, also in any `node-name` setting. A new name makes a new node, \
+                 without the local volumes of the old one; for that, then {steps}"
             ),
         )
     }
@@ -177,7 +177,9 @@ impl Verdict {
 
     pub(super) fn reinstalled(host: &str, role: Role) -> Self {
         let procedure = match role {
-            Role::Server => "`k3sup-rs up` joins it again".to_owned(),
+            Role::Server => {
+                "`k3sup-rs up` joins it again; without a quorum, run `k3sup-rs recover`".to_owned()
+            }
             _ => format!("if `k3sup-rs up` cannot join it, run `k3sup-rs replace {host}`"),
         };
         let message = format!("{host} was reinstalled: the cluster lists it, but it has no node");
