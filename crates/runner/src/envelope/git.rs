@@ -34,16 +34,25 @@ impl Commit {
         Some(Self { id: id.to_owned(), unix_s: unix_s.parse().ok()? })
     }
 
-    /// Returns whether this commit precedes `applied`. The times decide if the checkout has not
-    /// fetched that commit, or is on another branch.
+    /// Returns whether this commit lacks the work of `applied`. The times decide in a shallow clone,
+    /// and if that commit was rewritten or is on another branch.
     pub(super) fn is_older_than(&self, applied: &Self, directory: &str) -> bool {
         // The ID comes from a host, and must not become an option.
         if self.id == applied.id || !applied.id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return false;
         }
-        let precedes = |first: &Self, second: &Self| {
-            git(directory, &["merge-base", "--is-ancestor", &first.id, &second.id]).is_some()
+        let precedes = |first: &str, second: &str| {
+            git(directory, &["merge-base", "--is-ancestor", first, second]).is_some()
         };
-        precedes(self, applied) || (!precedes(applied, self) && self.unix_s <= applied.unix_s)
+        let is_unfetched = || {
+            git(directory, &["cat-file", "-e", &applied.id]).is_none()
+                && git(directory, &["rev-parse", "--is-shallow-repository"])
+                    .is_some_and(|it| it.trim() == "false")
+        };
+        !precedes(&applied.id, &self.id)
+            && (self.unix_s <= applied.unix_s
+                || precedes(&self.id, &applied.id)
+                || precedes(&applied.id, "@{upstream}")
+                || is_unfetched())
     }
 }

@@ -94,6 +94,8 @@ impl SlipSearch<'_> {
             }
             let is_known = |old: &Input| match old.kind {
                 InputKind::Variable => old.variable() == new.variable(),
+                // Another definition now overrides it.
+                InputKind::Setting => old.variable() == name && old.is_defined_like(new),
                 // The host has joined the variable's group. A `--limit` may also have hidden a slip.
                 InputKind::Unused => {
                     old.name == *name && select(&|it| resembles(it, new)).is_empty()
@@ -111,7 +113,12 @@ impl SlipSearch<'_> {
             if related.is_empty()
                 && (is_key_of_setting || !(self.is_used_by_project)(new.variable()))
             {
-                related = lost.to_vec();
+                // A variable of the user's may have been retired with the file that read it.
+                related = select(&|old| {
+                    old.kind == InputKind::Setting
+                        || old.has_value_of(new)
+                        || old.variable() != old.name
+                });
             }
             if !related.is_empty() {
                 let evidence = format!(
@@ -154,23 +161,27 @@ impl SlipSearch<'_> {
         current.of_kind(InputKind::Unreached).filter(is_evidence).map(describe).collect()
     }
 
-    /// Returns the slip if the mapping of the lost key `old` is still written, but another definition
+    /// Returns the slip if the lost key or item `old` is still written, but another definition
     /// replaces it on every host.
     fn shadowed_key(&self, old: &Input) -> Option<Slip> {
         let (current, variable) = (self.difference.current, old.variable());
         let settings =
             || current.of_kind(InputKind::Setting).filter(|it| it.variable() == variable);
-        let is_shadowed = old.name.strip_prefix(variable)?.starts_with('.')
+        let is_shadowed = old.name.strip_prefix(variable)?.starts_with(['.', '['])
             && current.inputs.iter().any(|it| it.is_defined_like(old))
             && !settings().any(|it| it.is_defined_like(old) || it.name == old.name);
         let new = settings().find(|it| is_shadowed && !it.hosts.is_disjoint(&old.hosts))?;
         // An override on the command line is deliberate.
         new.file.as_ref()?;
         let evidence = format!(
-            "this `{variable}` replaces the whole mapping that sets `{}` at {}",
+            "this `{variable}` replaces the whole value that sets `{}` at {}",
             old.name, old.position
         );
-        Some(slip(new, &evidence, "mappings are not merged, so keep all their keys in one place"))
+        Some(slip(
+            new,
+            &evidence,
+            "mappings and lists are not merged, so keep all their entries in one place",
+        ))
     }
 
     fn missing_files(&self, lost: &[&Input]) -> Vec<Slip> {

@@ -94,11 +94,18 @@ fn a_mapping_that_hides_the_keys_of_another_from_every_host_is_refused() {
     for file in ["group_vars/all/zz.yaml", "group_vars/servers.yaml"] {
         let mut project = cluster.fork();
         project.write(file, "snapshot: {compress: true}");
-        project.assert_refused("replaces the whole mapping that sets `snapshot.retention`");
+        project.assert_refused("replaces the whole value that sets `snapshot.retention`");
     }
     let mut project = cluster.fork();
     project.write("host_vars/s1.yaml", "snapshot: {retention: 9}\nservice_environment: {B: b}\n");
     project.up().unwrap();
+}
+
+#[test]
+fn a_list_that_hides_the_items_of_another_is_refused() {
+    let mut project = cluster("files: [{content: a, dest: /etc/a}]\n");
+    project.write("group_vars/all/team.yaml", "files: [{content: b, dest: /etc/b}]\n");
+    project.assert_refused("replaces the whole value that sets `files[");
 }
 
 #[test]
@@ -184,4 +191,12 @@ fn an_older_checkout_is_named_with_what_it_reverts() {
     git("checkout -q -");
     project.up().unwrap();
     assert!(!project.has_warning("older"));
+
+    // A later commit in a clone that has never fetched the applied one.
+    std::fs::remove_dir_all(dir.join(".git")).unwrap();
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    project.edit(SITE, "90", "60");
+    ["init -q", "add .", "commit -qm third"].into_iter().for_each(git);
+    project.up().unwrap();
+    assert!(project.has_warning("reverts it"));
 }
