@@ -24,6 +24,6 @@ pub struct Args {
 /// Asks for confirmation, then uninstalls the nodes.
 pub async fn run(args: Args) -> Result<(), Failure> {
     reset(&args.run.context()).await?;
-    let message = "The hosts have been reset. To create the cluster again:";
+    let message = "The hosts have been reset. To set them up again:";
     playbook::print_next_step(&args.run, message, "up")
 }

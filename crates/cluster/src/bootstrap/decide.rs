@@ -266,7 +266,7 @@ fn unrecoverable_quorum_loss(servers: &[Observation], view: &ClusterView) -> Opt
     );
     Some(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(
         "recover the disks of the missing servers; nothing was changed, and the remaining \
-             data is intact",
+             data is intact. If they are lost for good, run `k3sup-rs recover`",
     ))
 }
 

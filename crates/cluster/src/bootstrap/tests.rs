@@ -254,13 +254,10 @@ fn a_single_servers_sqlite_becomes_the_store_before_others_join() {
 fn a_node_may_have_another_name_than_its_host() {
     let mut servers = cluster().observe();
     servers[0].name = "10.0.0.1".to_owned();
-    assert_eq!(
-        decide(&servers, false).unwrap().warnings.len(),
-        1,
-        "one member is not in the inventory"
-    );
     servers[0].node = Some("server1".to_owned());
-    assert!(decide(&servers, false).unwrap().warnings.is_empty());
+    (servers[0].disk, servers[0].view) = (None, None);
+    let plan = decide(&servers, false).unwrap();
+    assert_eq!(plan.step("10.0.0.1").unwrap().remove.len(), 1, "its old member is found");
 }
 
 #[test]

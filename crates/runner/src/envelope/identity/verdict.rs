@@ -102,7 +102,7 @@ impl Verdict {
             ),
             procedure: format!(
                 "if the inventory is a copy, give its hosts their own addresses. Otherwise set \
-                 `cluster_name: {recorded}`, which may be in a file that is missing here, or \
+                 `cluster_name: {recorded}`, which may be in a file or a commit that is missing here, or \
                  rename the cluster with `k3sup-rs up --from-cluster {recorded}`"
             ),
         }
