@@ -1,5 +1,6 @@
 //! Plans the keepalived instances with which the servers share the address `api_vip`.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::Serialize;
@@ -25,6 +26,8 @@ pub struct VirtualIp<'a> {
     pub servers: Vec<VirtualIpHost<'a>>,
     /// All other hosts.
     pub others: Vec<VirtualIpHost<'a>>,
+    /// The addresses of the store's members, whether the inventory lists them or not.
+    pub members: Vec<IpAddr>,
 }
 
 /// A host of a cluster with a virtual IP. A value that was not read is `None` or empty.
@@ -81,7 +84,7 @@ impl<'a> VirtualIp<'a> {
     /// Returns `None` if none of `servers` sets `api_vip`.
     pub fn new(servers: Vec<VirtualIpHost<'a>>, others: Vec<VirtualIpHost<'a>>) -> Option<Self> {
         let address = servers.iter().find_map(|it| parse_address(it.setting.as_deref()?))?;
-        Some(Self { address, servers, others })
+        Some(Self { address, servers, others, members: Vec::new() })
     }
 
     /// Returns the instance of `server`, unless that is unreachable or in another network.
@@ -90,17 +93,19 @@ impl<'a> VirtualIp<'a> {
         let source_nic = interface_addresses(server.facts?).find(|(_, it)| it.address == source);
         let position = self.servers.iter().position(|it| it.name == server.name)?;
         let peers = self.servers.iter().filter(|it| it.name != server.name);
-        let holders = self.holders();
+        let peers = peers.filter_map(|it| Some((it.name, self.peer_address(it)?)));
+        let (holders, unlisted) = (self.holders(), self.unlisted_peers());
+        let count = self.servers.len() + unlisted.len();
         Some(VrrpInstance {
             address: self.address,
             port: server.port,
             interface: &nic.name,
             source,
             source_interface: &source_nic.map_or(nic, |(nic, _)| nic).name,
-            peers: peers.filter_map(|it| Some((it.name, self.peer_address(it)?))).collect(),
+            peers: peers.chain(unlisted).collect(),
             router_id: self.router_id(server),
             // A backup waits longer the lower its priority, so wide steps avoid two takeovers.
-            priority: 250 - position * 200 / self.servers.len(),
+            priority: 250 - position * 200 / count,
             must_restart: holders.is_empty() || (holders.len() > 1 && server.has(self.address)),
         })
     }
@@ -138,11 +143,27 @@ impl<'a> VirtualIp<'a> {
         server.router_id.unwrap_or(last_byte.max(1))
     }
 
+    /// Returns the names and addresses in the servers' lists of peers.
+    fn configured_peers(&self) -> impl Iterator<Item = (&'a str, IpAddr)> {
+        let lines = self.servers.iter().filter_map(|it| it.config).flat_map(str::lines);
+        let entries = lines.filter_map(|line| line.trim().split_once(" # "));
+        entries.filter_map(|(address, name)| Some((name, address.parse().ok()?)))
+    }
+
+    /// Returns the peers that are missing from the inventory, but are still members. Without
+    /// advertisements they would take the address too.
+    fn unlisted_peers(&self) -> BTreeMap<&'a str, IpAddr> {
+        let is_unlisted = |(name, address): &(&str, IpAddr)| {
+            let mut hosts = self.servers.iter().chain(&self.others);
+            self.members.contains(address)
+                && hosts.all(|it| it.name != *name && it.address != Some(*address))
+        };
+        self.configured_peers().filter(is_unlisted).collect()
+    }
+
     /// An offline server keeps the address that the others know, which the inventory may lack.
     fn peer_address(&self, peer: &VirtualIpHost<'_>) -> Option<IpAddr> {
-        let comment = format!(" # {}", peer.name);
-        let mut lines = self.servers.iter().filter_map(|it| it.config).flat_map(str::lines);
-        let known = lines.find_map(|line| line.trim().strip_suffix(&comment)?.parse().ok());
+        let known = self.configured_peers().find(|it| it.0 == peer.name).map(|it| it.1);
         known.filter(|_| peer.facts.is_none()).or(peer.address)
     }
 }

@@ -92,6 +92,16 @@ fn peers_outside_the_run_are_considered() {
 }
 
 #[test]
+fn a_member_stays_a_peer_although_the_inventory_lacks_it() {
+    let (facts, address) = ([host("10.0.0.11/24")], IpAddr::from([10, 0, 0, 12]));
+    let mut vip = cluster("10.0.0.10", &facts);
+    vip.servers[0].config = Some(CONFIG);
+    assert_eq!(vip.instance(&vip.servers[0]).unwrap().peers, []);
+    vip.members.push(address);
+    assert_eq!(vip.instance(&vip.servers[0]).unwrap().peers, [("s2", address)]);
+}
+
+#[test]
 fn a_node_does_not_take_the_virtual_ip_for_its_own() {
     assert_eq!(first_own_address(&host("10.0.0.10/32 10.0.0.11/24")).unwrap(), "10.0.0.11");
     assert_eq!(first_own_address(&host("10.0.0.10/32 10.9.0.11/24")).unwrap(), "10.0.0.10");

@@ -1,12 +1,14 @@
 //! Observes and checks the servers' virtual IP, and provides the variables of
 //! `playbooks/virtual-ip/`.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::checks::{self, Finding, virtual_ip};
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{CommandSpec, MeasureRequest, ProbeEndpoint, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{
+    CommandSpec, MeasureRequest, Nic, ProbeEndpoint, Read, ReadResult,
+};
 use k3sup_rs_cluster::virtual_ip::{
     CONFIG_FILE, SERVICE, SYSTEM_CONFIG_FILE, VirtualIp, VirtualIpHost, parse_address,
 };
@@ -44,6 +46,10 @@ fn directory_read(host: &HostRun) -> Read {
 
 fn is_installed(host: &HostRun) -> bool {
     matches!(host.host_state.peek(&directory_read(host)), Some(ReadResult::Names(Some(_))))
+}
+
+fn nics<'a>(server: &VirtualIpHost<'a>) -> &'a [Nic] {
+    server.facts.map_or(&[], |facts| &facts.machine.nics)
 }
 
 fn service_read() -> Read {
@@ -98,7 +104,7 @@ impl Run<'_> {
         }
         let mut findings = virtual_ip::check_settings(&vip);
         if findings.is_empty() && !self.context.options.skip_preflight {
-            findings.extend(self.probe_virtual_ip().await);
+            findings.extend(self.probe_virtual_ip(false).await);
         }
         let force = self.context.options.force;
         // A restore must finish, if necessary without the address.
@@ -121,16 +127,24 @@ impl Run<'_> {
         let mut findings = virtual_ip::check_settings(&vip);
         let faults = virtual_ip::check_operation(&vip);
         if findings.is_empty() {
-            findings.extend(self.probe_virtual_ip().await);
+            findings.extend(self.probe_virtual_ip(should_run).await);
         }
         if findings.is_empty() && should_run { faults } else { findings }
     }
 
-    /// Looks for another machine with a new address. A connection attempt makes the kernel send an
-    /// ARP or NDP request, which even a machine with a firewall answers.
-    async fn probe_virtual_ip(&mut self) -> Option<Finding> {
-        let vip = self.virtual_ip().filter(VirtualIp::is_new)?;
-        let server = vip.servers.iter().find(|server| server.facts.is_some())?;
+    /// Looks for another machine with the address, if that is new or `is_held` by a server. A
+    /// connection attempt makes the kernel send an ARP or NDP request, which even a machine with a
+    /// firewall answers.
+    async fn probe_virtual_ip(&mut self, is_held: bool) -> Option<Finding> {
+        // The interfaces of an unreachable server are unknown.
+        let knows_all = |vip: &VirtualIp<'_>| vip.servers.iter().all(|it| it.facts.is_some());
+        let vip = self.virtual_ip().filter(|vip| vip.is_new() || (is_held && knows_all(vip)))?;
+        let own_macs: Vec<String> =
+            vip.servers.iter().flat_map(nics).map(|it| it.mac.clone()).collect();
+        let server = vip.servers.iter().find(|server| {
+            let mut addresses = nics(server).iter().flat_map(|nic| &nic.addresses);
+            server.facts.is_some() && addresses.all(|it| it.address != vip.address)
+        })?;
         let (name, address) = (server.name.to_owned(), vip.address.to_string());
         let argv = ["sh", "-c", NEIGHBOUR_SCRIPT, "sh", &address].map(str::to_owned).into();
         let lookup = CommandSpec { argv, timeout_ms: 30_000, ..CommandSpec::default() };
@@ -147,7 +161,8 @@ impl Run<'_> {
         let entries = String::from_utf8_lossy(&output.stdout);
         let entry = entries.lines().find(|entry| entry.contains("REACHABLE"))?;
         let mac = entry.split_whitespace().skip_while(|word| *word != "lladdr").nth(1)?;
-        Some(virtual_ip::in_use(&self.virtual_ip()?, &name, mac))
+        let is_foreign = !own_macs.iter().any(|own| own.eq_ignore_ascii_case(mac));
+        is_foreign.then_some(virtual_ip::in_use(&self.virtual_ip()?, &name, mac))
     }
 
     /// Returns the server that must be updated before `server` may run keepalived. A restore
@@ -169,7 +184,12 @@ impl Run<'_> {
             let list = if has_api { &mut servers } else { &mut others };
             list.push(self.virtual_ip_host(host));
         }
-        VirtualIp::new(servers, others)
+        let mut vip = VirtualIp::new(servers, others)?;
+        let members = self.best_view().into_iter().flat_map(|view| &view.members);
+        let peers =
+            members.filter_map(|it| it.peer_urls.first()?.strip_prefix("https://")?.parse().ok());
+        vip.members = peers.map(|peer: SocketAddr| peer.ip()).collect();
+        Some(vip)
     }
 
     fn virtual_ip_host<'s>(&'s self, entry: &'s FleetHost) -> VirtualIpHost<'s> {
