@@ -129,7 +129,9 @@ impl RaftOptions {
             replication_lag_threshold: self.snapshot_count.saturating_mul(2),
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
-            allow_log_reversion: Some(false),
+            // A member whose disk was rolled back has lost entries that it had acknowledged. A
+            // leader that did not send them again would keep counting them, until the next election.
+            allow_log_reversion: Some(true),
             backoff: "20ms 40ms 80ms ..500ms".to_owned(),
             ..Config::default()
         }

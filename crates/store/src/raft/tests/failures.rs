@@ -24,6 +24,27 @@ async fn a_new_leader_takes_over_and_the_old_one_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_follower_whose_disk_was_rolled_back_catches_up() {
+    let mut cluster = Cluster::with_voters(3).await;
+    let leader = cluster.leader().await;
+    let (follower, copy) = (leader % 3 + 1, tempfile::tempdir().unwrap());
+    cluster.put(leader, "k", "1").await.unwrap();
+    assert_eq!(cluster.read(follower, "k").await.as_deref(), Some("1"));
+    let disk = cluster.members[&follower].dir.path().join(".");
+    let copied = std::process::Command::new("cp").arg("-a").arg(disk).arg(copy.path()).status();
+    assert!(copied.unwrap().success());
+    cluster.put(leader, "k", "2").await.unwrap();
+    assert_eq!(cluster.read(follower, "k").await.as_deref(), Some("2"));
+    cluster.kill(follower);
+    let _newer = std::mem::replace(&mut cluster.members.get_mut(&follower).unwrap().dir, copy);
+    cluster.start(follower).await;
+    assert_eq!(cluster.read(follower, "k").await.as_deref(), Some("2"));
+    assert_eq!(cluster.status(leader).failed, None);
+    cluster.kill(follower % 3 + 1);
+    cluster.put(cluster.leader().await, "k", "3").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "slow: run `cargo xtask test`"]
 async fn without_a_quorum_nothing_is_answered_and_nothing_is_lost() {
     let mut cluster = Cluster::with_voters(3).await;
