@@ -32,7 +32,7 @@ pub use http::{DownloadTarget, HostHttpResponse, HttpRequest};
 pub use kubernetes::{
     API_WAIT_MS, ApiAction, ApiAnswer, ApiBody, ApiError, ApiQuery, ApiRequest, ApiVerb,
     DrainOptions, EmptySource, KubernetesApi, Maintenance, MaintenancePlan, Manifest,
-    ManifestReport, ManifestSet, NodeMetadata, ObjectChange, ObjectChangeKind,
+    ManifestReport, ManifestSet, NodeEffect, NodeMetadata, ObjectChange, ObjectChangeKind,
 };
 pub use logs::{LogLine, LogPage, LogPosition, LogQuery, LogSource, LogWriter};
 pub use machine::{MachineFacts, Mount, Nic, NicAddress};

@@ -170,7 +170,7 @@ pub(crate) fn is_transient(error: &ApiError) -> bool {
 
 /// Repeats an idempotent `attempt` while it fails with a transient error, as it does during the
 /// election that follows the restart of a server.
-pub(crate) async fn retry<T, F>(attempt: impl Fn() -> F) -> Result<T, ApiError>
+pub async fn retry<T, F>(attempt: impl Fn() -> F) -> Result<T, ApiError>
 where
     F: Future<Output = Result<T, ApiError>>,
 {

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 
 use crate::client::{FAILOVER_TIME, POLL_INTERVAL, retry};
 use crate::objects::Node;
-use crate::{Client, health, maintenance, manifests, node_metadata, pod_probe};
+use crate::{Client, health, maintenance, manifests, node_metadata, pod_probe, workloads};
 
 /// Answers a query.
 pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiError> {
@@ -42,6 +42,10 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
         ApiQuery::HealthProbes(probes) => {
             ApiAnswer::HealthProbes(health::run_probes(client, probes).await)
         }
+        ApiQuery::Workloads => ApiAnswer::Workloads(workloads::read(client).await?),
+        ApiQuery::NodeEffects(nodes) => {
+            ApiAnswer::NodeEffects(retry(|| workloads::placement::effects(client, &nodes)).await?)
+        }
         ApiQuery::SandboxFailures => {
             return Ok(ReadResult::Names(pod_probe::sandbox_failures(client).await));
         }
@@ -61,6 +65,9 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
         ApiAction::FinishMaintenance { node, uncordon, timeout_ms } => {
             maintenance::finish(client, &node, uncordon, timeout_ms.map(Duration::from_millis))
                 .await?;
+        }
+        ApiAction::EvictPods { node, workloads } => {
+            maintenance::evict_one_of_each(client, &node, workloads).await?;
         }
         ApiAction::SetNodeMetadata(nodes) => node_metadata::apply(client, &nodes).await?,
         ApiAction::ApplyManifests { manifests, timeout_ms } => {

@@ -21,7 +21,8 @@ pub mod outages;
 pub mod pod_probe;
 pub mod quantity;
 pub mod removed_apis;
+mod workloads;
 
-pub use client::{Client, Transport, escape};
+pub use client::{Client, Transport, escape, retry};
 pub use instructions::{answer, perform};
-pub use local::LocalTransport;
+pub use local::{DirectConnection, LocalTransport};

@@ -52,7 +52,7 @@ impl LocalTransport {
             return Err(ApiError::other(format!("{missing} does not exist")));
         }
         let reason = match &self.direct {
-            Some(direct) => match direct.send(request).await {
+            Some(direct) => match direct.exchange(request).await {
                 Ok(response) => return response,
                 Err(reason) => reason,
             },
@@ -131,12 +131,23 @@ fn parse_kubectl_error(line: &str) -> ApiError {
 }
 
 /// The API server that a kubeconfig names, and an HTTP client with its credentials.
-struct DirectConnection {
+pub struct DirectConnection {
     client: reqwest::Client,
     url: String,
 }
 
+impl Transport for DirectConnection {
+    fn send(&self, request: ApiRequest) -> BoxFuture<'_, Result<ApiBody, ApiError>> {
+        Box::pin(async move { Ok(self.exchange(&request).await.map_err(ApiError::other)??.0) })
+    }
+}
+
 impl DirectConnection {
+    /// Sends the requests to `url` (`https://host:port`) with `client`.
+    pub fn new(client: reqwest::Client, url: &str) -> Self {
+        Self { client, url: url.trim_end_matches('/').to_owned() }
+    }
+
     /// Reads a kubeconfig with one cluster, and one user with a client certificate. The PEM data may
     /// be inline or in files.
     fn from_kubeconfig(kubeconfig: &str) -> Option<Self> {
@@ -162,13 +173,12 @@ impl DirectConnection {
         let tls = tls::client(&pem(cluster, "certificate-authority")?, Some(&pair), &[]).ok()?;
         let client = k3sup_rs_http::direct_builder(Arc::unwrap_or_clone(tls))
             .user_agent(k3sup_rs_http::USER_AGENT);
-        let url = cluster.get("server")?.as_str()?.trim_end_matches('/').to_owned();
-        Some(Self { client: client.build().ok()?, url })
+        Some(Self::new(client.build().ok()?, cluster.get("server")?.as_str()?))
     }
 
     /// Returns the outcome of the request. The outer error is a failed handshake, after which the
     /// request has not been sent.
-    async fn send(&self, request: &ApiRequest) -> Result<Result<Response, ApiError>, String> {
+    async fn exchange(&self, request: &ApiRequest) -> Result<Result<Response, ApiError>, String> {
         let (method, content_type) = match request.verb {
             ApiVerb::Get => (Method::GET, "application/json"),
             ApiVerb::Create => (Method::POST, "application/json"),

@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 use k3sup_rs_cluster::protocol::{ApiError, NodeMetadata, ObjectChange, ObjectChangeKind};
 use serde_json::{Map, Value as Json, json};
 
+use crate::objects::Node;
 use crate::{Client, escape};
 
 const OWNED_LABELS: &str = "k3sup-rs/labels";
@@ -25,8 +26,7 @@ pub(crate) async fn plan(
     let nodes: Vec<Json> = client.list("/api/v1/nodes").await?;
     let change = |node: &Json| {
         let name = node.pointer("/metadata/name")?.as_str()?;
-        let mut edited = node.clone();
-        edit(&mut edited, desired.iter().find(|desired| desired.name == name)?);
+        let edited = edited(node, desired);
         let (before, after) = (summary(node), summary(&edited));
         let kind =
             if before == after { ObjectChangeKind::Record } else { ObjectChangeKind::Update };
@@ -46,6 +46,29 @@ pub(crate) async fn apply(client: &Client, desired: &[NodeMetadata]) -> Result<(
         client.update(&node_path(&metadata.name), |node| edit(node, metadata)).await?;
     }
     Ok(())
+}
+
+/// Returns `node` with its entry of `desired`, if it has one.
+pub(crate) fn edited(node: &Json, desired: &[NodeMetadata]) -> Json {
+    let (name, mut edited) = (node.pointer("/metadata/name").and_then(Json::as_str), node.clone());
+    if let Some(metadata) = desired.iter().find(|it| Some(it.name.as_str()) == name) {
+        edit(&mut edited, metadata);
+    }
+    edited
+}
+
+/// Returns the labels and taints that turn the edited node `new` back into `old`.
+pub(crate) fn reverting(old: &Node, new: &Node) -> NodeMetadata {
+    let is_owned = |annotation: &str, id: &str| {
+        let lists = [old, new].map(|node| node.metadata.annotations.get(annotation));
+        lists.into_iter().flatten().any(|list| list.split(',').any(|it| it == id))
+    };
+    let mut labels = old.metadata.labels.clone();
+    labels.retain(|key, _| is_owned(OWNED_LABELS, key));
+    let taints = old.spec.taints.iter();
+    let taints = taints.filter(|it| is_owned(OWNED_TAINTS, &format!("{}:{}", it.key, it.effect)));
+    let taints = taints.map(|it| format!("{}={}:{}", it.key, it.value, it.effect)).collect();
+    NodeMetadata { name: old.metadata.name.clone(), labels, taints }
 }
 
 fn edit(node: &mut Json, desired: &NodeMetadata) {
@@ -176,6 +199,8 @@ mod tests {
             summary(&second),
             "label theirs=1\nlabel zone=b\ntaint gpu:NoExecute\ntaint gpu=no:NoSchedule\n"
         );
+        let [old, new] = [&first, &second].map(|it| serde_json::from_value(it.clone()).unwrap());
+        assert_eq!(summary(&super::edited(&second, &[reverting(&old, &new)])), summary(&first));
         let last = edited(&second, &[], &[]);
         assert_eq!((summary(&last), &last["spec"]), (summary(&original), &original["spec"]));
         assert_eq!(last["metadata"]["annotations"], json!({}));

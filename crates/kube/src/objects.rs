@@ -44,6 +44,7 @@ pub struct Metadata {
     pub(crate) labels: Labels,
     pub(crate) annotations: Labels,
     pub(crate) owner_references: Vec<OwnerReference>,
+    pub(crate) creation_timestamp: Option<String>,
     pub(crate) deletion_timestamp: Option<String>,
 }
 
@@ -91,6 +92,15 @@ pub struct NodeSpec {
     #[serde(rename = "podCIDR")]
     pub pod_cidr: String,
     pub(crate) unschedulable: bool,
+    pub(crate) taints: Vec<Taint>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Taint {
+    pub(crate) key: String,
+    pub(crate) value: String,
+    pub(crate) effect: String,
 }
 
 /// The `status` of a Node.
@@ -157,6 +167,39 @@ pub(crate) struct PodSpec {
     pub(crate) restart_policy: String,
     pub(crate) host_network: bool,
     pub(crate) runtime_class_name: Option<String>,
+    pub(crate) node_selector: Labels,
+    pub(crate) affinity: Affinity,
+    pub(crate) tolerations: Vec<Toleration>,
+    pub(crate) volumes: Vec<PodVolume>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Affinity {
+    pub(crate) node_affinity: NodeAffinity,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Toleration {
+    pub(crate) key: String,
+    pub(crate) operator: String,
+    pub(crate) value: String,
+    pub(crate) effect: String,
+    #[serde(rename = "tolerationSeconds")]
+    pub(crate) seconds: Option<i64>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PodVolume {
+    pub(crate) persistent_volume_claim: ClaimReference,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ClaimReference {
+    pub(crate) claim_name: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -187,6 +230,8 @@ pub(crate) struct ContainerState {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct StateReason {
+    #[serde(rename = "finishedAt")]
+    pub(crate) finished_at: Option<String>,
     pub(crate) reason: String,
     pub(crate) message: String,
 }
@@ -208,6 +253,12 @@ impl Pod {
         let ready = condition(&self.status.conditions, "Ready");
         self.metadata.deletion_timestamp.is_none()
             && ready.is_some_and(|ready| ready.status == "True")
+    }
+
+    /// Returns whether the pod has its volumes and its network.
+    pub(crate) fn has_sandbox(&self) -> bool {
+        let sandbox = condition(&self.status.conditions, "PodReadyToStartContainers");
+        sandbox.map_or(!self.status.pod_ip.is_empty(), |it| it.status == "True")
     }
 
     pub(crate) fn has_finished(&self) -> bool {
@@ -259,12 +310,13 @@ impl DisruptionBudget {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct VolumeSpec {
     pub(crate) claim_ref: Option<Metadata>,
-    pub(crate) node_affinity: VolumeAffinity,
+    pub(crate) node_affinity: NodeAffinity,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct VolumeAffinity {
+pub(crate) struct NodeAffinity {
+    #[serde(alias = "requiredDuringSchedulingIgnoredDuringExecution")]
     pub(crate) required: NodeSelector,
 }
 
@@ -273,6 +325,13 @@ pub(crate) struct VolumeAffinity {
 pub(crate) struct NodeSelector {
     /// A node must match one of these.
     pub(crate) node_selector_terms: Vec<Selector>,
+}
+
+impl NodeSelector {
+    pub(crate) fn admits(&self, node: &Node) -> bool {
+        let terms = &self.node_selector_terms;
+        terms.is_empty() || terms.iter().any(|term| term.matches_node(node))
+    }
 }
 
 /// A label selector, or one term of a node selector.

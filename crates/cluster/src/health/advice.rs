@@ -22,9 +22,9 @@ impl Assessment {
     fn diagnostic(&self) -> Diagnostic {
         let check = match self.aspect {
             Aspect::PodNetwork => Check::PodNetwork,
-            Aspect::Dns => Check::Dns,
+            Aspect::Dns | Aspect::UpstreamDns => Check::Dns,
             Aspect::Claims => Check::Volumes,
-            Aspect::LoadBalancers | Aspect::NetworkPolicies => Check::Workloads,
+            Aspect::LoadBalancers | Aspect::NetworkPolicies | Aspect::Workloads => Check::Workloads,
             _ => Check::Kubernetes,
         };
         Finding {
@@ -51,6 +51,8 @@ fn impact(aspect: Aspect) -> Option<&'static str> {
         Aspect::Pods => "a Ready node keeps getting pods, even if it cannot start them",
         Aspect::ServiceRules => "pods reach the API, DNS and each other through Services",
         Aspect::Extensions => "the API server fails the requests that depend on an extension",
+        Aspect::UpstreamDns => "pods resolve all names through the cluster's DNS",
+        Aspect::Workloads => "an application without a ready pod serves no requests",
         Aspect::Claims => "a pod does not start until its claims have volumes",
         Aspect::LoadBalancers | Aspect::NetworkPolicies => {
             "Kubernetes accepts these objects even if nothing implements them"

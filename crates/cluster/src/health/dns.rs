@@ -36,6 +36,7 @@ pub(super) fn assess(
                 kubelet_settings(facts, host).or_else(|| service(facts, objects, host, lower));
             all.extend(found.map(|it| it.on(&host.name)));
         }
+        all.extend(facts.dns_pods().filter_map(|(pod, host)| upstream(facts, pod, host)));
         all.push(redundancy(dns, objects.nodes.len()));
     }
     all
@@ -129,6 +130,20 @@ fn broken_pod(
         fault(&format!("serves stale DNS data: it does not know the Service {service}"))
             .advise(replace)
     })
+}
+
+/// A pod keeps the name servers that its host had when it started.
+fn upstream(facts: &HealthFacts, pod: &DnsPod, host: &HostHealthFacts) -> Option<Assessment> {
+    let answers = host.has_passed(&facts.api_name_probe(pod.address?)?);
+    let reason = host.failure(&HealthProbe::Upstream(pod.address?)).filter(|_| answers)?;
+    let message =
+        format!("the CoreDNS pod {} resolves no name outside the cluster: {reason}", pod.name);
+    let step = format!(
+        "to give it the host's current name servers, run `{KUBECTL} rollout restart deployment coredns`"
+    );
+    let other = "that does not help, check `resolv-conf`, and allow DNS from pods in any firewall";
+    let remedy = Remedy::manual(step).or_if(other);
+    Some(Assessment::bad(Aspect::UpstreamDns, message).then(remedy).on(&host.name))
 }
 
 /// Only a server that can use the DNS Service can tell that other settings do not work.

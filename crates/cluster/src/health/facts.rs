@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Aspect, HealthProbe, HealthProbeResult, HealthScope};
+use super::{Aspect, HealthProbe, HealthProbeResult, HealthScope, WorkloadState};
 use crate::layout::Distribution;
 use crate::protocol::ApiError;
 use crate::split_brain::best_view;
@@ -159,6 +159,8 @@ pub struct ClusterObjects {
     pub network_policies: Vec<String>,
     /// Whether a known implementation of network policies runs as pods.
     pub has_policy_controller: bool,
+    /// The applications, if they were read.
+    pub workloads: Option<Vec<WorkloadState>>,
     /// The objects that do not work.
     pub faults: Vec<ObjectFault>,
     /// The aspects whose objects could not be read, with the reason.

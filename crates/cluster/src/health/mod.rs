@@ -13,6 +13,7 @@ mod objects;
 mod probes;
 #[cfg(test)]
 mod tests;
+mod workloads;
 
 pub use facts::{
     ClusterObjects, DnsPod, DnsState, HealthFacts, HealthSettings, HostHealthFacts, NodeState,
@@ -20,6 +21,7 @@ pub use facts::{
 };
 pub use probes::{HealthProbe, HealthProbeResult};
 use serde::{Deserialize, Serialize};
+pub use workloads::{WorkloadCause, WorkloadState};
 
 use crate::checks::{Remedy, Severity};
 use crate::view::ClusterView;
@@ -74,6 +76,10 @@ pub enum Aspect {
     LoadBalancers,
     /// Something enforces network policies.
     NetworkPolicies,
+    /// The cluster's DNS resolves the outside names that its host resolves.
+    UpstreamDns,
+    /// Each workload has a ready pod.
+    Workloads,
 }
 
 impl Aspect {
@@ -96,6 +102,8 @@ impl Aspect {
             Self::Claims => "claims",
             Self::LoadBalancers => "load-balancers",
             Self::NetworkPolicies => "network-policies",
+            Self::UpstreamDns => "upstream-dns",
+            Self::Workloads => "workloads",
         }
     }
 }
@@ -168,6 +176,9 @@ pub struct ClusterHealth {
     pub store: Option<ClusterView>,
     /// The Node objects, if they were read.
     pub nodes: Option<Vec<NodeState>>,
+    /// The applications, if they were read.
+    #[serde(skip)]
+    pub workloads: Option<Vec<WorkloadState>>,
     /// The assessments, causes first. An aspect that does not apply has none.
     pub assessments: Vec<Assessment>,
 }
@@ -207,6 +218,7 @@ pub fn assess(facts: &HealthFacts) -> ClusterHealth {
     let mut health = ClusterHealth {
         store: facts.store().cloned(),
         nodes: facts.objects.as_ref().map(|objects| objects.nodes.clone()),
+        workloads: facts.objects.as_ref().and_then(|objects| objects.workloads.clone()),
         assessments: control_plane::assess(facts),
     };
     if let Some(objects) = &facts.objects {
@@ -215,6 +227,7 @@ pub fn assess(facts: &HealthFacts) -> ClusterHealth {
         let dns = dns::assess(facts, objects, &health);
         health.assessments.extend(dns);
         health.assessments.extend(objects::assess(facts, objects));
+        health.assessments.extend(workloads::assess(objects));
     }
     health.assessments.sort_by_key(|it| it.aspect);
     health

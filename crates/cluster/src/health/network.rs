@@ -166,6 +166,16 @@ fn pod_network(
         return Some(Assessment::warning(Aspect::PodNetwork, message).advise(step));
     }
     let fault = Assessment::bad(Aspect::PodNetwork, message);
+    let policy_route = host.probes.values().find_map(|result| match result {
+        HealthProbeResult::PolicyRoute(route) => Some(route),
+        _ => None,
+    });
+    if let Some(route) = policy_route.filter(|_| !facts.settings.has_custom_network) {
+        return Some(fault.advise(format!(
+            "{name} routes to a pod as `{route}`; exclude the pod network from that table, which \
+             `ip rule` selects and a VPN may have added"
+        )));
+    }
     if facts.settings.has_custom_network {
         return Some(fault.advise(format!(
             "allow the CNI plugin's traffic in any firewall, and restart the plugin's pod on {name}"

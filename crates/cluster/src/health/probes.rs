@@ -46,6 +46,8 @@ pub enum HealthProbe {
         /// The address of the Service `default/kubernetes`.
         api: IpAddr,
     },
+    /// This DNS server answers for a name outside the cluster, if the host's own name server does.
+    Upstream(SocketAddr),
 }
 
 /// The result of a [`HealthProbe`].
@@ -62,6 +64,8 @@ pub enum HealthProbeResult {
     WrongAnswer,
     /// The probe says nothing about its target, for this reason.
     Inconclusive(String),
+    /// The pod did not respond, and a policy rule gives the host this route to it.
+    PolicyRoute(String),
 }
 
 impl HealthFacts {
@@ -98,6 +102,8 @@ impl HealthFacts {
             probes.extend(self.api_name_probe(server));
             probes.extend(self.newest_name_probe(server));
         }
+        let local_dns = self.dns_pods().filter(|(_, it)| it.name == host.name);
+        probes.extend(local_dns.filter_map(|(pod, _)| pod.address).map(HealthProbe::Upstream));
         probes.extend(self.dns_service_probe().filter(|_| self.dns_pods().next().is_some()));
         if host.serves_api() {
             probes.extend(self.working_hosts().filter_map(|it| self.kubelet_dns_probe(it)));
@@ -176,7 +182,9 @@ impl HostHealthFacts {
     /// Returns the reason if `probe` has failed on this host.
     pub(super) fn failure(&self, probe: &HealthProbe) -> Option<&str> {
         match self.probes.get(probe)? {
-            HealthProbeResult::Failed(reason) => Some(reason),
+            HealthProbeResult::Failed(reason) | HealthProbeResult::PolicyRoute(reason) => {
+                Some(reason)
+            }
             HealthProbeResult::NoRoute => Some("no route"),
             HealthProbeResult::WrongAnswer => Some("wrong answer"),
             HealthProbeResult::Passed | HealthProbeResult::Inconclusive(_) => None,

@@ -1,12 +1,12 @@
 //! Instructions that a server carries out through its Kubernetes API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::{HelmReleaseSet, HostAction, HostAnswer, HostQuery, PodProbe};
-use crate::health::{ClusterObjects, HealthProbe, HealthProbeResult};
+use crate::health::{ClusterObjects, HealthProbe, HealthProbeResult, WorkloadState};
 
 /// The means by which the executor on a server reaches the Kubernetes API.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -116,6 +116,10 @@ pub enum ApiQuery {
     HealthProbes(Vec<HealthProbe>),
     /// Whether the recorded workloads of a node have recovered: [`super::ReadResult::Ready`].
     WorkloadsRecovered(String),
+    /// The state of the applications: [`ApiAnswer::Workloads`].
+    Workloads,
+    /// The effect of [`ApiAction::SetNodeMetadata`] on pods: [`ApiAnswer::NodeEffects`].
+    NodeEffects(Vec<NodeMetadata>),
 }
 
 /// A change to the cluster's objects.
@@ -172,6 +176,14 @@ pub enum ApiAction {
     },
     /// Carries an action that does not use the API.
     Host(HostAction),
+    /// Cordons a node until [`Self::FinishMaintenance`], and evicts one ready pod of each workload
+    /// from it, as far as the disruption budgets allow.
+    EvictPods {
+        /// The node's name.
+        node: String,
+        /// The workloads, as `Kind namespace/name`.
+        workloads: BTreeSet<String>,
+    },
 }
 
 impl ApiAction {
@@ -227,6 +239,10 @@ pub enum ApiAnswer {
     Health(Box<ClusterObjects>),
     /// The result of each probe.
     HealthProbes(Vec<HealthProbeResult>),
+    /// The state of the applications.
+    Workloads(Vec<WorkloadState>),
+    /// The effect on each node whose labels or taints change.
+    NodeEffects(Vec<NodeEffect>),
 }
 
 /// A disruption of one node.
@@ -279,6 +295,18 @@ pub struct NodeMetadata {
     pub labels: BTreeMap<String, String>,
     /// The taints, as `key=value:effect` or `key:effect`.
     pub taints: Vec<String>,
+}
+
+/// The effect of new labels and taints on one node. Workloads are named `Kind namespace/name`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeEffect {
+    /// The labels and taints that undo the change.
+    pub previous: NodeMetadata,
+    /// The workloads whose pods must move to another node.
+    pub evicted: BTreeSet<String>,
+    /// The workloads whose pods end, and can run on no other node.
+    pub stranded: BTreeSet<String>,
 }
 
 /// One object of the inventory's manifests.

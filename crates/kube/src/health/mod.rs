@@ -48,9 +48,12 @@ pub(crate) async fn read_all(client: &Client) -> Result<ClusterObjects, ApiError
         Err(error) => {
             let aspects = [Aspect::Pods, Aspect::ServiceRules, Aspect::Dns, Aspect::Extensions];
             objects.unread.extend(aspects.map(|aspect| (aspect, error.to_string())));
+            objects.unread.insert(Aspect::Workloads, error.to_string());
             return Ok(objects);
         }
     };
+    let workloads = crate::workloads::read_with(client, &objects.nodes, &pods, &services).await;
+    objects.workloads = record(&mut objects, Aspect::Workloads, workloads);
     pods.retain(|pod| !pod.has_finished() && pod.metadata.deletion_timestamp.is_none());
     objects.api_service = named(&services, "default/kubernetes")
         .and_then(|it| address(text(it, "/spec/clusterIP"), it.pointer("/spec/ports/0/port")?));
@@ -92,22 +95,22 @@ fn record<T>(
 }
 
 /// Lists a collection. An API that is switched off has no objects.
-async fn list(client: &Client, path: &str) -> Result<Vec<Json>, ApiError> {
+pub(crate) async fn list(client: &Client, path: &str) -> Result<Vec<Json>, ApiError> {
     match client.list(path).await {
         Err(error) if error.is("NotFound") => Ok(Vec::new()),
         other => other,
     }
 }
 
-fn text<'a>(object: &'a Json, path: &str) -> &'a str {
+pub(crate) fn text<'a>(object: &'a Json, path: &str) -> &'a str {
     object.pointer(path).and_then(Json::as_str).unwrap_or_default()
 }
 
-fn array<'a>(object: &'a Json, path: &str) -> &'a [Json] {
+pub(crate) fn array<'a>(object: &'a Json, path: &str) -> &'a [Json] {
     object.pointer(path).and_then(Json::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-fn qualified_name(object: &Json) -> String {
+pub(crate) fn qualified_name(object: &Json) -> String {
     format!("{}/{}", text(object, "/metadata/namespace"), text(object, "/metadata/name"))
 }
 
@@ -120,12 +123,12 @@ fn address(ip: &str, port: &Json) -> Option<SocketAddr> {
 }
 
 /// Returns the time since `timestamp` by this host's clock, or zero if it is invalid or ahead.
-fn age(timestamp: &str) -> Duration {
+pub(crate) fn age(timestamp: &str) -> Duration {
     humantime::parse_rfc3339(timestamp).ok().and_then(|it| it.elapsed().ok()).unwrap_or_default()
 }
 
 /// Returns the pods of `service`, or `None` if it has no selector.
-fn selected_pods<'a>(service: &Json, pods: &'a [Pod]) -> Option<Vec<&'a Pod>> {
+pub(crate) fn selected_pods<'a>(service: &Json, pods: &'a [Pod]) -> Option<Vec<&'a Pod>> {
     let selector = service.pointer("/spec/selector")?.as_object()?;
     let is_selected = |pod: &&Pod| {
         let labels = &pod.metadata.labels;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use k3sup_rs_cluster::health::HealthProbeResult::{
-    Failed, Inconclusive, NoRoute, Passed, WrongAnswer,
+    Failed, Inconclusive, NoRoute, Passed, PolicyRoute, WrongAnswer,
 };
 use k3sup_rs_cluster::health::{HealthProbe, HealthProbeResult};
 use serde_json::Value as Json;
@@ -35,6 +35,12 @@ const CLOSED_PORT: u16 = 9;
 /// The header of a recursive DNS query with one question (RFC 1035, section 4.1).
 const QUERY_HEADER: [u8; 12] = [0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
 
+/// A reserved name (RFC 2606) that only a name server outside the cluster knows.
+const OUTSIDE_NAME: &str = "example.com";
+
+/// The time in which the host's own name server must answer. Many hosts have none.
+const RESOLVER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Returns the results of `probes`, in their order.
 pub(crate) async fn run_probes(
     client: &Client,
@@ -50,6 +56,9 @@ async fn run(client: &Client, probe: HealthProbe) -> HealthProbeResult {
         let result = kubelet_dns(client, node, *service, domain, *api).await;
         return result.unwrap_or_else(|| Inconclusive("its settings cannot be tested".to_owned()));
     }
+    if matches!(probe, HealthProbe::Upstream(_)) && !host_resolves_outside_names().await {
+        return Inconclusive("the host resolves no outside names either".to_owned());
+    }
     let mut result = run_attempts(client, &probe).await;
     if matches!(result, Failed(_)) && is_overloaded() {
         result = run_attempts(client, &probe).await;
@@ -60,7 +69,35 @@ async fn run(client: &Client, probe: HealthProbe) -> HealthProbeResult {
             return Inconclusive("the API server itself does not respond in time".to_owned());
         }
     }
+    if let (HealthProbe::Pod(pod), Failed(_)) = (&probe, &result) {
+        return policy_route(*pod).await.map_or(result, PolicyRoute);
+    }
     result
+}
+
+/// Returns the kernel's route to `address`, if it does not come from the main table.
+async fn policy_route(address: IpAddr) -> Option<String> {
+    let mut command = tokio::process::Command::new("ip");
+    command.args(["route", "get", &address.to_string()]).stdin(std::process::Stdio::null());
+    let text = String::from_utf8(command.output().await.ok()?.stdout).ok()?;
+    let route = text.lines().next()?.split(" src ").next()?;
+    route.contains(" table ").then(|| route.trim().to_owned())
+}
+
+async fn host_resolves_outside_names() -> bool {
+    let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let server = |line: &str| line.strip_prefix("nameserver")?.trim().parse::<IpAddr>().ok();
+    let Some(server) = text.lines().find_map(server) else { return false };
+    let answer = timeout(RESOLVER_TIMEOUT, resolve_outside_name((server, 53).into())).await;
+    matches!(answer, Ok(Ok(Passed)))
+}
+
+async fn resolve_outside_name(server: SocketAddr) -> io::Result<HealthProbeResult> {
+    Ok(match query(server, OUTSIDE_NAME, 1).await?.0 {
+        // The name server of an isolated network answers that the name does not exist.
+        0 | 3 => Passed,
+        code => Failed(format!("it answers with the response code {code}")),
+    })
 }
 
 async fn kubelet_dns(
@@ -104,7 +141,7 @@ fn is_overloaded() -> bool {
 async fn run_attempts(client: &Client, probe: &HealthProbe) -> HealthProbeResult {
     let count: u32 = match probe {
         HealthProbe::Sysctl(_) => 1,
-        HealthProbe::Kubelet(_) | HealthProbe::Pod(_) => 3,
+        HealthProbe::Kubelet(_) | HealthProbe::Pod(_) | HealthProbe::Upstream(_) => 3,
         // A Service picks an endpoint at random, which may be on a node that has just died.
         _ => 12,
     };
@@ -157,6 +194,7 @@ async fn attempt(client: &Client, probe: &HealthProbe) -> io::Result<HealthProbe
             _ => Passed,
         },
         HealthProbe::Resolve { server, name, address } => resolve(*server, name, *address).await?,
+        HealthProbe::Upstream(server) => resolve_outside_name(*server).await?,
         _ => Inconclusive("the probe is not implemented".to_owned()),
     })
 }
@@ -167,6 +205,13 @@ async fn resolve(server: SocketAddr, name: &str, address: IpAddr) -> io::Result<
         IpAddr::V4(address) => (1, [&[0, 4][..], &address.octets()].concat()),
         IpAddr::V6(address) => (28, [&[0, 16][..], &address.octets()].concat()),
     };
+    let (_, records) = query(server, name, record_type).await?;
+    let has_address = records.windows(record_end.len()).any(|bytes| bytes == record_end);
+    Ok(if has_address { Passed } else { WrongAnswer })
+}
+
+/// Returns the response code and the encoded records.
+async fn query(server: SocketAddr, name: &str, record_type: u8) -> io::Result<(u8, Vec<u8>)> {
     let mut query = QUERY_HEADER.to_vec();
     for label in name.split_terminator('.') {
         query.push(u8::try_from(label.len()).map_err(|_| ErrorKind::InvalidInput)?);
@@ -180,9 +225,7 @@ async fn resolve(server: SocketAddr, name: &str, address: IpAddr) -> io::Result<
     socket.send(&query).await?;
     let mut response = [0; 512];
     let length = socket.recv(&mut response).await?;
-    let records = response.get(query.len()..length).unwrap_or_default();
-    let has_address = records.windows(record_end.len()).any(|bytes| bytes == record_end);
-    Ok(if has_address { Passed } else { WrongAnswer })
+    Ok((response[3] & 0xf, response.get(query.len()..length).unwrap_or_default().to_vec()))
 }
 
 /// Returns whether `table`, the text of `/proc/net/route`, has a route to `address` through an
@@ -222,6 +265,20 @@ mod tests {
         });
         for (last, expected) in [(1, Passed), (2, WrongAnswer)] {
             assert_eq!(resolve(server, "a.b", [10, 43, 0, last].into()).await.unwrap(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unknown_outside_name_is_an_answer_and_a_server_failure_is_not() {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        for (code, passes) in [(0, true), (3, true), (2, false), (5, false)] {
+            let answer = async {
+                let (_, peer) = socket.recv_from(&mut [0; 512]).await.unwrap();
+                socket.send_to(&[0, 1, 0x81, 0x80 | code], peer).await.unwrap();
+            };
+            let (result, ()) =
+                tokio::join!(resolve_outside_name(socket.local_addr().unwrap()), answer);
+            assert_eq!(result.unwrap() == Passed, passes, "{code}");
         }
     }
 }

@@ -86,12 +86,7 @@ async fn evict_once(
     let neighbours =
         pods_in(client, at_risk.map(|workload| workload.namespace.as_str()).collect()).await?;
     for pod in next_evictions(&running, protected, &neighbours) {
-        match evict(client, pod, options.grace_period).await {
-            // The first is a disruption budget, which may allow the eviction later.
-            Err(error)
-                if error.is("TooManyRequests") || error.is("NotFound") || is_transient(&error) => {}
-            other => other?,
-        }
+        try_to_evict(client, pod, options.grace_period).await?;
     }
     Ok(pods)
 }
@@ -118,6 +113,23 @@ fn next_evictions<'a>(
         }
     }
     chosen
+}
+
+/// Evicts `pod`, unless that is only possible later or no longer necessary.
+pub(super) async fn try_to_evict(
+    client: &Client,
+    pod: &Pod,
+    grace_period: Option<u64>,
+) -> Result<(), ApiError> {
+    match evict(client, pod, grace_period).await {
+        // The first is a disruption budget.
+        Err(error)
+            if error.is("TooManyRequests") || error.is("NotFound") || is_transient(&error) =>
+        {
+            Ok(())
+        }
+        other => other,
+    }
 }
 
 async fn evict(client: &Client, pod: &Pod, grace_period: Option<u64>) -> Result<(), ApiError> {
@@ -151,7 +163,7 @@ async fn timeout_error(client: &Client, timeout: Duration, remaining: &[Pod]) ->
 
 /// Waits until a controller manager is at work. Its leader may have been on the server that was
 /// restarted last, and without one, Services keep sending traffic to evicted pods.
-async fn wait_for_controllers(client: &Client) -> Result<(), ApiError> {
+pub(super) async fn wait_for_controllers(client: &Client) -> Result<(), ApiError> {
     let deadline = Instant::now() + FAILOVER_TIME;
     let mut first_renewal = None;
     while Instant::now() < deadline {

@@ -9,6 +9,7 @@ mod drain;
 mod planning;
 mod recovery;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
@@ -45,6 +46,12 @@ impl Record {
 
     fn in_json(node: &Json) -> Option<Self> {
         Self::of(&Node::deserialize(node).ok()?)
+    }
+
+    /// Cordons `node`, unless the operator has.
+    fn cordon(&mut self, node: &mut Json) {
+        self.cordoned |= node.pointer("/spec/unschedulable") != Some(&Json::Bool(true));
+        set_cordon(node, true);
     }
 
     fn store(&self, node: &mut Json) {
@@ -99,9 +106,8 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
         let added: Vec<Workload> = workloads.iter().filter(is_new).cloned().collect();
         record.workloads.extend(added);
         record.keeps_pods = drain.is_none();
-        if drain.is_some() && node.pointer("/spec/unschedulable") != Some(&Json::Bool(true)) {
-            record.cordoned = true;
-            set_cordon(node, true);
+        if drain.is_some() {
+            record.cordon(node);
         }
         record.store(node);
     };
@@ -115,6 +121,28 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
         Err(error) => format!("its cordon could not be undone: {error}"),
     };
     Err(ApiError::other(format!("cannot drain {}: {error}; {outcome}", request.node)))
+}
+
+/// Cordons the node, and evicts one ready pod of each of the `workloads` from it.
+pub(crate) async fn evict_one_of_each(
+    client: &Client,
+    node: &str,
+    mut workloads: BTreeSet<String>,
+) -> Result<(), ApiError> {
+    let cordon = |node: &mut Json| {
+        let mut record = Record::in_json(node).unwrap_or_default();
+        record.cordon(node);
+        record.store(node);
+    };
+    client.update(&node_path(node), cordon).await?;
+    drain::wait_for_controllers(client).await?;
+    for pod in retry(|| planning::movable_pods(client, node, "")).await? {
+        if pod.is_ready() && crate::workloads::name_of(&pod).is_some_and(|it| workloads.remove(&it))
+        {
+            drain::try_to_evict(client, &pod, None).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the node has a record.

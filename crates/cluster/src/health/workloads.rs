@@ -1,0 +1,89 @@
+//! The state of the applications, and the findings about those that have no ready pod.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Aspect, Assessment, ClusterObjects};
+
+/// [`Aspect::Dns`] reports this one.
+const CLUSTER_DNS: &str = "Deployment kube-system/coredns";
+
+/// A controller that keeps pods running, or a Service that selects pods.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WorkloadState {
+    /// The object, as `Kind namespace/name`.
+    pub name: String,
+    /// Its UID.
+    pub uid: String,
+    /// The generation of its specification; 0 if that is unknown.
+    pub generation: u64,
+    /// The number of pods that it wants. Without a known controller, the number that exist.
+    pub desired: usize,
+    /// The Node of each ready pod.
+    pub ready_on: Vec<String>,
+    /// Whether one of its containers has crashed recently.
+    pub has_crashed: bool,
+    /// The most significant reason that it lacks a ready pod.
+    pub problem: Option<(WorkloadCause, String)>,
+}
+
+/// The origin of a workload's problem, in ascending order of significance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum WorkloadCause {
+    /// Nothing has failed yet.
+    Starting,
+    /// Its own program, image or configuration fails.
+    Application,
+    /// The cluster gives it no node, volume or sandbox.
+    Cluster,
+}
+
+impl WorkloadState {
+    /// Returns the object's kind.
+    pub fn kind(&self) -> &str {
+        self.name.split(' ').next().unwrap_or_default()
+    }
+
+    /// Returns the origin of its problem.
+    pub fn cause(&self) -> WorkloadCause {
+        self.problem.as_ref().map_or(WorkloadCause::Starting, |problem| problem.0)
+    }
+}
+
+impl fmt::Display for WorkloadState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.ready_on.len() {
+            0 => write!(f, "{} has no ready pod", self.name)?,
+            ready => write!(f, "{} has {ready} of {} pods ready", self.name, self.desired)?,
+        }
+        self.problem.iter().try_for_each(|(_, reason)| write!(f, " ({reason})"))
+    }
+}
+
+pub(super) fn assess(objects: &ClusterObjects) -> Vec<Assessment> {
+    // A control plane without Nodes is not meant to run pods.
+    let workloads = objects.workloads.iter().flatten().filter(|_| !objects.nodes.is_empty());
+    workloads
+        .filter(|it| it.desired > 0 && it.ready_on.is_empty())
+        .filter(|it| it.kind() != "Service" && it.name != CLUSTER_DNS)
+        .map(outage)
+        .collect()
+}
+
+fn outage(workload: &WorkloadState) -> Assessment {
+    let namespace = workload.name.split([' ', '/']).nth(1).unwrap_or_default();
+    let (message, events) = (workload.to_string(), format!("`kubectl -n {namespace} get events`"));
+    let assessment = match workload.cause() {
+        WorkloadCause::Cluster => Assessment::bad(Aspect::Workloads, message)
+            .advise(format!("give its pods the node or volume that they lack; see {events}")),
+        WorkloadCause::Application => Assessment::warning(Aspect::Workloads, message)
+            .advise(format!("correct the application; see its logs and {events}")),
+        WorkloadCause::Starting => Assessment::warning(Aspect::Workloads, message)
+            .advise(format!("unless it is still starting, see its logs and {events}")),
+    };
+    assessment.with_value("no ready pod")
+}

@@ -1,0 +1,147 @@
+//! Summarizes the applications: how many pods each wants, where they are ready, and why not.
+
+pub(crate) mod placement;
+mod problems;
+
+use std::collections::BTreeMap;
+
+use k3sup_rs_cluster::health::{NodeState, WorkloadCause, WorkloadState};
+use k3sup_rs_cluster::protocol::ApiError;
+use serde_json::Value as Json;
+
+use crate::Client;
+use crate::health::{array, list, qualified_name, selected_pods, text};
+use crate::objects::{Node, Pod};
+
+/// The kinds whose objects are listed, with the field that has the desired number of pods. Other
+/// controllers, such as a database's operator, are known only from their pods.
+const CONTROLLERS: [(&str, &str); 3] = [
+    ("Deployment", "/spec/replicas"),
+    ("StatefulSet", "/spec/replicas"),
+    ("DaemonSet", "/status/desiredNumberScheduled"),
+];
+
+const WARNINGS: &str = "/api/v1/events?fieldSelector=type%3DWarning";
+
+/// Returns the workload of `pod` as `Kind namespace/name`, if a controller keeps it running.
+pub(crate) fn name_of(pod: &Pod) -> Option<String> {
+    let runs_to_completion = matches!(pod.spec.restart_policy.as_str(), "Never" | "OnFailure");
+    let owner = pod.metadata.controller().filter(|_| !runs_to_completion)?;
+    let hash = pod.metadata.labels.get("pod-template-hash").filter(|_| owner.kind == "ReplicaSet");
+    let deployment = hash.and_then(|hash| owner.name.strip_suffix(&format!("-{hash}")));
+    let (kind, name) = deployment.map_or((&*owner.kind, &*owner.name), |it| ("Deployment", it));
+    Some(format!("{kind} {}/{name}", pod.metadata.namespace))
+}
+
+/// Reads the state of all workloads.
+pub(crate) async fn read(client: &Client) -> Result<Vec<WorkloadState>, ApiError> {
+    let (nodes, pods, services) = futures::try_join!(
+        client.list::<Node>("/api/v1/nodes"),
+        client.list::<Pod>("/api/v1/pods"),
+        list(client, "/api/v1/services"),
+    )?;
+    read_with(client, &nodes.iter().map(Node::state).collect::<Vec<_>>(), &pods, &services).await
+}
+
+/// Like [`read`], given the objects that the caller has read already.
+pub(crate) async fn read_with(
+    client: &Client,
+    nodes: &[NodeState],
+    pods: &[Pod],
+    services: &[Json],
+) -> Result<Vec<WorkloadState>, ApiError> {
+    let mut controllers = Vec::new();
+    for (kind, desired) in CONTROLLERS {
+        let objects = list(client, &format!("/apis/apps/v1/{}s", kind.to_lowercase())).await?;
+        controllers.extend(objects.iter().map(|object| without_pods(kind, object, desired)));
+    }
+    let needs_events = pods.iter().any(|pod| pod.status.phase == "Pending");
+    let events = if needs_events { list(client, WARNINGS).await? } else { Vec::new() };
+    let mut all = with_pods(controllers, pods, nodes, &events);
+    all.extend(services.iter().filter_map(|service| service_state(service, pods)));
+    Ok(all)
+}
+
+/// Returns the state that `object` is in if it has no pods.
+fn without_pods(kind: &str, object: &Json, desired: &str) -> WorkloadState {
+    let number = |path: &str| object.pointer(path).and_then(Json::as_u64).unwrap_or(0);
+    let mut conditions = array(object, "/status/conditions").iter();
+    let failure = conditions.find(|it| text(it, "/type") == "ReplicaFailure");
+    let mut state = WorkloadState::default();
+    state.name = format!("{kind} {}", qualified_name(object));
+    text(object, "/metadata/uid").clone_into(&mut state.uid);
+    state.generation = number("/metadata/generation");
+    if object.pointer("/metadata/deletionTimestamp").is_none() {
+        state.desired = usize::try_from(number(desired)).unwrap_or(0);
+    }
+    let reason = failure.map(|it| text(it, "/message"));
+    let reason = reason.or((kind == "DaemonSet" && state.desired == 0).then_some("no node fits"));
+    state.problem = reason.map(|reason| (WorkloadCause::Cluster, reason.to_owned()));
+    state
+}
+
+fn with_pods(
+    controllers: Vec<WorkloadState>,
+    pods: &[Pod],
+    nodes: &[NodeState],
+    events: &[Json],
+) -> Vec<WorkloadState> {
+    let mut all: BTreeMap<_, _> = controllers.into_iter().map(|it| (it.name.clone(), it)).collect();
+    for pod in pods.iter().filter(|pod| !pod.has_finished()) {
+        let Some((name, owner)) = name_of(pod).zip(pod.metadata.controller()) else { continue };
+        let state = all.entry(name.clone()).or_default();
+        if state.generation == 0 {
+            (state.name, state.uid) = (name, owner.uid.clone());
+            state.desired += 1;
+        }
+        state.has_crashed |= problems::has_crashed(pod);
+        if pod.is_ready() {
+            state.ready_on.push(pod.spec.node_name.clone());
+        } else {
+            state.problem = state.problem.take().max(Some(problems::explain(pod, nodes, events)));
+        }
+    }
+    all.into_values().collect()
+}
+
+fn service_state(service: &Json, pods: &[Pod]) -> Option<WorkloadState> {
+    let mut pods = selected_pods(service, pods)?;
+    pods.retain(|pod| !pod.has_finished() && pod.metadata.deletion_timestamp.is_none());
+    let mut state = without_pods("Service", service, "");
+    state.desired = pods.len();
+    state
+        .ready_on
+        .extend(pods.iter().filter(|it| it.is_ready()).map(|it| it.spec.node_name.clone()));
+    Some(state)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::samples::pod;
+
+    #[test]
+    fn the_pods_of_all_revisions_count_for_their_deployment() {
+        let mut pods = ["a", "b"]
+            .map(|hash| {
+                let mut pod = pod("web-1", hash, Some("ReplicaSet"));
+                pod.metadata.owner_references[0].name = format!("web-{hash}");
+                pod.metadata.labels.insert("pod-template-hash".to_owned(), hash.to_owned());
+                pod
+            })
+            .to_vec();
+        pods.extend([pod("db-1", "a", Some("Cluster")), pod("lone", "a", None)]);
+        let web = json!({
+            "metadata": { "namespace": "shop", "name": "web", "generation": 1 },
+            "spec": { "replicas": 3 },
+        });
+        let all =
+            with_pods(vec![without_pods("Deployment", &web, "/spec/replicas")], &pods, &[], &[]);
+        assert_eq!(
+            all.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            ["Cluster shop/db has 1 of 1 pods ready", "Deployment shop/web has 2 of 3 pods ready"]
+        );
+    }
+}

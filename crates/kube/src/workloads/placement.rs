@@ -1,0 +1,128 @@
+//! Predicts which pods must leave their nodes after a change of labels and taints.
+
+use std::collections::BTreeSet;
+
+use k3sup_rs_cluster::protocol::{ApiError, NodeEffect, NodeMetadata};
+use serde::Deserialize as _;
+use serde_json::Value as Json;
+
+use super::name_of;
+use crate::objects::{Node, PersistentVolume, Pod, Taint, Toleration, has_labels};
+use crate::{Client, node_metadata};
+
+/// Returns the effect on each node whose labels or taints differ from those `desired`.
+pub(crate) async fn effects(
+    client: &Client,
+    desired: &[NodeMetadata],
+) -> Result<Vec<NodeEffect>, ApiError> {
+    let (nodes, pods, volumes) = futures::try_join!(
+        client.list::<Json>("/api/v1/nodes"),
+        client.list::<Pod>("/api/v1/pods"),
+        client.list::<PersistentVolume>("/api/v1/persistentvolumes"),
+    )?;
+    Ok(predict(&nodes, desired, &pods, &volumes))
+}
+
+fn predict(
+    nodes: &[Json],
+    desired: &[NodeMetadata],
+    pods: &[Pod],
+    volumes: &[PersistentVolume],
+) -> Vec<NodeEffect> {
+    let parse = |node: &Json| Node::deserialize(node).unwrap_or_default();
+    let edited: Vec<Node> =
+        nodes.iter().map(|it| parse(&node_metadata::edited(it, desired))).collect();
+    let mut effects = Vec::new();
+    for (old, new) in nodes.iter().map(parse).zip(&edited) {
+        if (&old.metadata.labels, &old.spec.taints) == (&new.metadata.labels, &new.spec.taints) {
+            continue;
+        }
+        let mut effect = NodeEffect::default();
+        effect.previous = node_metadata::reverting(&old, new);
+        let local =
+            pods.iter().filter(|it| it.spec.node_name == old.metadata.name && it.is_ready());
+        for pod in local.filter(|pod| stays(pod, &old) && !stays(pod, new)) {
+            let has_place = edited.iter().any(|node| fits(pod, node, volumes));
+            match name_of(pod) {
+                Some(name) if !has_place => effect.stranded.extend([name]),
+                Some(name) if !pod.belongs_to_node() => effect.evicted.extend([name]),
+                None if pod.metadata.controller().is_none() => {
+                    effect.stranded.insert(format!("Pod {}", pod.metadata.qualified_name()));
+                }
+                _ => {}
+            }
+        }
+        effects.push(effect);
+    }
+    effects
+}
+
+fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+    (toleration.effect.is_empty() || toleration.effect == taint.effect)
+        && (toleration.key.is_empty() || toleration.key == taint.key)
+        && (toleration.operator == "Exists" || toleration.value == taint.value)
+        && (taint.effect != "NoExecute" || toleration.seconds.is_none())
+}
+
+fn tolerates_all(pod: &Pod, node: &Node, effect: &str) -> bool {
+    let mut taints = node.spec.taints.iter().filter(|taint| taint.effect == effect);
+    taints.all(|taint| pod.spec.tolerations.iter().any(|it| tolerates(it, taint)))
+}
+
+/// The affinity of a daemon's pod names only its own node.
+fn selects(pod: &Pod, node: &Node) -> bool {
+    has_labels(&node.metadata.labels, &pod.spec.node_selector)
+        && (pod.belongs_to_node() || pod.spec.affinity.node_affinity.required.admits(node))
+}
+
+/// Returns whether `pod` keeps running on `node`. Only a daemon's selector applies after its start.
+fn stays(pod: &Pod, node: &Node) -> bool {
+    tolerates_all(pod, node, "NoExecute") && (!pod.belongs_to_node() || selects(pod, node))
+}
+
+/// Returns whether `node` may take a copy of `pod`, if it has room.
+fn fits(pod: &Pod, node: &Node, volumes: &[PersistentVolume]) -> bool {
+    let claims = pod.spec.volumes.iter().map(|it| &it.persistent_volume_claim.claim_name);
+    let claims: BTreeSet<String> =
+        claims.map(|it| format!("{}/{it}", pod.metadata.namespace)).collect();
+    let mut mounted = volumes.iter().map(|volume| &volume.spec).filter(|volume| {
+        volume.claim_ref.as_ref().is_some_and(|claim| claims.contains(&claim.qualified_name()))
+    });
+    stays(pod, node)
+        && selects(pod, node)
+        && (pod.belongs_to_node() || tolerates_all(pod, node, "NoSchedule"))
+        && mounted.all(|volume| volume.node_affinity.required.admits(node))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::samples::{parse, pod};
+
+    #[test]
+    fn an_evicted_pod_needs_a_node_that_it_tolerates_and_that_has_its_volumes() {
+        let nodes = ["a", "b"].map(|name| json!({ "metadata": { "name": name }, "spec": {} }));
+        let mut pods = ["web-1", "db-1", "dns-1"].map(|name| pod(name, "a", Some("Set")));
+        pods[1].spec.volumes = parse(json!([{ "persistentVolumeClaim": { "claimName": "db" } }]));
+        pods[2].spec.tolerations = parse(json!([{ "key": "x", "operator": "Exists" }]));
+        let term = json!({ "matchFields": [{ "operator": "In", "values": ["a"] }] });
+        let volumes = [parse(json!({ "spec": {
+            "claimRef": { "namespace": "shop", "name": "db" },
+            "nodeAffinity": { "required": { "nodeSelectorTerms": [term] } },
+        } }))];
+        for (taints, expected) in [
+            (["x=1:NoSchedule", "x=1:NoSchedule"], json!([[], []])),
+            (["x=1:NoExecute", "x:PreferNoSchedule"], json!([["Set shop/web"], ["Set shop/db"]])),
+            (["x=1:NoExecute", "x:NoSchedule"], json!([[], ["Set shop/db", "Set shop/web"]])),
+        ] {
+            let desired = [("a", taints[0]), ("b", taints[1])].map(|(name, taint)| {
+                parse(json!({ "name": name, "labels": {}, "taints": [taint] }))
+            });
+            let effect = &predict(&nodes, &desired, &pods, &volumes)[0];
+            assert_eq!(json!([effect.evicted, effect.stranded]), expected, "{taints:?}");
+            assert!(effect.previous.taints.is_empty());
+        }
+    }
+}

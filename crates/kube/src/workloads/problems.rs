@@ -1,0 +1,104 @@
+//! Finds Kubernetes' reason that a pod is not ready, and whose fault that is.
+
+use std::time::Duration;
+
+use k3sup_rs_cluster::health::WorkloadCause::{Application, Cluster, Starting};
+use k3sup_rs_cluster::health::{NodeState, WorkloadCause};
+use serde_json::Value as Json;
+
+use crate::health::{age, text};
+use crate::objects::Pod;
+
+/// A kubelet also forgets a container's crashes once it has run for ten minutes.
+const CRASH_MEMORY: Duration = Duration::from_secs(600);
+
+/// A pod's first attempts to get its volumes and its network often fail.
+const SETUP_TIME: Duration = Duration::from_secs(30);
+
+const SETUP_FAILURES: [&str; 5] = [
+    "FailedMount",
+    "FailedAttachVolume",
+    "FailedMapVolume",
+    "FailedCreatePodSandBox",
+    "FailedCreatePodContainer",
+];
+
+/// Returns whether a container has ended recently, other than through a reboot.
+pub(super) fn has_crashed(pod: &Pod) -> bool {
+    let mut exits = pod.containers().filter_map(|container| container.last_state.stopped());
+    exits.any(|exit| {
+        exit.reason != "Unknown"
+            && exit.finished_at.as_ref().is_some_and(|it| age(it) < CRASH_MEMORY)
+    })
+}
+
+pub(super) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Json]) -> (WorkloadCause, String) {
+    let node = &pod.spec.node_name;
+    if let Some(message) = pod.scheduling_problem() {
+        let reason = message.split(" preemption: ").next().unwrap_or(message);
+        return (Cluster, describe("Unschedulable", reason));
+    }
+    if nodes.iter().any(|it| it.name == *node && it.problem.is_some()) {
+        return (Cluster, format!("its node {node} is not Ready"));
+    }
+    if pod.metadata.deletion_timestamp.is_some() {
+        return (Starting, "a pod is terminating".to_owned());
+    }
+    let mut states = pod.containers().filter_map(|container| container.state.stopped());
+    let ordinary = ["ContainerCreating", "PodInitializing", "Completed", "Unknown"];
+    if let Some(state) = states.find(|it| !ordinary.contains(&it.reason.as_str())) {
+        return (Application, describe(&state.reason, &state.message));
+    }
+    if pod.status.phase != "Pending" {
+        return (Starting, "a pod has not passed its readiness probe".to_owned());
+    }
+    setup_failure(pod, events).unwrap_or_else(|| (Starting, "a pod is starting".to_owned()))
+}
+
+fn setup_failure(pod: &Pod, events: &[Json]) -> Option<(WorkloadCause, String)> {
+    let is_overdue = age(pod.metadata.creation_timestamp.as_ref()?) > SETUP_TIME;
+    let failures = events.iter().filter(|event| {
+        text(event, "/involvedObject/uid") == pod.metadata.uid
+            && SETUP_FAILURES.contains(&text(event, "/reason"))
+    });
+    let latest = failures.max_by_key(|event| text(event, "/lastTimestamp"));
+    let latest = latest.filter(|_| is_overdue && !pod.has_sandbox())?;
+    let message = text(latest, "/message");
+    let lacks_own_object = [": configmap ", ": secret "].iter().any(|it| message.contains(it));
+    let cause = if lacks_own_object { Application } else { Cluster };
+    Some((cause, describe(text(latest, "/reason"), message)))
+}
+
+fn describe(reason: &str, message: &str) -> String {
+    let message = message.lines().next().unwrap_or_default();
+    format!("{reason}: {message}").trim_end_matches([':', ' ', '.']).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::samples::parse;
+
+    #[test]
+    fn a_lost_volume_is_the_clusters_fault_and_a_crash_is_not() {
+        for (state, message, expected) in [
+            ("CrashLoopBackOff", "", Application),
+            ("ContainerCreating", "volume \"a\" : path \"/a\" does not exist", Cluster),
+            ("ContainerCreating", "volume \"a\" : secret \"a\" not found", Application),
+        ] {
+            let containers = json!([{ "state": { "waiting": { "reason": state } } }]);
+            let mut pod: Pod = parse(json!({
+                "metadata": { "uid": "1", "creationTimestamp": "2020-01-01T00:00:00Z" },
+                "status": { "phase": "Pending", "containerStatuses": containers },
+            }));
+            let events = [
+                json!({ "involvedObject": { "uid": "1" }, "reason": "FailedMount", "message": message }),
+            ];
+            assert_eq!(explain(&pod, &[], &events).0, expected, "{state} {message}");
+            "10.42.0.2".clone_into(&mut pod.status.pod_ip);
+            assert_ne!(explain(&pod, &[], &events).0, Cluster, "the event is outdated");
+        }
+    }
+}
