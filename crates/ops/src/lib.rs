@@ -93,6 +93,7 @@
 pub mod adopt;
 #[doc(hidden)]
 pub mod ansible_cfg;
+mod api_access;
 #[doc(hidden)]
 pub mod bundle;
 pub mod certificate;
@@ -109,7 +110,6 @@ pub mod inventory_discovery;
 #[doc(hidden)]
 pub mod inventory_source;
 pub mod journal;
-mod kube_api;
 pub mod kubeconfig;
 #[doc(hidden)]
 pub mod kubernetes;

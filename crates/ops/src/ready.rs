@@ -7,9 +7,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_k3s::kubeconfig;
+use k3sup_rs_kube::Client;
 use serde_json::{Map, Value as Json, json};
 
-use crate::kube_api::{Api, KubeconfigError};
+use crate::api_access::{KubeconfigError, connect};
 use crate::{Observer, cluster_state};
 
 /// The default service account, without which pods that specify no account cannot start.
@@ -43,7 +44,7 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
         |reason: String| Failure::new(ExitCode::BadInput, format!("{}: {reason}", path.display()));
     let config = kubeconfig::parse(&path.display().to_string(), &text).map_err(bad_input)?;
     let api = extract_context(&config, &request.context, &path)
-        .and_then(|(url, config)| Api::from_kubeconfig(&config, &url))
+        .and_then(|(url, config)| connect(&config, &url))
         .map_err(|error| bad_input(error.to_string()))?;
     for attempt in 1..=request.attempts.max(1) {
         let Some(missing) = unmet_condition(&api).await else { break };
@@ -60,13 +61,11 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
 }
 
 /// Returns the unmet readiness condition, or `None` if the cluster is ready.
-async fn unmet_condition(api: &Api) -> Option<String> {
-    let nodes = match api.get("/api/v1/nodes").await {
-        Ok((200, nodes)) => nodes,
-        Ok((status, _)) => return Some(format!("the API server responded with status {status}")),
+async fn unmet_condition(api: &Client) -> Option<String> {
+    let nodes = match api.list::<Json>("/api/v1/nodes").await {
+        Ok(nodes) => nodes,
         Err(error) => return Some(error.to_string()),
     };
-    let nodes = nodes.get("items").and_then(Json::as_array).cloned().unwrap_or_default();
     let waiting: Vec<&str> = nodes
         .iter()
         .filter(|node| !is_ready(node))
@@ -78,10 +77,7 @@ async fn unmet_condition(api: &Api) -> Option<String> {
     if !waiting.is_empty() {
         return Some(format!("waiting for {}", waiting.join(", ")));
     }
-    match api.get(ACCOUNT).await {
-        Ok((200, _)) => None,
-        _ => Some("waiting for the default service account".to_owned()),
-    }
+    api.text(ACCOUNT).await.is_err().then(|| "waiting for the default service account".to_owned())
 }
 
 fn is_ready(node: &Json) -> bool {

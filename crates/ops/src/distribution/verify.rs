@@ -6,11 +6,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
 
-use crate::kube_api::RequestError;
 use crate::verify::{DrillState, Endpoints, MemberHashes};
 
 /// Provides the workload of a drill.
@@ -85,7 +85,7 @@ pub(crate) trait StoreClient: Send + Sync {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
     #[error(transparent)]
-    Kubernetes(#[from] RequestError),
+    Kubernetes(#[from] ApiError),
     #[error("{}", .0.message())]
     Etcd(tonic::Status),
     #[error("no answer from etcd within the timeout")]

@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use http::Method;
+use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_kube::{Client, DirectConnection, retry};
 use serde_json::{Value as Json, json};
 
 use crate::distribution::verify::{StoreClient, StoreError};
-use crate::kube_api::{ATTEMPT_TIMEOUT, Api, RequestError};
 
 /// The namespace of the drills' objects.
 pub(super) const NAMESPACE: &str = "k3sup-verify";
 
-/// The timeout of each request in the final verification.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of one write, after which the next server is tried. K3s gives its etcd the same time
+/// to elect a leader.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay before a request is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -23,11 +24,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The timeout for the deletion of an earlier drill's namespace, which K3s must empty first.
 const NAMESPACE_DELETION_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The maximum number of objects in one response.
-const PAGE_SIZE: usize = 500;
-
 /// A client of one API server or load balancer.
-pub(super) struct ConfigMaps(pub(super) Api);
+pub(super) struct ConfigMaps {
+    api: Client,
+    url: String,
+}
 
 #[async_trait]
 impl StoreClient for ConfigMaps {
@@ -45,89 +46,51 @@ impl StoreClient for ConfigMaps {
             "metadata": { "name": key },
             "data": { "key": key },
         });
-        match self
-            .0
-            .request(Method::POST, &config_maps_path(), Some(&object), ATTEMPT_TIMEOUT)
-            .await
-        {
-            Ok((201, _)) => true,
-            Ok((409, body)) => body.get("reason") == Some(&"AlreadyExists".into()),
-            _ => false,
-        }
+        self.create(&config_maps_path(), &object).await.is_ok()
     }
 
     /// Returns all objects that drills created and their data, using quorum reads.
     async fn all(&self) -> Result<BTreeMap<String, String>, StoreError> {
-        let mut markers = BTreeMap::new();
-        let mut continue_query = String::new();
-        loop {
-            let path = format!("{}?limit={PAGE_SIZE}{continue_query}", config_maps_path());
-            let page = match self.request_with_retry(Method::GET, &path).await? {
-                (200, page) => page,
-                (status, body) => return Err(RequestError::status(status, &body).into()),
-            };
-            for item in page.get("items").and_then(Json::as_array).into_iter().flatten() {
-                let text = |path: &str| item.pointer(path).and_then(Json::as_str);
-                let name = text("/metadata/name").unwrap_or_default().to_owned();
-                markers.insert(name, text("/data/key").unwrap_or_default().to_owned());
-            }
-            match page.pointer("/metadata/continue").and_then(Json::as_str) {
-                // The token is URL-safe base64, so it needs no escaping.
-                Some(token) if !token.is_empty() => continue_query = format!("&continue={token}"),
-                _ => return Ok(markers),
-            }
-        }
+        let path = config_maps_path();
+        let entry = |item: &Json| {
+            let text =
+                |path| item.pointer(path).and_then(Json::as_str).unwrap_or_default().to_owned();
+            (text("/metadata/name"), text("/data/key"))
+        };
+        Ok(retry(|| self.api.list::<Json>(&path)).await?.iter().map(entry).collect())
     }
 
     /// Deletes the namespace. K3s then deletes its contents.
     async fn clear(&self) -> Result<(), StoreError> {
-        match self.request_with_retry(Method::DELETE, &namespace_path()).await? {
-            (200 | 202 | 404 | 409, _) => Ok(()),
-            (status, body) => Err(RequestError::status(status, &body).into()),
-        }
+        let path = namespace_path();
+        Ok(retry(|| self.api.delete(&path)).await?)
     }
 }
 
 impl ConfigMaps {
-    /// Creates the namespace, or reuses an existing one. Returns `false` if the existing one is
-    /// being deleted.
-    async fn make_namespace(&self) -> Result<bool, RequestError> {
-        let object =
-            json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": NAMESPACE } });
-        match self
-            .0
-            .request(Method::POST, "/api/v1/namespaces", Some(&object), ATTEMPT_TIMEOUT)
-            .await?
+    pub(super) fn new(http: &reqwest::Client, url: &str) -> Self {
+        Self { api: Client::new(DirectConnection::new(http.clone(), url)), url: url.to_owned() }
+    }
+
+    /// Creates `object`, unless it exists.
+    async fn create(&self, path: &str, object: &Json) -> Result<(), ApiError> {
+        match tokio::time::timeout(ATTEMPT_TIMEOUT, self.api.write(ApiVerb::Create, path, object))
+            .await
         {
-            (201, _) => return Ok(true),
-            (409, _) => {}
-            (status, body) => return Err(RequestError::status(status, &body)),
-        }
-        match self.0.request(Method::GET, &namespace_path(), None, ATTEMPT_TIMEOUT).await? {
-            (200, existing) => Ok(existing.pointer("/status/phase") == Some(&"Active".into())),
-            (404, _) => Ok(false),
-            (status, body) => Err(RequestError::status(status, &body)),
+            Ok(Err(error)) if !error.is("AlreadyExists") => Err(error),
+            Ok(_) => Ok(()),
+            Err(_) => Err(ApiError::other("the request timed out")),
         }
     }
 
-    /// Like [`Api::request`], but retries on server errors, because the leader may just have failed.
-    async fn request_with_retry(
-        &self,
-        method: Method,
-        path: &str,
-    ) -> Result<(u16, Json), RequestError> {
-        let deadline = Instant::now() + VERIFY_TIMEOUT;
-        loop {
-            let reason = match self.0.request(method.clone(), path, None, VERIFY_TIMEOUT).await {
-                Ok((status, body)) if status < 500 && status != 429 => return Ok((status, body)),
-                Ok((status, body)) => RequestError::status(status, &body),
-                Err(reason) => reason,
-            };
-            if Instant::now() > deadline {
-                return Err(reason);
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+    /// Creates the namespace, or reuses an existing one. Returns `false` if the existing one is
+    /// being deleted.
+    async fn make_namespace(&self) -> Result<bool, ApiError> {
+        let object =
+            json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": NAMESPACE } });
+        self.create("/api/v1/namespaces", &object).await?;
+        let namespace = self.api.find::<Json>(&namespace_path()).await?.unwrap_or_default();
+        Ok(namespace.pointer("/status/phase") == Some(&"Active".into()))
     }
 }
 
@@ -147,7 +110,7 @@ pub(super) async fn prepare(servers: &[ConfigMaps]) -> Result<(), Failure> {
             match server.make_namespace().await {
                 Ok(true) => return Ok(()),
                 Ok(false) => is_terminating = true,
-                Err(reason) => reasons.push(format!("{}: {reason}", server.0.url)),
+                Err(reason) => reasons.push(format!("{}: {reason}", server.url)),
             }
         }
         if !is_terminating {

@@ -17,9 +17,9 @@ use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
 use super::K3s;
+use crate::api_access;
 use crate::distribution::tunnels::Tunnels;
 use crate::distribution::verify::{Comparison, StoreClient, Verify, Workload};
-use crate::kube_api::{self, Api};
 use crate::kubeconfig;
 use crate::verify::{DrillState, Endpoints};
 
@@ -54,7 +54,7 @@ struct ApiWorkload {
 impl ApiWorkload {
     fn new(inventory: &Inventory, view: &ClusterView, kubeconfig: &Json) -> Result<Self, Failure> {
         let engine = Engine::new();
-        let http = kube_api::client(kubeconfig)
+        let http = api_access::client(kubeconfig)
             .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
         let server_urls = |host: &Host| {
             // Use the address that the API server's certificate is certain to contain.
@@ -75,7 +75,7 @@ impl ApiWorkload {
     }
 
     fn client(&self, url: &str) -> ConfigMaps {
-        ConfigMaps(Api::new(&self.http, &self.tunnels.local_url(url)))
+        ConfigMaps::new(&self.http, &self.tunnels.local_url(url))
     }
 
     async fn create_namespace(&self) -> Result<(), Failure> {
