@@ -138,6 +138,24 @@ fn token_rotation_survives_kills_and_invalidates_the_old_token() {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_server_that_is_lost_during_a_rotation_can_be_removed() {
+    let lab = lab("");
+    lab.up(&[]);
+    wait_until_healthy(&lab);
+    let old = token(&lab);
+    killed_after(&lab, &rotate(&lab, &[]), 1);
+    lab.lab("kill", "server3");
+    let inventory = std::fs::read_to_string(&lab.inventory).unwrap();
+    lab.replace_in_inventory(inventory.lines().find(|it| it.contains("server3:")).unwrap(), "");
+    lab.operate_ok(&["remove", "server3"]);
+    lab.ok(rotate(&lab, &[]));
+    lab.up(&[]);
+    assert_ne!(token(&lab), old);
+    assert_eq!(state(&lab)["members"].as_array().unwrap().len(), 2);
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn impossible_token_rotations_are_refused_before_any_change() {
     let lab = lab("    agent_token: agents-only-agents-only\n");
     lab.up(&[]);

@@ -185,7 +185,11 @@ impl<'a> PlaybookRun<'a> {
         }
         let warnings = validate(&library, name, &inventory, &start)?;
         let local_tokens = LocalTokens::new(&inventory, options.check || start.is_ad_hoc)?;
-        let policy = token.is_none().then(|| RunToken::new(local_tokens, &inventory, purpose));
+        let mut policy = RunToken::new(local_tokens, &inventory, purpose);
+        let enclosing = context.envelope.as_ref().map(|it| it.spec.command);
+        policy.only_removes =
+            purpose == Purpose::Tend && enclosing == Some(OperationSpec::REMOVE.command);
+        let policy = token.is_none().then_some(policy);
         let token = token.or_else(|| inventory.token.clone()).unwrap_or_default();
         let sink = Arc::new(Mutex::new(context.observer().playbook_started(&start)));
         let mut sink = SharedSink { sink, listener };

@@ -6,6 +6,7 @@ use k3sup_rs_core::error::Failure;
 use super::{LeavingNode, assess, converge, inventory_for, report_pending_changes};
 use crate::Context;
 use crate::operation::{OperationRequest, OperationSpec};
+use crate::token::unfinished_rotation;
 
 /// The result of removing a node.
 #[derive(Debug)]
@@ -24,7 +25,15 @@ pub async fn remove(context: &Context, name: &str) -> Result<RemoveOutcome, Fail
             let node = assess(context, inventory, name).await?;
             operation.begin(&question(&node)).await?;
             let mut changed = node.leave(context, "remove.yml").await?;
-            changed |= converge(context, node.inventory.clone().without(name)).await?;
+            match converge(context, node.inventory.clone().without(name)).await {
+                Err(failure) if failure.message == unfinished_rotation().message => {
+                    context.observer().warning(&format!(
+                        "a token rotation is unfinished, so the other hosts were not updated. Delete \
+                         {name} from the inventory, and run `k3sup-rs token rotate` and `k3sup-rs up`"
+                    ));
+                }
+                other => changed |= other?,
+            }
             report_pending_changes(context, changed)?;
             Ok(RemoveOutcome { inventory_lines: node.inventory.mentions_of(name) })
         })

@@ -201,7 +201,7 @@ pub(crate) fn unfinished_rotation() -> Failure {
     let message = "a token rotation is unfinished: some hosts may already have the new token";
     Failure::new(ExitCode::Refused, message)
         .hint("finish it: run `k3sup-rs token rotate` with the same inventory")
-        .hint("if an agent is gone for good, delete it from the inventory first")
+        .hint("if a host is gone for good, first run `k3sup-rs remove HOST` and delete it from the inventory")
 }
 
 pub(crate) fn parse(text: &Secret) -> Result<Token, Failure> {

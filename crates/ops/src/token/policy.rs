@@ -107,6 +107,8 @@ pub(crate) struct RunToken {
     purpose: Purpose,
     /// Whether a node reads its token only at startup, and fails to start with a wrong one.
     rotation_restarts: bool,
+    /// Whether the run only takes a node out of the cluster, and starts none.
+    pub(crate) only_removes: bool,
     /// The token of a cluster that the run creates.
     new_token: OnceCell<Token>,
 }
@@ -115,7 +117,7 @@ impl RunToken {
     pub(crate) fn new(local: LocalTokens, inventory: &Inventory, purpose: Purpose) -> Self {
         let rotation_restarts =
             distribution::describe(inventory.distribution).token_rotation_restarts;
-        Self { local, purpose, rotation_restarts, new_token: OnceCell::new() }
+        Self { local, purpose, rotation_restarts, only_removes: false, new_token: OnceCell::new() }
     }
 
     /// Stores the token of a new cluster. A run that is refused stores none, and after one that is
@@ -126,6 +128,10 @@ impl RunToken {
 
     /// Refuses to change a cluster while nodes could be left with a token that it rejects.
     fn check_consistent(&self, survey: &TokenSurvey) -> Result<(), Failure> {
+        // A rotation cannot be finished while a server that is lost for good is a member.
+        if self.only_removes {
+            return self.local.configured.iter().try_for_each(|it| survey.check_configured(it));
+        }
         let is_unfinished = self.local.unfinished(survey)?.is_some()
             || (self.rotation_restarts && !survey.outdated.is_empty());
         // The rotation needs these servers, and their repair endangers no working node.
@@ -233,7 +239,16 @@ mod tests {
         }
         let store = TokenStore { directory: dir.path().to_owned() };
         let local = LocalTokens { configured: None, store, is_read_only: false };
-        (dir, RunToken { local, purpose, rotation_restarts: true, new_token: OnceCell::new() })
+        (
+            dir,
+            RunToken {
+                only_removes: false,
+                local,
+                purpose,
+                rotation_restarts: true,
+                new_token: OnceCell::new(),
+            },
+        )
     }
 
     fn cluster_with(password: &str) -> TokenSurvey {
