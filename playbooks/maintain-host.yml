@@ -44,6 +44,7 @@
         now=$(uname -r)
         # Only a kernel of the same flavour replaces the running one.
         flavour() { case $1 in *.el*|*.fc*|*.amzn*) echo "${1##*.}";; *) echo "$1" | sed 's/^[0-9.+-]*//';; esac; }
+        # shellcheck disable=SC2045 # A glob does not sort by version.
         for kernel in $(ls -v /lib/modules 2>/dev/null); do
           kind=$(flavour "$kernel")
           [ "$kind" = "$(flavour "$now")" ] || continue

@@ -3,6 +3,7 @@
 
 mod awkward_text;
 mod remove_tree;
+mod shellcheck;
 
 use k3sup_rs_ansible::inventory::{ExtraVars, Inventory};
 use k3sup_rs_core::secret::Secret;

@@ -18,7 +18,7 @@ use crate::modules::types::{
 /// The start of the script. Its arguments are the archive, the directory, `1` to remove the archive
 /// afterwards, the owner, the mode, `1` to list the files, and those of the format's part.
 const SCRIPT_START: &str = r#"
-archive=$1 dest=$2 gone=$3 owner=$4 mode=$5 list=$6 trial= said=
+archive=$1 dest=$2 gone=$3 owner=$4 mode=$5 list=$6 trial='' said=
 shift 6
 trap '[ -n "$trial" ] && rm -rf "$trial"; [ "$gone" = 1 ] && rm -f "$archive"' EXIT
 [ -e "$archive" ] || [ "$gone" = 0 ] || { echo "the archive could not be downloaded" >&2; exit 1; }

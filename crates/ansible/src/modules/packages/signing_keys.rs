@@ -17,6 +17,7 @@ use crate::modules::types::{
 /// The `apt_key` script. Its arguments are `present` or `absent`, the key ID, a key server and a
 /// keyring. It reads the key from stdin, and prints the IDs of the keys before and after.
 const APT_KEY_SCRIPT: &str = r#"
+# shellcheck disable=SC2046
 state=$1 id=$2 server=$3 ring=$4
 command -v apt-key >/dev/null || {
   echo "apt-key is not on the host any more: put the key into /etc/apt/keyrings and name it in the source with signed-by" >&2

@@ -79,7 +79,7 @@ fn variables(text: &str) -> Vec<(&'static str, Json)> {
 }
 
 /// Returns what a run computes for a built-in node that runs Kubernetes.
-fn kubernetes_node() -> Json {
+pub(super) fn kubernetes_node() -> Json {
     json!({
         "releases_dir": "/opt/kubernetes",
         "runs_pods": true,
@@ -91,7 +91,7 @@ fn kubernetes_node() -> Json {
 }
 
 /// Returns what a run computes for a server with `api_vip`.
-fn vrrp_instance() -> Json {
+pub(super) fn vrrp_instance() -> Json {
     json!({
         "address": "10.0.0.9", "port": 6443, "interface": "eth0", "source": "10.0.0.1",
         "source_interface": "eth0", "peers": [], "router_id": 9, "priority": 250,
