@@ -6,6 +6,14 @@
     state: directory
     mode: "0700"
   when: kubernetes_source.images | length > 0
+- name: Copy the image archives
+  copy:
+    src: "{{ item }}"
+    dest: "{{ layout.data_dir }}/agent/images/{{ item | basename }}"
+    mode: "0600"
+  loop: "{{ kubernetes_source.images }}"
+  notify: restart the node
+  register: k3sup_archives
 # Archives that were put there in another way are not on this list, and stay.
 - name: Read the list of copied image archives
   slurp:
@@ -20,16 +28,11 @@
     {{ (copied_images.content | default('') | b64decode).splitlines() | select('match', '[^./][^/]*$')
     | difference(kubernetes_source.images | map('basename') | list) }}
   when: kubernetes_images is defined
+  # The notification saves an archive that a new one replaces, so that a rollback restores it.
+  notify: "{{ ['restart the node'] if k3sup_archives is changed else [] }}"
 - name: Write the list of copied image archives
   copy:
     content: "{{ kubernetes_source.images | map('basename') | join('\n') }}\n"
     dest: "{{ layout.data_dir }}/agent/copied-images"
     mode: "0600"
   when: kubernetes_source.images | length > 0 or (kubernetes_images is defined and copied_images.content is defined)
-- name: Copy the image archives
-  copy:
-    src: "{{ item }}"
-    dest: "{{ layout.data_dir }}/agent/images/{{ item | basename }}"
-    mode: "0600"
-  loop: "{{ kubernetes_source.images }}"
-  notify: restart the node

@@ -16,8 +16,10 @@
         state: finished
         uncordon: "{{ old_cordon.stat.exists }}"
         wait: "{{ not maintenance_failed | default(false) }}"
-        ready_timeout: "{{ drain_ready_timeout | default(omit) }}"
+        ready_timeout: "{{ 0 if run.keeps_changes else drain_ready_timeout | default(omit) }}"
       delegate_to: "{{ k3sup_api_host }}"
+      # The verification that follows rolls new files back.
+      ignore_errors: "{{ k3sup_previous_files | default([]) | length > 0 }}"
     - name: Remove the record of that cordon
       file:
         path: "{{ layout.data_dir }}/agent/k3sup-cordoned"

@@ -26,6 +26,7 @@
     ready_timeout: "{{ drain_ready_timeout | default(omit) }}"
   delegate_to: "{{ k3sup_api_host }}"
   when: k3sup_node.has_kubelet and maintenance_drains | default(false) and k3sup_setting('drain') | bool
+# The runner's own wait for the workloads comes after the hook.
 - name: Record the node's workloads
   kube_maintenance:
     node: "{{ node_name }}"
@@ -34,4 +35,5 @@
   delegate_to: "{{ k3sup_api_host }}"
   when: >-
     k3sup_node.has_kubelet and k3sup_api_servers | length > 0
+    and (not run.verifies_nodes or (hooks is defined and hooks is mapping and hooks.after is defined))
     and not (maintenance_drains | default(false) and k3sup_setting('drain') | bool)

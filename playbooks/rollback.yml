@@ -19,7 +19,11 @@
         k3sup_rollback: >-
           It was rolled back ({{ k3sup_previous_files | map(attribute='path') | join(', ') }}) and is ready again, and no
           further node was changed. Correct the inventory and run `k3sup-rs up` again
-    - name: Discard the copies of the previous files
+    - name: Return the node to service
+      import_tasks: maintenance-finish.yml
+      vars: {drain_ready_timeout: 0}
+      ignore_errors: true
+    - name: Verify and commit the rollback
       file:
         path: "{{ layout.data_dir }}/k3sup-previous"
         state: absent
@@ -30,8 +34,3 @@
         k3sup_rollback: >-
           The rollback failed too, at the step "{{ ansible_failed_task.name }}". No further node was changed. Run
           `k3sup-rs doctor` for advice
-- name: Return the node to service
-  import_tasks: maintenance-finish.yml
-  vars: {drain_ready_timeout: 0}
-  ignore_errors: true
-  when: k3sup_repaired is defined

@@ -153,13 +153,14 @@
             timeout: "{{ k3sup_timeout('ready') }}"
             fail_on_crash: true
           register: k3sup_start
-        - name: Discard the copies of the previous files
+        # The runner allows this only once everything that worked before works again.
+        - name: Verify and commit the new files
           file:
             path: "{{ layout.data_dir }}/k3sup-previous"
             state: absent
           changed_when: false
       always:
-        - name: Roll back after a failed start
+        - name: Roll back after a failure
           import_tasks: start-finish.yml
     # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
     # a second cluster.
@@ -234,13 +235,14 @@
             timeout: "{{ k3sup_timeout('ready') }}"
             fail_on_crash: true
           register: k3sup_start
-        - name: Discard the copies of the previous files
+        # The runner allows this only once everything that worked before works again.
+        - name: Verify and commit the new files
           file:
             path: "{{ layout.data_dir }}/k3sup-previous"
             state: absent
           changed_when: false
       always:
-        - name: Roll back after a failed start
+        - name: Roll back after a failure
           import_tasks: start-finish.yml
   handlers: *restart_handlers
 

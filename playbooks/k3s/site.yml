@@ -221,13 +221,14 @@
             timeout: "{{ k3sup_timeout('ready') }}"
             fail_on_crash: true
           register: k3sup_start
-        - name: Discard the copies of the previous files
+        # The runner allows this only once everything that worked before works again.
+        - name: Verify and commit the new files
           file:
             path: "{{ layout.data_dir }}/k3sup-previous"
             state: absent
           changed_when: false
       always:
-        - name: Roll back after a failed start
+        - name: Roll back after a failure
           import_tasks: start-finish.yml
     # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
     # a second cluster.
@@ -272,6 +273,7 @@
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
+      vars: {maintenance_drains: "{{ k3sup_new_release is defined }}"}
       when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node
@@ -335,13 +337,14 @@
             timeout: "{{ k3sup_timeout('ready') }}"
             fail_on_crash: true
           register: k3sup_start
-        - name: Discard the copies of the previous files
+        # The runner allows this only once everything that worked before works again.
+        - name: Verify and commit the new files
           file:
             path: "{{ layout.data_dir }}/k3sup-previous"
             state: absent
           changed_when: false
       always:
-        - name: Roll back after a failed start
+        - name: Roll back after a failure
           import_tasks: start-finish.yml
   handlers:
     - name: Schedule a pod check after the restart
@@ -354,6 +357,7 @@
     - name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
+      vars: {maintenance_drains: "{{ k3sup_new_release is defined }}"}
       when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
     - name: Restart
       listen: restart the node

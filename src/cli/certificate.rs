@@ -37,6 +37,7 @@ Examples:
 Built-in nodes restart only their Kubernetes programs. K3s nodes restart, one server at a time. The
 old certificates stay valid until they expire. To invalidate them, replace the CAs with
 `k3sup-rs certificate rotate-ca`.")]
+#[command(arg = crate::cli::playbook::keep_changes())]
 pub struct Rotate {
     /// Run options
     #[command(flatten)]
@@ -65,6 +66,7 @@ keep working, and are not restarted.
 K3s has no stages: the old CAs sign the new ones, and all nodes are restarted, one server at a time.
 
 If the command is interrupted, run it again. See docs/operations/certificates.md.")]
+#[command(arg = crate::cli::playbook::keep_changes())]
 pub struct RotateCa {
     /// Run options
     #[command(flatten)]

@@ -23,6 +23,7 @@ Examples:
 
 Supports apt, dnf and apk. Hosts that are up to date are skipped. The run stops at the first host
 that does not come back.")]
+#[command(arg = crate::cli::playbook::keep_changes())]
 pub struct Upgrade {
     /// Do not reboot any host
     #[arg(long)]

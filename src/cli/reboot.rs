@@ -18,6 +18,7 @@ A host needs a reboot if the system says so (`/run/reboot-required`, `needs-rest
 kernel is installed. A server is rebooted only if the others keep quorum without it, and the next
 one waits until it is voting again. Each node is drained first, and the next one waits until the
 evicted pods are ready again. `--check` names the disruption budgets and pods that would block.")]
+#[command(arg = crate::cli::playbook::keep_changes())]
 pub struct Args {
     /// Also reboot hosts that do not need it
     #[arg(long)]

@@ -26,6 +26,7 @@ and from the `server:` setting of the other nodes. The removal is refused if it 
 Afterwards, the command prints the lines to delete from the inventory. While the node is listed
 there, `up` adds it back.")]
 #[command(arg = crate::cli::playbook::accept_inventory())]
+#[command(arg = crate::cli::playbook::keep_changes())]
 pub struct Args {
     /// Node to remove
     pub node: String,

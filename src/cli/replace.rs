@@ -22,6 +22,7 @@ old node still works, the new node joins first. The load balancers and the `serv
 other nodes are updated. The replacement is refused if it would break quorum. If the command is
 interrupted, run it again.")]
 #[command(arg = crate::cli::playbook::accept_inventory())]
+#[command(arg = crate::cli::playbook::keep_changes())]
 pub struct Args {
     /// Node to replace
     pub node: String,

@@ -17,6 +17,7 @@ Examples:
 A server is stopped only if the cluster is safe without it: enough other voters are caught up, and
 no member is joining. The server transfers leadership first, and the next one waits until it is
 voting again and has caught up.")]
+#[command(arg = crate::cli::playbook::keep_changes())]
 pub struct Args {
     /// Run options
     #[command(flatten)]

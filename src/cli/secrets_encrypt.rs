@@ -46,6 +46,7 @@ K3s servers restart one at a time, each only when the cluster is safe without it
 restart only their Kubernetes programs, and only for `rotate-keys`. If the command is interrupted,
 run it again. Earlier snapshots still contain the Secrets in their previous form. See
 docs/operations/secrets.md.")]
+#[command(arg = crate::cli::playbook::keep_changes())]
 pub struct Change {
     /// Run options
     #[command(flatten)]

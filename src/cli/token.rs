@@ -41,6 +41,7 @@ the command is interrupted, run it again.
 
 Keep the old token with the snapshots that were taken while it was in use. This machine stores it
 next to the new one.")]
+#[command(arg = crate::cli::playbook::keep_changes())]
 pub struct Rotate {
     /// Run options
     #[command(flatten)]

@@ -30,6 +30,7 @@ missing. A server that lost its disk rejoins the others; the cluster is never in
 #[command(arg = crate::cli::playbook::from_cluster(
     "Rename the cluster of this name to the inventory's `cluster_name`"
 ))]
+#[command(arg = crate::cli::playbook::keep_changes())]
 pub struct Args {
     /// Run options
     #[command(flatten)]

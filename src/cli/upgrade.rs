@@ -22,6 +22,7 @@ A snapshot is saved first. Servers are upgraded one at a time, the leader last, 
 Each node is drained, and the next one waits until the evicted pods are ready again. A node that
 fails to start gets its previous version back. Skipping a minor version, returning to an earlier one
 and removing an API that is still in use are refused. If the command is interrupted, run it again.")]
+#[command(arg = crate::cli::playbook::keep_changes())]
 pub struct Args {
     /// Upgrade target: a local binary, a version, a K3s channel, or a directory of Kubernetes
     /// programs [default: the inventory's version, or the newest in its K3s channel; for the

@@ -57,6 +57,8 @@ pub struct RunOptions {
     pub search_paths: SharedSearchPaths,
     /// Applies the inventory despite evidence of a mistake, such as a missing file of variables.
     pub accept_inventory: bool,
+    /// Keeps a change of a node, and continues, even if it harms the applications.
+    pub keep_changes: bool,
     /// The cluster that the hosts record, if `up` is to rename it or `reset` is to erase them.
     pub from_cluster: Option<String>,
 }
@@ -84,6 +86,7 @@ impl RunOptions {
             play_defaults: PlayDefaults::default(),
             search_paths: SharedSearchPaths::default(),
             accept_inventory: false,
+            keep_changes: false,
             from_cluster: None,
         }
     }

@@ -44,7 +44,9 @@ mod survey;
 #[cfg(test)]
 mod tests;
 pub mod token;
+mod transaction;
 mod variables;
+mod waiter;
 mod workloads;
 
 use std::cell::{Cell, RefCell};
@@ -148,7 +150,9 @@ struct Run<'a> {
     changed: bool,
     /// The phases that have run or are about to.
     phases: BTreeSet<Phase>,
-    health_gate: phases::health_gate::HealthGate,
+    /// The indices of the hosts that the current wave has found to be spare.
+    spare_hosts: BTreeSet<usize>,
+    transactions: transaction::Transactions,
     token_policy: Option<&'a dyn TokenPolicy>,
     /// The reasons why there is no bootstrap plan.
     bootstrap_obstacles: Vec<SafetyFinding>,
@@ -294,6 +298,8 @@ impl<'a> Run<'a> {
             "stamp": job.stamp,
             "ends_cluster": job.options.ends_cluster,
             "past_fence": job.options.past_fence,
+            "verifies_nodes": !is_user_defined,
+            "keeps_changes": participation.is_some_and(|it| it.envelope().keeps_changes),
         });
         let mut run_vars = options_as_vars(&job.options);
         run_vars.insert("run".to_owned(), Var::Plain(run_info));
@@ -328,7 +334,8 @@ impl<'a> Run<'a> {
             remaining_plays: Vec::new(),
             changed: false,
             phases: BTreeSet::from([Phase::ObserveCluster]),
-            health_gate: phases::health_gate::HealthGate::default(),
+            spare_hosts: BTreeSet::new(),
+            transactions: transaction::Transactions::default(),
             token_policy: None,
             bootstrap_obstacles: Vec::new(),
         };

@@ -10,6 +10,7 @@ use crate::ops::RunOptions;
 
 const ACCEPT_INVENTORY: &str = "accept-inventory";
 const FROM_CLUSTER: &str = "from-cluster";
+const KEEP_CHANGES: &str = "keep-changes";
 
 /// Returns the option `--accept-inventory`. The released structs of arguments cannot gain a field.
 pub(in crate::cli) fn accept_inventory() -> Arg {
@@ -17,6 +18,14 @@ pub(in crate::cli) fn accept_inventory() -> Arg {
         "Continue although the inventory seems to have a mistake: a misspelt setting, a missing \
          file or an unset environment variable",
     )
+}
+
+/// Returns the option `--keep-changes`.
+pub(in crate::cli) fn keep_changes() -> Arg {
+    Arg::new(KEEP_CHANGES)
+        .long(KEEP_CHANGES)
+        .action(ArgAction::SetTrue)
+        .help("Keep the change of a node, and continue, even if it harms the applications")
 }
 
 /// Returns the option `--from-cluster`.
@@ -45,6 +54,7 @@ impl Occurrences {
     pub(in crate::cli) fn apply_to(&self, options: &mut RunOptions) {
         options.more_inventories.clone_from(&self.more_inventories);
         options.accept_inventory = self.is_given(ACCEPT_INVENTORY);
+        options.keep_changes = self.is_given(KEEP_CHANGES);
         options.from_cluster.clone_from(&self.from_cluster);
     }
 

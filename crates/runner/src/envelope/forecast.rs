@@ -20,9 +20,7 @@ use super::plan::ChangePlan;
 use crate::Run;
 use crate::execution::job::ItemStage;
 use crate::hosts::host::HostRun;
-use crate::phases::repair::previous_files::RESTART_MARKER;
-
-const RESTART_HANDLER: &str = "restart the node";
+use crate::phases::repair::previous_files::{RESTART, RESTART_MARKER};
 
 /// The modules that change nothing, and whose results the conditions of later tasks read.
 const PURE_MODULES: [&str; 3] = ["stat", "slurp", "set_fact"];
@@ -78,7 +76,7 @@ impl Forecast {
             run.hosts.get(*index).is_some_and(|it| run.cluster.is_ready(it.name()))
         });
         let Ok(vars) = run.play_vars(play, &hosts) else { return };
-        let restarts = |step: &TaskStep| step.task.notify.iter().any(|it| it == RESTART_HANDLER);
+        let restarts = |step: &TaskStep| step.task.notify.iter().any(|it| it == RESTART);
         let program = PlayProgram::from_play(play);
         let mut steps: Vec<_> = program.tasks().filter(|step| run.is_tagged(step)).collect();
         steps.truncate(steps.iter().rposition(|step| restarts(step)).map_or(0, |last| last + 1));

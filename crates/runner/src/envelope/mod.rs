@@ -5,7 +5,7 @@
 //! | Identify the hosts, and notice unfinished operations | `identify` |
 //! | Compare the inventory with what was applied, and show the plan | `review` |
 //! | Lock, check that nothing has changed since, record the start, and save a snapshot | `recording` |
-//! | Verify the servers | `supervisor` |
+//! | Verify the servers, and compare the applications with the start | `supervisor` |
 //! | Record the result | `recording` |
 //!
 //! An [`OperationSpec`] has a command's policy for each. One run *owns* the envelope and performs
@@ -40,6 +40,7 @@ pub(crate) use inspect::findings;
 pub use inspect::{ClusterRecords, read_records};
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_cluster::health::WorkloadState;
 use k3sup_rs_core::error::Failure;
 pub(crate) use observation::reads;
 use parking_lot::Mutex;
@@ -69,6 +70,8 @@ pub struct Envelope {
     pub subject: Option<String>,
     /// Whether the user accepts the inventory despite evidence of a slip.
     pub accepts_inventory: bool,
+    /// Whether the user wants the changes even if they harm the applications.
+    pub keeps_changes: bool,
     /// Whether the user has answered the ordinary questions in advance.
     pub assume_yes: bool,
     /// The cluster that the user expects the hosts to record, instead of the inventory's.
@@ -92,6 +95,8 @@ struct State {
     /// The inventory's inputs, once they have passed the review.
     inputs: Option<AppliedRecord>,
     plan: ChangePlan,
+    /// The applications at the start.
+    workloads: Vec<WorkloadState>,
     /// The path of the lock on each host on which it is held until the command ends.
     locks: BTreeMap<String, String>,
     /// Whether the history has an entry for the start of this run.
@@ -109,6 +114,7 @@ impl Envelope {
             command_line: spec.command.to_owned(),
             subject: None,
             accepts_inventory: false,
+            keeps_changes: false,
             assume_yes: false,
             from_cluster: None,
             state: Mutex::default(),
@@ -210,10 +216,15 @@ pub(crate) async fn before_plays(
 /// Performs the steps that follow a playbook's plays, whose result is `plays`.
 pub(crate) async fn after_plays(
     run: &mut Run<'_>,
-    plays: Result<(), Failure>,
+    mut plays: Result<(), Failure>,
 ) -> Result<(), Failure> {
     match run.context.participation {
         Some(Participation::Owner(envelope, _)) => {
+            let workloads = std::mem::take(&mut envelope.state.lock().workloads);
+            if plays.is_ok() && run.changed {
+                let is_complete = run.hosts.iter().all(|host| !host.is_out);
+                plays = crate::transaction::compare(run, &workloads, is_complete).await;
+            }
             recording::finish_playbook(run, envelope, plays.as_ref().err()).await;
             plays.map_err(|failure| envelope.explain(failure))
         }

@@ -12,7 +12,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use super::history::{History, OperationRecord};
 use super::identity::HostIdentity;
 use super::observation::{Depth, Observation, observe};
-use super::spec::{Resume, SettingsPolicy, SnapshotPolicy};
+use super::spec::{IdentityPolicy, Resume, SettingsPolicy, SnapshotPolicy};
 use super::{Envelope, SafetySnapshot, State};
 use crate::hosts::host::HostRun;
 use crate::operator::owner;
@@ -93,6 +93,11 @@ pub(super) async fn start(
         }
     };
     write(run, changes(run, envelope, &observation, false)).await;
+    if is_serving && envelope.spec.identity != IdentityPolicy::Erases {
+        // The command may be the repair of the API.
+        let workloads = crate::transaction::workloads(run).await.unwrap_or_default();
+        envelope.state.lock().workloads = workloads;
+    }
     if needs_snapshot && is_serving {
         snapshot.save().await;
     }

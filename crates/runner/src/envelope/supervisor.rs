@@ -1,6 +1,6 @@
 //! Owns the envelope of a command that consists of several playbooks, or of none.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::{LocalBoxFuture, join_all};
 use k3sup_rs_cluster::protocol::Change;
@@ -13,13 +13,14 @@ use super::{Envelope, Participation, SafetySnapshot, identify, recording, review
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
 use crate::hosts::lock::holder_id;
+use crate::waiter::Waiter;
 use crate::{Job, Run};
 
 /// A playbook renews the lock only on the hosts that it changes, which may all be agents.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(120);
 
 /// The time in which the servers must be ready after the command.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 120 });
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The steps of an envelope whose time the command chooses.
@@ -108,6 +109,10 @@ impl<'a> Supervision<'a> {
             if result.is_ok() && has_changed && envelope.spec.verify == Step::Always {
                 result = verify(&mut run, &were_ready).await;
             }
+            if result.is_ok() && has_changed {
+                let workloads = std::mem::take(&mut envelope.state.lock().workloads);
+                result = crate::transaction::compare(&mut run, &workloads, false).await;
+            }
             if has_started {
                 let exit = result.as_ref().map_or_else(|failure| failure.code, |()| ExitCode::Ok);
                 recording::finish(&mut run, envelope, exit, false).await;
@@ -142,7 +147,7 @@ fn ready_servers(run: &Run<'_>) -> Vec<String> {
 
 /// Waits until the servers that `were_ready` before the command are ready again.
 async fn verify(run: &mut Run<'_>, were_ready: &[String]) -> Result<(), Failure> {
-    let deadline = Instant::now() + VERIFY_TIMEOUT;
+    let mut waiter = Waiter::new("the servers", VERIFY_TIMEOUT, POLL_INTERVAL);
     loop {
         for host in run.hosts.iter_mut().filter(|host| were_ready.contains(&host.fleet.name)) {
             host.is_out = false;
@@ -154,7 +159,7 @@ async fn verify(run: &mut Run<'_>, were_ready: &[String]) -> Result<(), Failure>
         if lost.is_empty() {
             return Ok(());
         }
-        if Instant::now() >= deadline {
+        if !waiter.retry(&run.context, &format!("not ready: {}", lost.join(", "))).await? {
             let message = format!(
                 "all steps are done, but these servers are no longer ready: {}",
                 lost.join(", ")
@@ -162,7 +167,6 @@ async fn verify(run: &mut Run<'_>, were_ready: &[String]) -> Result<(), Failure>
             return Err(Failure::new(ExitCode::HostFailed, message)
                 .hint("run `k3sup-rs doctor` for the cause"));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

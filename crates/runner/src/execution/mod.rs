@@ -18,7 +18,7 @@ pub(crate) mod play;
 pub(crate) mod play_hosts;
 pub(crate) mod play_keywords;
 pub(crate) mod play_setup;
-mod progress;
+pub(crate) mod progress;
 pub(crate) mod readiness;
 pub(crate) mod result_conditions;
 pub(crate) mod rolling;

@@ -145,11 +145,8 @@ impl Run<'_> {
             {
                 return Ok(PlayEnd::Stop);
             }
-            // The repair play ends for all its hosts. Those that failed have yet to be rolled back.
-            if wave.iter().filter_map(|index| self.hosts.get(*index)).any(|host| host.ended_play) {
-                drop(std::mem::take(&mut self.health_gate));
-            }
-            self.await_recovery().await?;
+            self.spare_hosts.clear();
+            Box::pin(crate::transaction::after_wave(self)).await?;
             if play_state.has_ended {
                 break;
             }

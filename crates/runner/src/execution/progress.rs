@@ -1,13 +1,13 @@
-//! Tells the user what a long step is waiting for.
+//! Tells the user what a long step is waiting for, and lets the user interrupt it.
 
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use futures::future::{Either, select};
-use k3sup_rs_cluster::protocol::{ApiAction, ApiQuery, Change, Read, ReadResult, ServiceAction};
+use k3sup_rs_cluster::protocol::{
+    ApiAction, ApiQuery, Change, HostError, Read, ReadResult, ServiceAction,
+};
 use k3sup_rs_ssh::RemoteError;
 
-use super::wait::node_service;
+use super::wait::{node_service, pause};
 use crate::context::RunContext;
 use crate::hosts::fleet::FleetHost;
 use crate::hosts::host::HostRun;
@@ -16,18 +16,21 @@ use crate::hosts::reconnect::ChangeOutcome;
 /// The time before the first report, and the least time between two.
 const INTERVAL: Duration = Duration::from_secs(10);
 
+/// The time that such a step gets to end by itself after an interruption.
+const INTERRUPTION_GRACE: Duration = Duration::from_secs(5);
+
 /// Reports the unmet condition of a wait whenever it changes.
-pub(super) struct WaitProgress {
+pub(crate) struct WaitProgress {
     reported_at: Instant,
     reason: String,
 }
 
 impl WaitProgress {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self { reported_at: Instant::now(), reason: String::new() }
     }
 
-    pub(super) fn report(&mut self, context: &RunContext<'_>, host: &str, reason: &str) {
+    pub(crate) fn report(&mut self, context: &RunContext<'_>, host: &str, reason: &str) {
         if self.reported_at.elapsed() >= INTERVAL && self.reason != reason {
             *self = Self { reason: reason.to_owned(), ..Self::start() };
             context.sinks.lock().report.waiting(host, &context.masker.mask(reason));
@@ -52,22 +55,43 @@ fn awaited_by(host: &HostRun, change: &Change) -> Option<(String, Read)> {
 }
 
 /// Applies `changes`. If one of them waits for long, a second session finds out why.
-pub(super) async fn change_with_progress(
+pub(crate) async fn change_with_progress(
     context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,
     changes: Vec<Change>,
 ) -> Result<ChangeOutcome, RemoteError> {
-    let Some((subject, read)) = changes.iter().find_map(|change| awaited_by(host, change)) else {
+    let awaited = changes.iter().find_map(|change| awaited_by(host, change));
+    let is_probe = matches!(
+        changes.last(),
+        Some(Change::Kubernetes { action: ApiAction::ProbePods { .. }, .. })
+    );
+    if awaited.is_none() && !is_probe {
         return host.change(context, user, changes).await;
-    };
-    let login = host.fleet.clone();
-    let change = pin!(host.change(context, user, changes));
-    match select(change, Box::pin(watch(context, &login, user, &subject, read))).await {
-        Either::Left((outcome, _)) => outcome,
-        // The loss of that session only ends the reports.
-        Either::Right((_, change)) => change.await,
     }
+    let login = host.fleet.clone();
+    let reports = Box::pin(async {
+        if let Some((subject, read)) = awaited {
+            // The loss of that session only ends the reports.
+            drop(watch(context, &login, user, &subject, read).await);
+        }
+        std::future::pending::<()>().await;
+    });
+    let interruption = async {
+        pause(context, Duration::MAX).await;
+        tokio::time::sleep(INTERRUPTION_GRACE).await;
+    };
+    tokio::select! {
+        biased;
+        outcome = host.change(context, user, changes) => return outcome,
+        () = reports => {}
+        () = interruption => {}
+    }
+    // The host finishes the step alone. Its late reply must not be taken for that of another request.
+    host.close_session(user);
+    host.session(context, user).await?;
+    let error = HostError::other("interrupted while waiting; the host continues this step");
+    Ok(ChangeOutcome::Results(vec![Err(error)]))
 }
 
 async fn watch(

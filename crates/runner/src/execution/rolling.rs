@@ -53,7 +53,12 @@ impl Run<'_> {
             let mut members = self.best_view().into_iter().flat_map(|view| &view.members);
             let is_down =
                 members.any(|it| !it.healthy && node_of(&it.name) == self.cluster.node_name(host));
-            Some((!is_down, rolling::gates::soundness(&health, host)))
+            // A change that an earlier run has left unjudged must not reach a further node.
+            Some((
+                !is_down,
+                rolling::gates::soundness(&health, host),
+                !self.transactions.is_open(host),
+            ))
         });
     }
 

@@ -1,15 +1,15 @@
 //! Handles user-defined playbooks that restart all servers at once, as many do. The servers are
 //! restarted one at a time instead, each when the others can keep the quorum without it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::protocol::{Change, ServiceAction};
 use k3sup_rs_core::error::Failure;
 
 use super::job::Job;
-use super::wait::pause;
 use crate::Run;
+use crate::waiter::Waiter;
 
 /// The time that a restarted server gets to become a healthy member again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,17 +36,14 @@ impl Run<'_> {
             let mut single_job = vec![job];
             // Waiting does not fix a problem that existed before this run changed anything.
             let may_recover = self.changed || !jobs.is_empty();
-            let started_at = Instant::now();
+            let mut waiter = Waiter::new("the servers", RECOVERY_TIMEOUT, Duration::from_secs(1));
             while let Some(dangers) =
                 self.check_safety(&single_job).await?.filter(|findings| !findings.is_empty())
             {
-                if !may_recover
-                    || started_at.elapsed() > RECOVERY_TIMEOUT
-                    || self.context.is_interrupted()
-                {
+                let reason = dangers.first().map_or("", |it| &it.message);
+                if !may_recover || !waiter.retry(&self.context, reason).await? {
                     return self.refuse(&dangers);
                 }
-                pause(&self.context, Duration::from_secs(1)).await;
             }
             self.execute_jobs(&mut single_job, step, 1).await;
             jobs.append(&mut single_job);

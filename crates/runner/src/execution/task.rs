@@ -18,10 +18,10 @@ use self::lookahead::TaskPosition;
 use super::job::{Job, TaskContext};
 use super::perform::{execute_job, plan_job};
 use super::play::PlayState;
-use crate::Run;
 use crate::event::Event;
 use crate::hosts::invalidation::written_path;
 use crate::variables::vars::{PlayVars, VarScope};
+use crate::{Run, transaction};
 
 /// The modules that run once for all hosts, regardless of the task's keywords.
 pub(crate) const RUN_ONCE_MODULES: [&str; 2] = ["add_host", "pause"];
@@ -84,10 +84,17 @@ impl Run<'_> {
             host_indices.iter().copied().filter(|it| !ahead.contains(it)).collect();
         jobs.extend(self.plan_jobs(step, vars, &others).await);
         self.check_spare(step, &mut jobs).await?;
+        let is_judged = transaction::applies(self);
+        if is_judged {
+            transaction::before_task(self, step, &mut jobs).await?;
+        }
         let mut findings = self.check_safety(&jobs).await?;
         if findings.is_some() && self.bootstrap_plan_changed(step, vars, host_indices) {
             jobs = self.plan_jobs(step, vars, host_indices).await;
             findings = self.check_safety(&jobs).await?;
+        }
+        if is_judged && findings.as_ref().is_none_or(Vec::is_empty) {
+            Box::pin(transaction::before_changes(self, step, &jobs)).await?;
         }
         if ahead.is_empty() {
             Box::pin(self.send_ahead(position, step, &mut jobs)).await;

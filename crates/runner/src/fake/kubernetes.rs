@@ -1,10 +1,10 @@
 //! The answers of a Kubernetes API without any objects.
 
 use k3sup_rs_cluster::protocol::{
-    ApiAnswer, ApiError, ApiQuery, MaintenancePlan, ManifestReport, ReadResult,
+    ApiAnswer, ApiError, ApiQuery, Change, MaintenancePlan, ManifestReport, ReadResult,
 };
 
-pub(super) fn answer(query: &ApiQuery) -> ReadResult {
+fn answer(query: &ApiQuery) -> ReadResult {
     ReadResult::Kubernetes(match query {
         ApiQuery::SandboxFailures => return ReadResult::Names(None),
         ApiQuery::NodesReady(_) => return ReadResult::Ready(Ok(())),
@@ -24,6 +24,19 @@ pub(super) fn refusal() -> ReadResult {
 }
 
 impl super::FakeWorld {
+    pub(super) fn answer(&self, query: &ApiQuery) -> ReadResult {
+        let of_application = self.application.as_ref().and_then(|it| it.answer(query));
+        of_application.map_or_else(|| answer(query), ReadResult::Kubernetes)
+    }
+
+    pub(super) fn update_application(&mut self, change: &Change) {
+        let Some(application) = &mut self.application else { return };
+        if let Change::Kubernetes { action, .. } = change {
+            application.perform(action);
+        }
+        application.reconcile(&self.hosts);
+    }
+
     /// Returns whether `query` is a readiness check that the API server on `host` fails.
     pub(super) fn fails_readiness(&self, host: &str, query: &ApiQuery) -> bool {
         if !matches!(query, ApiQuery::Get(path) if path == "/readyz") {

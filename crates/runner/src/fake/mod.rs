@@ -8,6 +8,7 @@
     reason = "in a test fake, simplicity matters more than speed"
 )]
 
+mod application;
 mod kubernetes;
 mod node;
 
@@ -15,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+pub(super) use application::FakeApplication;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
@@ -45,6 +47,7 @@ pub(super) struct FakeWorld {
     pub(super) started: Vec<String>,
     /// The servers whose API server fails until their node is started.
     pub(super) broken_apis: Vec<String>,
+    pub(super) application: Option<FakeApplication>,
     /// The addresses that drop new connections.
     pub(super) blocked_addresses: Vec<String>,
     /// The number of readiness checks that the API servers of started nodes have yet to fail.
@@ -217,7 +220,7 @@ impl FakeWorld {
             Read::Kubernetes { query, .. } if self.fails_readiness(name, query) => {
                 kubernetes::refusal()
             }
-            Read::Kubernetes { query, .. } => kubernetes::answer(query),
+            Read::Kubernetes { query, .. } => self.answer(query),
             Read::Disk { .. } | Read::K3sDisk { .. } => {
                 let disk = host.disk.as_ref().filter(|_| is_own_distribution);
                 ReadResult::Disk(disk.and_then(FakeDisk::view))
@@ -547,6 +550,7 @@ impl Session for FakeSession {
                 world.change(&self.name, change)
             };
             let stop = answer.is_err();
+            world.update_application(change);
             answers.push(answer);
             if !lock && let Some(name) = world.joining.take() {
                 world.join(&name);

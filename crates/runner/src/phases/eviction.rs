@@ -1,6 +1,6 @@
 //! Refuses a `kubelet_config` with which a kubelet would evict all pods as soon as it starts.
 //!
-//! Such a kubelet runs and is Ready, so no rollback would undo the setting.
+//! A rollback would come too late for the images that such a kubelet deletes.
 
 use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};

@@ -5,11 +5,11 @@
 //! and cannot remove any.
 
 mod addresses;
+mod api_servers;
 mod bootstrap;
 mod cluster_dns;
 mod demand;
 mod eviction;
-pub(crate) mod health_gate;
 pub(crate) mod outages;
 mod quorum;
 pub(crate) mod repair;
@@ -146,6 +146,7 @@ impl Run<'_> {
             self.lock.include_new_hosts();
             self.mask_tokens()?;
             self.check_fences()?;
+            crate::transaction::resume(self);
             for phase in phases {
                 self.run_phase(phase, playbook).await?;
             }

@@ -92,7 +92,6 @@ impl Run<'_> {
         if affects_quorum || !self.context.options.unlocked {
             self.lock.acquire(&self.context, &mut self.hosts).await?;
         }
-        self.record_disruptions(jobs).await;
         if !affects_quorum {
             return Ok(None);
         }

@@ -5,6 +5,7 @@ mod identity;
 mod operations;
 mod reference_page;
 mod review;
+mod transactions;
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -18,7 +19,7 @@ use k3sup_rs_core::vault::Vault;
 
 use super::*;
 use crate::control::ControlMachine;
-use crate::event::Event;
+use crate::event::{Event, Status};
 use crate::fake::{FakeConnector, FakeWorld};
 use crate::tests::block_on;
 use crate::{Library, Options, reach};
@@ -41,6 +42,11 @@ impl EventSink for Screen {
     fn event(&mut self, event: &Event) {
         if let Event::Warning { message } | Event::Safety { message, .. } = event {
             self.warnings.push(message.clone());
+        }
+        if let Event::Result(result) = event
+            && result.status == Status::Failed
+        {
+            self.warnings.push(format!("{}: {:?}", result.task, result.message));
         }
     }
 
@@ -66,6 +72,7 @@ struct Project {
     connector: FakeConnector,
     options: Options,
     accepts_inventory: bool,
+    keeps_changes: bool,
     from_cluster: Option<&'static str>,
     screen: Screen,
     snapshots: Cell<u32>,
@@ -103,6 +110,7 @@ impl Project {
             connector: FakeConnector(Arc::new(Mutex::new(world))),
             options: Options::default(),
             accepts_inventory: false,
+            keeps_changes: false,
             from_cluster: None,
             screen: Screen::default(),
             snapshots: Cell::new(0),
@@ -175,6 +183,7 @@ impl Project {
         let mut envelope =
             Envelope::new(spec, rand::random::<u64>().to_string(), self.inventory()?);
         envelope.accepts_inventory = self.accepts_inventory;
+        envelope.keeps_changes = self.keeps_changes;
         envelope.from_cluster = self.from_cluster.map(str::to_owned);
         Ok(envelope)
     }
@@ -196,13 +205,17 @@ impl Project {
     }
 
     fn up(&mut self) -> Result<RunSummary, Failure> {
+        self.try_up().inspect(|it| assert!(it.failed.is_empty(), "{:?}", self.screen.warnings))
+    }
+
+    fn try_up(&mut self) -> Result<RunSummary, Failure> {
         let mut screen = Screen { answer: self.screen.answer, ..Screen::default() };
         let (envelope, phases) = (self.envelope(OperationSpec::UP)?, OperationSpec::UP.phases());
         let owner = Some(Participation::Owner(&envelope, &self.snapshots));
         let result =
             block_on(execute(self.job(&envelope, "site.yml"), owner, &phases, None, &mut screen));
         self.screen = screen;
-        result.inspect(|summary| assert!(summary.failed.is_empty(), "{summary:?}"))
+        result
     }
 
     /// Runs `command` in the envelope of `spec`.

@@ -66,6 +66,7 @@ impl Run<'_> {
             self.read_all(self.hosts.iter().map(|host| self.detail_reads(host)).collect()).await;
             self.track_previous_files().await;
             self.plan_repairs();
+            self.plan_drains();
         }
     }
 
@@ -256,6 +257,27 @@ impl Run<'_> {
         }
     }
 
+    /// Sets `k3sup_new_release` on the working nodes that get another release of K3s.
+    fn plan_drains(&mut self) {
+        let gets_release = |host: &HostRun| {
+            self.node_layout(host).and(self.cluster.locations.get(host.name())?.k3s.as_ref())?;
+            let name = self.cluster.node_name(host.name());
+            let node = self.serving_view()?.nodes.iter().find(|it| it.name == name && it.ready)?;
+            Some(Version::parse(&node.version)? != self.target_version(host)?)
+        };
+        let hosts = self.hosts.iter().enumerate().filter(|(_, it)| gets_release(it) == Some(true));
+        let hosts: Vec<usize> = hosts.map(|(index, _)| index).collect();
+        if !hosts.is_empty() && self.guards_kubernetes() {
+            self.context.warn(format!(
+                "these nodes are drained for a new release of K3s, which `up` cannot undo: {}",
+                self.host_names(&hosts).join(", ")
+            ));
+            self.update_hosts(&hosts, |host| {
+                host.set_var("k3sup_new_release", Var::Plain(true.into()));
+            });
+        }
+    }
+
     /// Lets each node be rolled back that has files which are worth returning to.
     async fn track_previous_files(&mut self) {
         let lists: Vec<_> = self.hosts.iter().map(|host| self.previous_files_of(host)).collect();
@@ -294,7 +316,8 @@ impl Run<'_> {
         let has_restarted = node.service.active_since_unix_ms > saved_unix_ms
             || !host.run_files.markers.iter().any(|marker| marker == RESTART_MARKER);
         // The files of a killed run have proved themselves, so the ones before them are obsolete.
-        let is_obsolete = has_restarted && node.problem().is_none();
+        let is_obsolete =
+            has_restarted && node.problem().is_none() && !self.transactions.is_open(host.name());
         let index = host.host_state.answer(&index_read(layout)).filter(|_| !is_obsolete);
         Some(PreviousFiles::from_index(layout, index))
     }

@@ -1,4 +1,4 @@
-//! Keeps the files with which a node last ran, until it is ready with new ones.
+//! Keeps the files with which a node last ran, until its transaction commits the new ones.
 //!
 //! A task that requests a restart saves each file in the request that changes it. The copies and
 //! their index are on the host, so the run after a killed one can still roll back.
@@ -15,7 +15,7 @@ use crate::execution::pending;
 use crate::hosts::host::HostRun;
 
 /// The notification with which a task requests a restart.
-const RESTART: &str = "restart the node";
+pub(crate) const RESTART: &str = "restart the node";
 
 /// The marker of that notification.
 pub(crate) const RESTART_MARKER: &str = "restart_the_node";
@@ -76,7 +76,7 @@ impl Damage {
     }
 }
 
-fn directory(layout: &Layout) -> String {
+pub(crate) fn directory(layout: &Layout) -> String {
     format!("{}/k3sup-previous", layout.data_dir)
 }
 
@@ -92,7 +92,7 @@ pub(super) fn index_read(layout: &Layout) -> Read {
     Read::File { path: index_path(layout), bytes_max: INDEX_BYTES_MAX }
 }
 
-fn put_private(path: String, content: FileContent) -> Change {
+pub(crate) fn put_private(path: String, content: FileContent) -> Change {
     let validate = Vec::new();
     Change::PutFile {
         path,
@@ -160,11 +160,8 @@ impl PreviousFiles {
     /// Returns whether `path` holds settings and is not saved yet. An older binary may not read the
     /// data of a newer one, and the token is the cluster's.
     fn lacks(&self, path: &str) -> bool {
-        let Layout { binary, token_file, data_dir, .. } = &self.layout;
-        path != binary
-            && path != token_file
-            && !path.starts_with(&format!("{data_dir}/agent/images/"))
-            && self.files.iter().all(|file| file.path != path)
+        let Layout { binary, token_file, .. } = &self.layout;
+        path != binary && path != token_file && self.files.iter().all(|file| file.path != path)
     }
 
     /// Adds `path` to the index, and returns the changes that save it.

@@ -109,6 +109,20 @@ fn a_single_server_restarts_and_is_awaited_until_its_api_works_again() {
 }
 
 #[test]
+fn up_drains_for_a_new_release_but_not_for_a_setting() {
+    let mut cluster = K3sCluster::running(1, 1);
+    let drains = |cluster: &mut K3sCluster| {
+        assert_eq!(cluster.play("site.yml").len(), 2);
+        let results = cluster.stage.results().filter(|it| it.status != Status::Skipped);
+        results.filter(|it| it.task == "Drain the node").count()
+    };
+    cluster.set("config", &json!({ "debug": true }));
+    assert_eq!(drains(&mut cluster), 0);
+    cluster.pin("v1.35.7+k3s1");
+    assert_eq!(drains(&mut cluster), 2);
+}
+
+#[test]
 fn check_mode_changes_nothing() {
     let mut cluster = K3sCluster::empty(1, 1);
     cluster.stage.options.check = true;

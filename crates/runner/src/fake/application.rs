@@ -1,0 +1,102 @@
+//! A Deployment whose pods leave a node that has a taint, or that runs with `evicting` in its
+//! configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k3sup_rs_cluster::health::{ClusterObjects, WorkloadCause, WorkloadState};
+use k3sup_rs_cluster::protocol::{
+    ApiAction, ApiAnswer, ApiQuery, NodeEffect, NodeMetadata, ObjectChange, ObjectChangeKind,
+};
+
+use super::FakeHost;
+
+const NAME: &str = "Deployment shop/web";
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FakeApplication {
+    pub(crate) replicas: usize,
+    pub(crate) ready_on: Vec<String>,
+    /// The nodes that have no room for a pod.
+    pub(crate) full: BTreeSet<String>,
+    pub(crate) cordoned: BTreeSet<String>,
+    pub(crate) taints: BTreeMap<String, Vec<String>>,
+    /// Whether it has ever been without a ready pod.
+    pub(crate) was_down: bool,
+}
+
+impl FakeApplication {
+    /// Ends the pods that their nodes no longer admit, and replaces those that it can.
+    pub(super) fn reconcile(&mut self, hosts: &BTreeMap<String, FakeHost>) {
+        let admits = |node: &String| {
+            hosts[node].started_with.as_ref().is_some_and(|files| !files.contains("evicting"))
+                && !self.taints.contains_key(node)
+        };
+        self.ready_on.retain(admits);
+        self.was_down |= self.ready_on.is_empty();
+        let is_free =
+            |it: &&String| admits(it) && !self.cordoned.contains(*it) && !self.full.contains(*it);
+        if let Some(node) = hosts.keys().find(is_free) {
+            self.ready_on.resize(self.replicas, node.clone());
+        }
+    }
+
+    pub(super) fn perform(&mut self, action: &ApiAction) {
+        match action {
+            ApiAction::EvictPods { node, .. } => {
+                self.cordoned.insert(node.clone());
+                if let Some(index) = self.ready_on.iter().position(|it| it == node) {
+                    self.ready_on.remove(index);
+                }
+            }
+            ApiAction::FinishMaintenance { node, .. } => drop(self.cordoned.remove(node)),
+            ApiAction::SetNodeMetadata(nodes) => {
+                self.taints.extend(nodes.iter().map(|it| (it.name.clone(), it.taints.clone())));
+                self.taints.retain(|_, taints| !taints.is_empty());
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn answer(&self, query: &ApiQuery) -> Option<ApiAnswer> {
+        Some(match query {
+            ApiQuery::Workloads => ApiAnswer::Workloads(self.state()),
+            ApiQuery::ClusterHealth => {
+                let mut objects = ClusterObjects::default();
+                objects.workloads = Some(self.state());
+                ApiAnswer::Health(objects.into())
+            }
+            ApiQuery::InMaintenance(node) => ApiAnswer::Flag(self.cordoned.contains(node)),
+            ApiQuery::NodeEffects(nodes) => ApiAnswer::NodeEffects(self.effects(nodes)),
+            ApiQuery::NodeMetadata(nodes) => {
+                let change = |effect: NodeEffect| ObjectChange {
+                    object: format!("Node {}", effect.previous.name),
+                    kind: ObjectChangeKind::Update,
+                    before: None,
+                    after: None,
+                };
+                ApiAnswer::Changes(self.effects(nodes).into_iter().map(change).collect())
+            }
+            _ => return None,
+        })
+    }
+
+    fn state(&self) -> Vec<WorkloadState> {
+        let mut state = WorkloadState::default();
+        (state.name, state.desired, state.ready_on) =
+            (NAME.to_owned(), self.replicas, self.ready_on.clone());
+        let problem = (WorkloadCause::Cluster, "Unschedulable".to_owned());
+        state.problem = (self.ready_on.len() < self.replicas).then_some(problem);
+        vec![state]
+    }
+
+    fn effects(&self, nodes: &[NodeMetadata]) -> Vec<NodeEffect> {
+        let effect = |node: &NodeMetadata| {
+            let mut effect = NodeEffect::default();
+            let taints = self.taints.get(&node.name).cloned().unwrap_or_default();
+            effect.previous = NodeMetadata { taints, ..node.clone() };
+            effect.evicted.extend(self.ready_on.contains(&node.name).then(|| NAME.to_owned()));
+            (effect.previous != *node).then_some(effect)
+        };
+        nodes.iter().filter_map(effect).collect()
+    }
+}

@@ -1,0 +1,68 @@
+//! Sends an instruction to the Kubernetes API through the first server that carries it out.
+
+use k3sup_rs_cluster::health::WorkloadState;
+use k3sup_rs_cluster::protocol::{
+    ApiAction, ApiAnswer, ApiQuery, Change, ChangeResult, KubernetesApi, Read, ReadResult,
+};
+
+use crate::Run;
+use crate::execution::progress::change_with_progress;
+use crate::hosts::reconnect::ChangeOutcome;
+
+const NO_SERVER: &str = "no API server responds";
+
+/// Returns the indices of the servers that were ready when they were last observed.
+fn servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
+    let hosts = run.hosts.iter().enumerate().filter(|(_, host)| host.lost_reason.is_none());
+    let ready = hosts.filter(|(_, host)| {
+        run.cluster.is_ready(host.name()) || run.cluster.view(host).is_some_and(|view| view.ready)
+    });
+    ready
+        .filter_map(|(index, host)| {
+            let location = run.cluster.locations.get(host.name())?;
+            location.api_server_read()?;
+            Some((index, location.kubernetes.as_ref()?.api.clone()?))
+        })
+        .collect()
+}
+
+pub(super) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer, String> {
+    let mut reason = NO_SERVER.to_owned();
+    for (index, api) in servers(run) {
+        let Some(host) = run.hosts.get_mut(index) else { continue };
+        let (user, read) = (host.observing_user(), Read::Kubernetes { api, query: query.clone() });
+        match host.read_uncached(&run.context, user.as_deref(), read).await {
+            Ok(Ok(ReadResult::Kubernetes(answer))) => return Ok(answer),
+            Ok(Err(error)) => reason = error.message,
+            _ => {}
+        }
+    }
+    Err(reason)
+}
+
+pub(super) async fn perform(run: &mut Run<'_>, action: ApiAction) -> Result<ApiAnswer, String> {
+    let mut reason = NO_SERVER.to_owned();
+    for (index, api) in servers(run) {
+        let Some(host) = run.hosts.get_mut(index) else { continue };
+        let (user, changes) =
+            (host.writing_user(), vec![Change::Kubernetes { api, action: action.clone() }]);
+        let outcome =
+            Box::pin(change_with_progress(&run.context, host, user.as_deref(), changes)).await;
+        let Ok(ChangeOutcome::Results(mut results)) = outcome else { continue };
+        match results.pop() {
+            Some(Ok(ChangeResult::Kubernetes(answer))) => return Ok(answer),
+            Some(Ok(_)) => return Ok(ApiAnswer::Done),
+            Some(Err(error)) if run.context.is_interrupted() => return Err(error.message),
+            Some(Err(error)) => reason = error.message,
+            None => {}
+        }
+    }
+    Err(reason)
+}
+
+pub(crate) async fn workloads(run: &mut Run<'_>) -> Result<Vec<WorkloadState>, String> {
+    match ask(run, ApiQuery::Workloads).await? {
+        ApiAnswer::Workloads(workloads) => Ok(workloads),
+        _ => Err("the host sent an unexpected reply".to_owned()),
+    }
+}

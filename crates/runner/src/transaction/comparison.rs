@@ -1,0 +1,102 @@
+//! Compares all applications at the end of a command with those at its start. This undoes nothing.
+
+use std::time::Duration;
+
+use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
+use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::driver::POLL_INTERVAL;
+use super::planner::{REFUSAL_TIME, lacks_pods};
+use super::{api, keeps_changes};
+use crate::Run;
+use crate::waiter::Waiter;
+
+/// The time that an application gets to have a ready pod again.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time in which controllers act on an edited object.
+const SETTLING_TIME: Duration = Duration::from_secs(4);
+
+/// What has become worse.
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    /// The workloads that have no ready pod, for a known cause.
+    pub(super) failed: Vec<String>,
+    /// Those that have none, but may still be starting.
+    pub(super) starting: Vec<String>,
+    /// Those that are degraded or deleted, and the Services that have lost their pods.
+    pub(super) others: Vec<String>,
+    has_edits: bool,
+}
+
+impl Losses {
+    pub(super) fn between(before: &[WorkloadState], after: &[WorkloadState]) -> Self {
+        let mut losses = Self::default();
+        for old in before.iter().filter(|it| !it.ready_on.is_empty()) {
+            let Some(new) = after.iter().find(|it| it.name == old.name) else {
+                losses.others.push(format!("{} is gone", old.name));
+                continue;
+            };
+            let is_edited = new.generation != old.generation;
+            let has_cause = new.cause() != WorkloadCause::Starting;
+            losses.has_edits |= is_edited;
+            if new.kind() == "Service" {
+                losses
+                    .others
+                    .extend((new.desired == 0).then(|| format!("{} selects no pod", new.name)));
+            } else if lacks_pods(old, new) && new.ready_on.is_empty() {
+                if has_cause { &mut losses.failed } else { &mut losses.starting }
+                    .push(new.to_string());
+            } else if has_cause && (is_edited || lacks_pods(old, new)) {
+                losses.others.push(new.to_string());
+            }
+        }
+        losses
+    }
+}
+
+/// Names what served `before` and does not serve now.
+///
+/// # Errors
+/// With `is_strict`, fails if a workload has lost all its ready pods for a known cause.
+pub(crate) async fn compare(
+    run: &mut Run<'_>,
+    before: &[WorkloadState],
+    is_strict: bool,
+) -> Result<(), Failure> {
+    if before.iter().all(|it| it.ready_on.is_empty()) {
+        return Ok(());
+    }
+    let mut waiter = Waiter::new("the applications", TIMEOUT, POLL_INTERVAL);
+    let Losses { mut failed, starting, others, .. } = loop {
+        let losses = match api::workloads(run).await {
+            Ok(after) => Losses::between(before, &after),
+            Err(reason) if waiter.retry(&run.context, &reason).await? => continue,
+            Err(reason) => {
+                run.context.warn(format!("the applications were not checked: {reason}"));
+                return Ok(());
+            }
+        };
+        let failed = losses.failed.first().filter(|_| is_strict || waiter.elapsed() < REFUSAL_TIME);
+        let settling =
+            (losses.has_edits && waiter.elapsed() < SETTLING_TIME).then_some("a rollout begins");
+        match losses.starting.first().or(failed).map(String::as_str).or(settling) {
+            Some(reason) if waiter.retry(&run.context, reason).await? => {}
+            _ => break losses,
+        }
+    };
+    let fatal =
+        if is_strict && !keeps_changes(run) { std::mem::take(&mut failed) } else { Vec::new() };
+    for loss in [failed, starting, others].concat() {
+        run.context.warn(format!("since the start of this command, {loss}"));
+    }
+    if fatal.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "everything was applied, but applications have stopped serving: {}",
+        fatal.join("; ")
+    );
+    Err(Failure::new(ExitCode::HostFailed, run.context.masker.mask(&message))
+        .hint("manifests and charts are not rolled back; correct them and run `k3sup-rs up` again"))
+}

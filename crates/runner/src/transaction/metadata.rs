@@ -1,0 +1,114 @@
+//! Changes labels and taints in transactions. The nodes commit together, after the last one.
+
+use std::collections::BTreeSet;
+
+use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiQuery, NodeEffect, NodeMetadata};
+use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::driver::{self, Subject, Verdict};
+use super::{KEEP_HINT, api, keeps_changes, unless_kept};
+use crate::Run;
+
+async fn effects(run: &mut Run<'_>, desired: &[NodeMetadata]) -> Result<Vec<NodeEffect>, String> {
+    match api::ask(run, ApiQuery::NodeEffects(desired.to_vec())).await {
+        Ok(ApiAnswer::NodeEffects(effects)) => Ok(effects),
+        other => {
+            Err(format!("their effect on pods is unknown: {}", other.err().unwrap_or_default()))
+        }
+    }
+}
+
+/// Refuses labels and taints that end pods which no node could run afterwards.
+pub(super) async fn require_places(
+    run: &mut Run<'_>,
+    desired: &[NodeMetadata],
+) -> Result<(), Failure> {
+    let effects = effects(run, desired).await.unwrap_or_default();
+    let stranded: BTreeSet<String> = effects.into_iter().flat_map(|it| it.stranded).collect();
+    // A real run would have added these nodes by now.
+    let lacks_nodes =
+        run.context.options.check && desired.iter().any(|it| !run.cluster.is_registered(&it.name));
+    if stranded.is_empty() || lacks_nodes || keeps_changes(run) {
+        return Ok(());
+    }
+    let message = format!(
+        "the new labels and taints would end these workloads, and leave them no node: {}",
+        Vec::from_iter(stranded).join(", ")
+    );
+    Err(Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
+        .hint("no label or taint was changed; correct them, or first give the workloads a toleration or another node")
+        .hint(KEEP_HINT))
+}
+
+/// Applies `desired`, or leaves all nodes with the labels and taints that they had.
+pub(super) async fn apply(run: &mut Run<'_>, desired: &[NodeMetadata]) -> Result<(), Failure> {
+    let (mut pending, mut changed) = (desired.to_vec(), Vec::new());
+    while !pending.is_empty() {
+        if let Err(harm) = apply_next(run, &mut pending, &mut changed).await? {
+            return Err(undo(run, &changed, &harm).await?);
+        }
+    }
+    driver::commit(run, &changed).await
+}
+
+/// Changes all `pending` nodes that lose no pod, which may make room for others, or else one node.
+async fn apply_next(
+    run: &mut Run<'_>,
+    pending: &mut Vec<NodeMetadata>,
+    changed: &mut Vec<usize>,
+) -> Result<Verdict, Failure> {
+    let mut effects = match effects(run, pending).await {
+        Ok(effects) => effects,
+        Err(reason) => return Ok(Err(reason)),
+    };
+    effects.sort_by_key(|it| !it.evicted.is_empty());
+    effects.truncate(effects.iter().filter(|it| it.evicted.is_empty()).count().max(1));
+    let is_next = |node: &mut NodeMetadata| {
+        effects.is_empty() || effects.iter().any(|it| it.previous.name == node.name)
+    };
+    let (batch, mut hosts) = (pending.extract_if(.., is_next).collect(), Vec::new());
+    for NodeEffect { previous, evicted, .. } in effects {
+        let index =
+            run.hosts.iter().position(|it| run.cluster.node_name(it.name()) == previous.name);
+        let Some(index) = index else { continue };
+        driver::begin(run, index, false).await;
+        let Some(transaction) = run.transactions.open.get_mut(&index) else { continue };
+        transaction.record.metadata.get_or_insert(previous);
+        driver::store(run, index).await?;
+        hosts.push(index);
+        changed.push(index);
+        let moved = driver::move_pods(run, index, &evicted).await?;
+        if let Err(harm) = unless_kept(run, moved) {
+            return Ok(Err(harm));
+        }
+    }
+    run.lock.acquire(&run.context, &mut run.hosts).await?;
+    run.changed = true;
+    if let Err(reason) = api::perform(run, ApiAction::SetNodeMetadata(batch)).await {
+        return Ok(Err(reason));
+    }
+    let verdict = driver::verify(run, &hosts, Subject::Settings).await?;
+    Ok(unless_kept(run, verdict))
+}
+
+/// Gives `hosts` their recorded labels and taints back, and returns the failure to report.
+pub(super) async fn undo(
+    run: &mut Run<'_>,
+    hosts: &[usize],
+    harm: &str,
+) -> Result<Failure, Failure> {
+    let records = hosts.iter().filter_map(|index| run.transactions.open.get(index));
+    let previous = records.filter_map(|it| it.record.metadata.clone()).collect();
+    run.lock.acquire(&run.context, &mut run.hosts).await?;
+    let outcome = match api::perform(run, ApiAction::SetNodeMetadata(previous)).await {
+        Ok(_) => {
+            driver::finish_rollback(run, hosts).await?;
+            "were undone".to_owned()
+        }
+        Err(reason) => format!("could not be undone ({reason})"),
+    };
+    let message = run.context.masker.mask(&format!("the new labels and taints {outcome}: {harm}"));
+    Ok(Failure::new(ExitCode::HostFailed, message)
+        .hint("correct the inventory and run `k3sup-rs up` again")
+        .hint(KEEP_HINT))
+}

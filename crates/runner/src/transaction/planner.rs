@@ -1,0 +1,190 @@
+//! Decides what counts as harm, how long to wait, and which pods must move first. Performs no I/O,
+//! and knows no setting.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use k3sup_rs_cluster::health::{Aspect, ClusterHealth, WorkloadCause, WorkloadState};
+use k3sup_rs_cluster::protocol::PodProbe;
+use k3sup_rs_cluster::rolling::gates;
+
+use super::record::{Record, component_warnings};
+
+/// The time that a fault without a known cause gets to end.
+pub(super) const RECOVERY_TIME: Duration = Duration::from_secs(300);
+
+/// The time for which Kubernetes must keep refusing a pod before that counts as final.
+pub(super) const REFUSAL_TIME: Duration = Duration::from_secs(30);
+
+/// The same for a failing probe of the network or the runtime, which a slow host may also cause.
+const FAULT_TIME: Duration = Duration::from_secs(60);
+
+/// Something that worked before a change, and does not work now.
+#[derive(Debug)]
+pub(super) struct Harm {
+    pub(super) message: String,
+    /// The time for which it may last.
+    patience: Duration,
+}
+
+/// The terms on which one node is judged.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Policy {
+    /// The time that workloads get; zero if they are not judged.
+    pub(super) workload_timeout: Duration,
+    /// Whether the change can be undone. Otherwise nothing is gained by giving up early.
+    pub(super) is_reversible: bool,
+}
+
+impl Policy {
+    fn harm(self, message: String, timeout: Duration, early_end: Option<Duration>) -> Harm {
+        let early_end = early_end.filter(|_| self.is_reversible);
+        Harm { message, patience: early_end.map_or(timeout, |it| it.min(timeout)) }
+    }
+
+    /// Compares the cluster with `record`.
+    pub(super) fn harms(self, record: &Record, now: &ClusterHealth) -> Vec<Harm> {
+        let mut harms = Vec::new();
+        let faults = gates::regressions(&record.health(), now, &[&record.host]);
+        let is_back = faults.iter().all(|fault| fault.aspect > Aspect::Kubelet);
+        for fault in faults {
+            harms.push(self.harm(fault.line(), RECOVERY_TIME, is_back.then_some(FAULT_TIME)));
+        }
+        // Another release may word an old warning differently.
+        let warnings = component_warnings(now, &record.host);
+        if self.is_reversible && warnings.len() > record.warnings.len() {
+            let new = warnings.into_iter().filter(|it| !record.warnings.contains(it));
+            harms.extend(new.map(|it| self.harm(it, REFUSAL_TIME, None)));
+        }
+        if record.workloads.is_empty() || self.workload_timeout.is_zero() {
+            return harms;
+        }
+        if now.workloads.is_none() {
+            harms.push(self.harm(
+                "the workloads cannot be read".to_owned(),
+                self.workload_timeout,
+                None,
+            ));
+        }
+        for (before, after) in displaced(record, now) {
+            if lacks_pods(before, after) {
+                let is_refused = is_back && after.cause() == WorkloadCause::Cluster;
+                let early_end = is_refused.then_some(REFUSAL_TIME);
+                harms.push(self.harm(after.to_string(), self.workload_timeout, early_end));
+            }
+        }
+        harms
+    }
+
+    /// Judges the test pod of a node on which one started before.
+    pub(super) fn probe_harm(self, node: &str, probe: &PodProbe) -> Option<Harm> {
+        let (reason, early_end) = match probe {
+            PodProbe::Started => return None,
+            // The reason begins with that of the kubelet's event, if there is one.
+            PodProbe::Failed(reason) => {
+                (reason, reason.starts_with("Failed").then_some(FAULT_TIME))
+            }
+            PodProbe::Inconclusive(reason) => (reason, Some(FAULT_TIME)),
+        };
+        Some(self.harm(format!("{node} starts no new pod ({reason})"), RECOVERY_TIME, early_end))
+    }
+}
+
+pub(super) fn ready_count(workload: &WorkloadState, node: &str) -> usize {
+    workload.ready_on.iter().filter(|it| *it == node).count()
+}
+
+/// Returns whether a workload has fewer ready pods than it had and still wants, other than through
+/// crashes that it had before.
+pub(super) fn lacks_pods(before: &WorkloadState, after: &WorkloadState) -> bool {
+    // A daemon's number follows from the nodes, so nobody has scaled it to zero.
+    let wanted = after.desired.max(usize::from(after.kind() == "DaemonSet"));
+    let keeps_crashing = before.has_crashed && after.cause() == WorkloadCause::Application;
+    after.ready_on.len() < before.ready_on.len().min(wanted) && !keeps_crashing
+}
+
+/// Returns the workloads that have lost a ready pod on the node, before and after. Those that
+/// somebody has deleted or edited meanwhile are left out.
+pub(super) fn displaced<'a>(
+    record: &'a Record,
+    now: &'a ClusterHealth,
+) -> impl Iterator<Item = (&'a WorkloadState, &'a WorkloadState)> {
+    record.workloads.iter().filter_map(|before| {
+        let after = now.workloads.iter().flatten().find(|it| it.uid == before.uid)?;
+        // Scaling also raises the generation, and an autoscaler must not hide harm.
+        let is_scaled = after.desired != before.desired && after.kind() != "DaemonSet";
+        let is_edited = after.generation != before.generation && !is_scaled;
+        let has_lost = ready_count(after, &record.node) < ready_count(before, &record.node);
+        (has_lost && !is_edited).then_some((before, after))
+    })
+}
+
+/// Returns the workloads that a change has driven from the node to others.
+pub(super) fn moved(record: &Record, now: &ClusterHealth) -> Vec<String> {
+    let elsewhere = |it: &WorkloadState| it.ready_on.len() - ready_count(it, &record.node);
+    let moved = displaced(record, now).filter(|(before, after)| {
+        elsewhere(after) > elsewhere(before) && after.generation == before.generation
+    });
+    moved.map(|(before, _)| before.name.clone()).collect()
+}
+
+/// Returns the workloads that must leave the node before it gets a change which has driven those in
+/// `moved` from other nodes. Otherwise their pods would gather on the last node, and end together.
+pub(super) fn endangered(record: &Record, moved: &BTreeSet<String>) -> BTreeSet<String> {
+    let is_endangered = |it: &&WorkloadState| {
+        ready_count(it, &record.node) == it.ready_on.len()
+            && (moved.contains(&it.name) || (!moved.is_empty() && it.ready_on.len() > 1))
+    };
+    record.workloads.iter().filter(is_endangered).map(|it| it.name.clone()).collect()
+}
+
+/// Returns those of the `remaining` workloads of which to evict one pod next.
+/// Replicated ones go first, because they show without an outage whether pods can move.
+pub(super) fn next_evictions(remaining: &[&WorkloadState]) -> BTreeSet<String> {
+    let is_replicated = |it: &WorkloadState| it.ready_on.len() > 1;
+    let has_replicated = remaining.iter().any(|it| is_replicated(it));
+    remaining
+        .iter()
+        .filter(|it| is_replicated(it) == has_replicated)
+        .map(|it| it.name.clone())
+        .collect()
+}
+
+/// The decision after one observation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Wait,
+    Accept,
+    Reject,
+}
+
+/// The course of one verification. Times are measured from its start.
+#[derive(Debug)]
+pub(super) struct Verification {
+    /// The time between the first and the last sound observation, since pods are evicted late.
+    settling_time: Duration,
+    first_sound_at: Option<Duration>,
+    /// For each patience, the time since which there has been such harm without a break.
+    harmed_since: BTreeMap<Duration, Duration>,
+}
+
+impl Verification {
+    pub(super) fn new(settling_time: Duration) -> Self {
+        Self { settling_time, first_sound_at: None, harmed_since: BTreeMap::new() }
+    }
+
+    pub(super) fn next(&mut self, harms: &[Harm], now: Duration) -> Step {
+        let since = |it: &Harm| (it.patience, *self.harmed_since.get(&it.patience).unwrap_or(&now));
+        self.harmed_since = harms.iter().map(since).collect();
+        if self.harmed_since.iter().any(|(patience, since)| now.saturating_sub(*since) >= *patience)
+        {
+            Step::Reject
+        } else if harms.is_empty()
+            && now >= *self.first_sound_at.get_or_insert(now) + self.settling_time
+        {
+            Step::Accept
+        } else {
+            Step::Wait
+        }
+    }
+}

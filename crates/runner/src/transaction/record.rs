@@ -1,0 +1,93 @@
+//! The file in which a host keeps its open transaction. `docs/storage.md` has the format.
+
+use k3sup_rs_cluster::checks::Severity;
+use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, WorkloadState};
+use k3sup_rs_cluster::layout::Layout;
+use k3sup_rs_cluster::protocol::{NodeMetadata, Read};
+use serde::{Deserialize, Serialize};
+
+const FORMAT: u32 = 1;
+const BYTES_MAX: u64 = 8 * 1024 * 1024;
+
+/// What worked before a node was changed, and what undoes the change apart from its files.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Record {
+    format: u32,
+    /// The name in the inventory.
+    pub(super) host: String,
+    pub(super) node: String,
+    healthy: Vec<(Option<String>, Aspect)>,
+    faulty: Vec<(Option<String>, Aspect)>,
+    /// The warnings of the node's components.
+    pub(super) warnings: Vec<String>,
+    /// The workloads that had a ready pod on the node.
+    pub(super) workloads: Vec<WorkloadState>,
+    /// Whether a test pod has started on the node.
+    pub(super) starts_pods: bool,
+    /// Whether the transaction may have cordoned the node.
+    pub(super) cordons: bool,
+    /// The previous labels and taints, if the transaction changes them.
+    pub(super) metadata: Option<NodeMetadata>,
+}
+
+pub(super) fn path(layout: &Layout) -> String {
+    format!("{}/k3sup-transaction.json", layout.data_dir)
+}
+
+/// Returns the read of a host's record.
+pub(crate) fn read(layout: &Layout) -> Read {
+    Read::File { path: path(layout), bytes_max: BYTES_MAX }
+}
+
+pub(super) fn component_warnings(health: &ClusterHealth, host: &str) -> Vec<String> {
+    let on_host = health.assessments.iter().filter(|it| it.host.as_deref() == Some(host));
+    on_host
+        .filter(|it| (it.aspect, it.severity) == (Aspect::Components, Severity::Warning))
+        .map(|it| it.message.clone())
+        .collect()
+}
+
+impl Record {
+    pub(super) fn new(host: &str, node: &str, health: &ClusterHealth) -> Self {
+        let aspects = |severity: Severity| {
+            let all = health.assessments.iter().filter(|it| it.severity == severity);
+            all.map(|it| (it.host.clone(), it.aspect)).collect()
+        };
+        let mut workloads = health.workloads.clone().unwrap_or_default();
+        workloads.retain(|it| it.kind() != "Service" && it.ready_on.iter().any(|it| it == node));
+        for workload in &mut workloads {
+            // A container's last message may hold anything.
+            workload.problem = None;
+        }
+        Self {
+            format: FORMAT,
+            host: host.to_owned(),
+            node: node.to_owned(),
+            healthy: aspects(Severity::Good),
+            faulty: aspects(Severity::Bad),
+            warnings: component_warnings(health, host),
+            workloads,
+            starts_pods: false,
+            cordons: false,
+            metadata: None,
+        }
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok().filter(|record: &Self| record.format == FORMAT)
+    }
+
+    /// Returns the recorded health, without its messages.
+    pub(super) fn health(&self) -> ClusterHealth {
+        let mut health = ClusterHealth::default();
+        for (aspects, severity) in [(&self.healthy, Severity::Good), (&self.faulty, Severity::Bad)]
+        {
+            for (host, aspect) in aspects {
+                let mut assessment = Assessment::new(*aspect, severity, "");
+                assessment.host.clone_from(host);
+                health.assessments.push(assessment);
+            }
+        }
+        health
+    }
+}

@@ -1,0 +1,109 @@
+//! Tests of the decisions. `envelope::tests::transactions` runs whole commands.
+
+use std::time::Duration;
+
+use k3sup_rs_cluster::checks::Severity;
+use k3sup_rs_cluster::health::{Aspect, Assessment, WorkloadState};
+use serde_json::Value as Json;
+
+use super::comparison::Losses;
+use super::planner::{Policy, RECOVERY_TIME, Step, Verification};
+use super::*;
+
+const STORED: &str = include_str!("fixtures/k3sup-transaction.json");
+const POLICY: Policy = Policy { workload_timeout: RECOVERY_TIME, is_reversible: true };
+
+fn record() -> Record {
+    Record::decode(STORED.as_bytes()).unwrap()
+}
+
+/// Returns the recorded workload, which had pods on `a` and `b`, with other `fields`.
+fn web(fields: &Json) -> Vec<WorkloadState> {
+    let mut web = json!(record().workloads[0]);
+    web.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    vec![serde_json::from_value(web).unwrap()]
+}
+
+fn health(fields: &Json) -> ClusterHealth {
+    let mut health = ClusterHealth::default();
+    health.workloads = Some(web(fields));
+    health
+}
+
+/// Returns the second at which a verification ends, and how.
+fn outcome(policy: Policy, health_at: impl Fn(u64) -> ClusterHealth) -> (u64, Step) {
+    let mut verification = Verification::new(Duration::from_secs(8));
+    let step = |second| {
+        let harms = policy.harms(&record(), &health_at(second));
+        (second, verification.next(&harms, Duration::from_secs(second)))
+    };
+    (0..1000).map(step).find(|it| it.1 != Step::Wait).unwrap()
+}
+
+#[test]
+fn a_stored_record_is_read_whole() {
+    assert_eq!(json!(record()).to_string(), STORED.trim());
+}
+
+#[test]
+fn only_a_lost_pod_that_nobody_intended_is_harm() {
+    for (case, now, is_harm) in [
+        ("lost", json!({ "ready_on": ["b"] }), true),
+        ("moved", json!({ "ready_on": ["b", "c"] }), false),
+        ("lost elsewhere", json!({ "ready_on": ["a"] }), false),
+        ("scaled down", json!({ "ready_on": [], "desired": 0, "generation": 2 }), false),
+        ("scaled up", json!({ "desired": 5, "generation": 2 }), false),
+        ("scaled up and lost", json!({ "ready_on": ["b"], "desired": 5, "generation": 2 }), true),
+        ("edited", json!({ "ready_on": [], "generation": 2 }), false),
+        ("deleted", json!({ "ready_on": [], "uid": "2" }), false),
+        ("daemon left", json!({ "name": "DaemonSet a/b", "ready_on": ["b"], "desired": 1 }), false),
+        ("daemon gone", json!({ "name": "DaemonSet a/b", "ready_on": [], "desired": 0 }), true),
+    ] {
+        assert_eq!(POLICY.harms(&record(), &health(&now)).len(), usize::from(is_harm), "{case}");
+    }
+}
+
+#[test]
+fn earlier_crashes_excuse_only_further_crashes() {
+    for (has_crashed, cause, count) in
+        [(true, "application", 0), (true, "cluster", 1), (false, "application", 1)]
+    {
+        let mut record = record();
+        record.workloads[0].has_crashed = has_crashed;
+        let now = health(&json!({ "ready_on": [], "problem": [cause, ""] }));
+        assert_eq!(POLICY.harms(&record, &now).len(), count, "{has_crashed} {cause}");
+    }
+}
+
+#[test]
+fn a_late_eviction_is_noticed_and_a_slow_start_is_awaited() {
+    let lost = |cause: &'static str, seconds: std::ops::Range<u64>| {
+        move |second| {
+            let lost = json!({ "ready_on": ["b"], "problem": [cause, ""] });
+            health(&if seconds.contains(&second) { lost } else { json!({}) })
+        }
+    };
+    assert_eq!(outcome(POLICY, lost("cluster", 7..999)), (37, Step::Reject));
+    assert_eq!(outcome(POLICY, lost("starting", 2..200)), (200, Step::Accept));
+    assert_eq!(outcome(POLICY, lost("starting", 0..999)), (300, Step::Reject));
+    let reboot = Policy { is_reversible: false, ..POLICY };
+    assert_eq!(outcome(reboot, lost("cluster", 0..200)), (208, Step::Accept));
+    let mut without_dns = health(&json!({}));
+    without_dns.assessments.push(Assessment::new(Aspect::Dns, Severity::Bad, "").on("a"));
+    assert_eq!(outcome(POLICY, |_| without_dns.clone()), (60, Step::Reject));
+}
+
+#[test]
+fn the_final_comparison_also_names_what_the_command_itself_has_edited() {
+    for (now, expected) in [
+        (json!({ "generation": 2, "ready_on": [], "problem": ["application", ""] }), [1, 0, 0]),
+        (json!({ "generation": 2, "ready_on": [] }), [0, 1, 0]),
+        (json!({ "generation": 2, "problem": ["application", ""] }), [0, 0, 1]),
+        (json!({ "name": "Deployment shop/other" }), [0, 0, 1]),
+        (json!({ "generation": 2, "ready_on": [], "desired": 0 }), [0, 0, 0]),
+    ] {
+        let Losses { failed, starting, others, .. } =
+            Losses::between(&record().workloads, &web(&now));
+        assert_eq!([failed.len(), starting.len(), others.len()], expected, "{now}");
+    }
+}

@@ -1,0 +1,60 @@
+//! The pacing of a wait: its deadline, its interruption, and the reports of its reason.
+
+use std::time::{Duration, Instant};
+
+use k3sup_rs_core::error::{ExitCode, Failure};
+
+use crate::context::RunContext;
+use crate::execution::progress::WaitProgress;
+use crate::execution::wait::pause;
+
+/// One wait for a condition that its caller polls.
+pub(crate) struct Waiter {
+    subject: String,
+    timeout: Duration,
+    interval: Duration,
+    started_at: Instant,
+    /// The pauses that were counted but not made. In-memory hosts need no time to change.
+    skipped: Duration,
+    progress: WaitProgress,
+}
+
+impl Waiter {
+    /// Starts a wait for `subject`, which is usually a host.
+    pub(crate) fn new(subject: &str, timeout: Duration, interval: Duration) -> Self {
+        let (subject, started_at) = (subject.to_owned(), Instant::now());
+        let (skipped, progress) = (Duration::ZERO, WaitProgress::start());
+        Self { subject, timeout, interval, started_at, skipped, progress }
+    }
+
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.started_at.elapsed() + self.skipped
+    }
+
+    /// Reports the unmet condition `reason`, and pauses. Returns `false` if the time is up.
+    ///
+    /// # Errors
+    /// Fails if the user interrupts the run.
+    pub(crate) async fn retry(
+        &mut self,
+        context: &RunContext<'_>,
+        reason: &str,
+    ) -> Result<bool, Failure> {
+        let delay = self.interval.min(self.timeout.saturating_sub(self.elapsed()));
+        if delay.is_zero() {
+            return Ok(false);
+        }
+        self.progress.report(context, &self.subject, reason);
+        if cfg!(test) {
+            self.skipped += delay;
+        } else {
+            pause(context, delay).await;
+        }
+        if context.is_interrupted() {
+            let message = format!("interrupted while waiting for {}: {reason}", self.subject);
+            return Err(Failure::new(ExitCode::Interrupted, context.masker.mask(&message))
+                .hint("run the same command again to complete the remaining steps"));
+        }
+        Ok(true)
+    }
+}
