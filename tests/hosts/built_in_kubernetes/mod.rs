@@ -2,6 +2,7 @@
 
 mod benchmark;
 pub mod cluster;
+mod harm;
 mod health;
 mod removal;
 mod rotation;
@@ -35,6 +36,7 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
         virtual_ip::only_clients_use_the_address(cluster),
         slips::a_copied_inventory_changes_nothing(cluster),
         labels_change_without_a_restart(cluster),
+        harm::taints_are_refused_or_undone(cluster),
         unattended::archives_are_imported_pinned_and_released(cluster),
         restart_leaves_the_pods_running(cluster),
         a_blocked_drain_is_predicted_and_undone(cluster),
@@ -73,6 +75,8 @@ fn a_manifest_provides_the_network_with_cni_none() {
     settings::the_packages_own_containerd_does_not_run(&cluster);
     settings::an_image_comes_from_a_mirror_with_a_password(&cluster);
     health::doctor_finds_stale_dns_and_dead_extensions(&cluster);
+    harm::doctor_names_a_workload_without_a_node(&mut cluster);
+    harm::a_setting_that_breaks_dns_is_undone(&mut cluster);
     assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
     rotation::pods_and_dns_outlive_a_ca_rotation(&mut cluster);
     if std::env::var_os("K3SUP_TEST_EXHAUSTIVE").is_some() {

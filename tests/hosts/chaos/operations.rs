@@ -115,6 +115,17 @@ const GENERAL: &[Operation] = &[
     Operation::mistake("mistake-token", Cluster, |testbed, _| {
         try_mistake(testbed, "token", |it| it.set("token", "mistaken"));
     }),
+    Operation::mistake("mistake-cluster-name", Cluster, |testbed, _| {
+        try_mistake(testbed, "these hosts are cluster", |it| it.set("cluster_name", "staging"));
+    }),
+    Operation::mistake("mistake-spelling", Cluster, |testbed, _| {
+        testbed.set("tls_san", ["kept.test"]);
+        testbed.ok("up");
+        try_mistake(testbed, "`tls_sna` is new", |it| {
+            it.unset("tls_san");
+            it.set("tls_sna", ["kept.test"]);
+        });
+    }),
     Operation::mistake("mistake-port", Server, |testbed, host| {
         // The SSH server has this port.
         let port = if testbed.platform == Platform::Lab { 2222 } else { 22 };
@@ -142,6 +153,14 @@ const KUBERNETES: &[Operation] = &[
     Operation::mistake("mistake-kubelet-flag", Node, |testbed, host| {
         try_mistake(testbed, "no-such-flag", |it| {
             it.configure(host, "kubelet-arg", ["no-such-flag=1"]);
+        });
+    }),
+    Operation::mistake("mistake-taint", Cluster, |testbed, _| {
+        try_mistake(testbed, "default/web", |it| it.set("node_taints", ["mistaken:NoExecute"]));
+    }),
+    Operation::mistake("mistake-cluster-dns", Node, |testbed, host| {
+        try_mistake(testbed, "rolled back", |it| {
+            it.configure(host, "kubelet-arg", ["cluster-dns=10.43.0.99"]);
         });
     }),
     Operation::mistake("mistake-audit-policy", Server, |testbed, host| {

@@ -1,0 +1,116 @@
+//! Valid edits of the inventory that would harm the applications, and others that would not.
+
+use serde_json::json;
+
+use super::cluster::{Cluster, HOSTS};
+use crate::pods::IMAGE;
+use crate::support::kubernetes::VERSION;
+
+/// Each edit is a variable, or entries of `config` in braces.
+const HARMFUL: [&str; 12] = [
+    "node_taints: ['CriticalAddonsOnly=true:NoExecute']",
+    "dedicated_control_plane: true",
+    "{kubelet-arg: [max-pods=1]}",
+    "{kubelet-arg: [cluster-dns=10.43.0.99]}",
+    "{kubelet-arg: [cluster-domain=other.local]}",
+    "kubernetes_images: [../foreign/busybox.tar, ../coredns.tar]",
+    "{kubelet-arg: [pods-per-core=1, max-pods=1]}",
+    "{kubelet-arg: [address=127.0.0.1]}",
+    "{kubelet-arg: [resolv-conf=/dev/null/none]}",
+    "{kubelet-arg: [pod-max-pids=1]}",
+    "{kubelet-arg: [system-reserved=cpu=1000]}",
+    "kubelet_config: {cgroupDriver: systemd}",
+];
+
+const HARMLESS: [&str; 12] = [
+    "node_labels: {zone: shed}",
+    "node_labels: {zone: attic, disk: ssd}",
+    "node_taints: ['slow:PreferNoSchedule']",
+    "node_taints: ['reserved:NoSchedule']",
+    "{kubelet-arg: [max-pods=50]}",
+    "{kubelet-arg: [container-log-max-files=3]}",
+    "{kubelet-arg: [system-reserved=memory=100Mi]}",
+    "{kube-apiserver-arg: [event-ttl=2h]}",
+    "{kube-controller-manager-arg: [terminated-pod-gc-threshold=100]}",
+    "{tls-san: [api.example.test]}",
+    "snapshot: {retention: 9}",
+    "service_environment: {GOGC: '90'}",
+];
+
+/// Runs `up` with `edit` for all hosts. The inventory does not keep it.
+fn up_with(cluster: &mut Cluster, edit: &str, options: &[&str]) -> (Option<i32>, String) {
+    let original = cluster.fleet.common.clone();
+    cluster.fleet.common = if let Some(entries) = edit.strip_prefix('{') {
+        original.replace(" config: {", &format!(" config: {{{}, ", entries.trim_end_matches('}')))
+    } else {
+        let name = edit.split(':').next().unwrap();
+        let others = original.split_inclusive('\n').filter(|line| !line.trim().starts_with(name));
+        format!("{}    {edit}\n", others.collect::<String>())
+    };
+    let result = cluster.run("up", options);
+    cluster.fleet.common = original;
+    result
+}
+
+/// The application needs three nodes, so its pods can leave one of the four, but not two.
+pub fn taints_are_refused_or_undone(cluster: &mut Cluster) {
+    let (code, output) = up_with(cluster, HARMFUL[0], &[]);
+    assert!(code == Some(6) && output.contains("no node: Deployment default/web"), "{output}");
+    let (code, output) = up_with(cluster, HARMFUL[0], &["--limit", "server1,server2"]);
+    assert!(code == Some(2) && output.contains("web has 2 of 3 pods ready"), "{output}");
+    assert_eq!(cluster.kubectl("get nodes -o jsonpath={..spec.unschedulable}"), "");
+    cluster.wait_for_output("get nodes -o jsonpath={..spec.taints}", "");
+    cluster.ok("up", &[]);
+    cluster.assert_no_call_failed("taints");
+}
+
+pub fn a_setting_that_breaks_dns_is_undone(cluster: &mut Cluster) {
+    let (code, output) = up_with(cluster, HARMFUL[3], &[]);
+    assert!(code == Some(2) && output.contains("It was rolled back"), "{output}");
+    assert!(output.contains("its new pods resolve no Service"), "{output}");
+    assert!(!cluster.kubectl("get --raw /api/v1/nodes/server1/proxy/configz").contains("0.99"));
+}
+
+pub fn doctor_names_a_workload_without_a_node(cluster: &mut Cluster) {
+    cluster.kubectl(&format!("create deployment stuck --replicas=0 --image={IMAGE}"));
+    let template = json!({ "spec": { "nodeSelector": { "no": "node" } } });
+    let patch = json!({ "spec": { "replicas": 1, "template": template } });
+    cluster.kubectl(&format!("patch deployment stuck -p '{patch}'"));
+    cluster.wait_for_output("get pods -l app=stuck -o jsonpath={..reason}", "Unschedulable");
+    let (code, output) = cluster.run("doctor", &[]);
+    cluster.kubectl("delete deployment stuck");
+    assert!(
+        code != Some(0) && output.contains("stuck has no ready pod (Unschedulable"),
+        "{output}"
+    );
+}
+
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test --soak`"]
+fn soak_edits_are_judged_by_the_application() {
+    let mut cluster = Cluster::boot(VERSION, &HOSTS[..3]);
+    let relabel = "mkdir foreign && cd foreign && tar -xf ../busybox.tar \
+                   && sed -Ei 's/amd64|arm64/s390x/' config.json && tar -cf busybox.tar *";
+    let status = std::process::Command::new("sh")
+        .args(["-c", relabel])
+        .current_dir(cluster.file(""))
+        .status();
+    assert!(status.unwrap().success());
+    cluster.ok("up", &[]);
+    cluster.wait_for_replicas("web", "3");
+    cluster.kubectl(&format!("create deployment crashing --image={IMAGE} -- /busybox sleep 5"));
+    let containers =
+        "get pods -l app=web --field-selector spec.nodeName!=server1 -o jsonpath={..containerID}";
+    let before = cluster.kubectl(containers);
+    let edits = HARMFUL.map(|it| (it, false)).into_iter().chain(HARMLESS.map(|it| (it, true)));
+    let mut misjudged = Vec::new();
+    for (edit, is_harmless) in edits {
+        eprintln!("edit: {edit}");
+        let (code, output) = up_with(&mut cluster, edit, &[]);
+        assert!(!output.contains(".tar does not exist"), "{output}");
+        misjudged.extend(((code == Some(0)) != is_harmless).then_some(edit));
+        assert_eq!(cluster.kubectl(containers), before, "{edit}");
+        cluster.wait_for_replicas("web", "3");
+    }
+    assert!(misjudged.is_empty(), "{misjudged:#?}");
+}
