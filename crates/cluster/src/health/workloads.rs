@@ -1,5 +1,6 @@
 //! The state of the applications, and the findings about those that have no ready pod.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,9 @@ pub struct WorkloadState {
     pub desired: usize,
     /// The Node of each ready pod.
     pub ready_on: Vec<String>,
+    /// The Node and the address of each pod that has its own, by the pod's UID.
+    #[serde(default)]
+    pub addresses: BTreeMap<String, (String, String)>,
     /// Whether one of its containers has crashed recently.
     pub has_crashed: bool,
     /// The most significant reason that it lacks a ready pod.

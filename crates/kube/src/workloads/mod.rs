@@ -95,6 +95,10 @@ fn with_pods(
             state.desired += 1;
         }
         state.has_crashed |= problems::has_crashed(pod);
+        if !pod.spec.host_network && !pod.status.pod_ip.is_empty() {
+            let place = (pod.spec.node_name.clone(), pod.status.pod_ip.clone());
+            state.addresses.insert(pod.metadata.uid.clone(), place);
+        }
         if pod.is_ready() {
             state.ready_on.push(pod.spec.node_name.clone());
         } else {

@@ -36,6 +36,7 @@ pub(super) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Json]) -> (Workl
     let node = &pod.spec.node_name;
     if let Some(message) = pod.scheduling_problem() {
         let reason = message.split(" preemption: ").next().unwrap_or(message);
+        let reason = reason.trim_end_matches(" no new claims to deallocate,");
         return (Cluster, describe("Unschedulable", reason));
     }
     if nodes.iter().any(|it| it.name == *node && it.problem.is_some()) {

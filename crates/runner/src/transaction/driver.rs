@@ -7,7 +7,6 @@ use k3sup_rs_cluster::health::{ClusterHealth, HealthScope};
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, Change, FileContent, PodProbe};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
-use serde_json::json;
 
 use super::planner::{self, Policy, RECOVERY_TIME, Step, Verification};
 use super::record::{self, Record};
@@ -127,7 +126,7 @@ pub(super) async fn store(run: &mut Run<'_>, index: usize) -> Result<(), Failure
     let change = match run.transactions.open.get_mut(&index) {
         Some(transaction) => {
             transaction.is_stored = true;
-            put_private(path, FileContent::Bytes(json!(transaction.record).to_string().into()))
+            put_private(path, FileContent::Bytes(transaction.record.encode().into()))
         }
         None => Change::Remove { path },
     };
@@ -179,6 +178,11 @@ pub(super) async fn verify(
         }
         let health = observe(run).await;
         harms.extend(cases.iter().flat_map(|(record, policy)| policy.harms(record, &health)));
+        // A drained node may restart its daemons, and with --keep-changes the pods are awaited.
+        if subject == Subject::Settings && !keeps_changes(run) && !timeout.is_zero() {
+            let undrained = cases.iter().filter(|it| !it.0.cordons);
+            harms.extend(undrained.filter_map(|it| planner::restarted_pods(&it.0, &health)));
+        }
         let messages: BTreeSet<&str> = harms.iter().map(|it| it.message.as_str()).collect();
         let message = run.context.masker.mask(&Vec::from_iter(messages).join("; "));
         let reason = if harms.is_empty() { "its pods may still end" } else { &message };

@@ -119,6 +119,21 @@ pub(super) fn displaced<'a>(
     })
 }
 
+/// Returns the harm of settings under which the kubelet has ended running pods and started them
+/// again, as it would on every other node. Such a pod has a new sandbox and thus a new address, unlike
+/// one whose program has crashed.
+pub(super) fn restarted_pods(record: &Record, now: &ClusterHealth) -> Option<Harm> {
+    let is_restarted = |before: &&WorkloadState| {
+        let after = now.workloads.iter().flatten().filter(|it| it.uid == before.uid);
+        let mut pods = after.flat_map(|it| &it.addresses).filter(|it| it.1.0 == record.node);
+        !before.has_crashed
+            && pods.any(|(uid, place)| before.addresses.get(uid).is_some_and(|old| old != place))
+    };
+    let names: Vec<_> = record.workloads.iter().filter(is_restarted).map(|it| &*it.name).collect();
+    let message = format!("{} has restarted the pods of {}", record.node, names.join(", "));
+    (!names.is_empty()).then_some(Harm { message, patience: Duration::ZERO })
+}
+
 /// Returns the workloads that a change has driven from the node to others.
 pub(super) fn moved(record: &Record, now: &ClusterHealth) -> Vec<String> {
     let elsewhere = |it: &WorkloadState| it.ready_on.len() - ready_count(it, &record.node);

@@ -77,6 +77,16 @@ impl Record {
         serde_json::from_slice(bytes).ok().filter(|record: &Self| record.format == FORMAT)
     }
 
+    /// Leaves out the pods' addresses, which a reboot may change before the next run.
+    pub(super) fn encode(&self) -> String {
+        let mut record = serde_json::json!(self);
+        let workloads = record.get_mut("workloads").and_then(|it| it.as_array_mut());
+        for workload in workloads.into_iter().flatten().filter_map(|it| it.as_object_mut()) {
+            workload.retain(|field, _| field != "addresses");
+        }
+        record.to_string()
+    }
+
     /// Returns the recorded health, without its messages.
     pub(super) fn health(&self) -> ClusterHealth {
         let mut health = ClusterHealth::default();

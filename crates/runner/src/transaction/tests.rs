@@ -42,7 +42,7 @@ fn outcome(policy: Policy, health_at: impl Fn(u64) -> ClusterHealth) -> (u64, St
 
 #[test]
 fn a_stored_record_is_read_whole() {
-    assert_eq!(json!(record()).to_string(), STORED.trim());
+    assert_eq!(record().encode(), STORED.trim());
 }
 
 #[test]
@@ -60,6 +60,20 @@ fn only_a_lost_pod_that_nobody_intended_is_harm() {
         ("daemon gone", json!({ "name": "DaemonSet a/b", "ready_on": [], "desired": 0 }), true),
     ] {
         assert_eq!(POLICY.harms(&record(), &health(&now)).len(), usize::from(is_harm), "{case}");
+    }
+}
+
+#[test]
+fn only_a_new_sandbox_of_the_same_pod_on_the_node_is_a_restart() {
+    let mut record = record();
+    record.workloads = web(&json!({ "addresses": { "1": ["a", "::1"], "2": ["b", "::2"] } }));
+    for (addresses, is_harm) in [
+        (json!({ "1": ["a", "::3"] }), true),
+        (json!({ "1": ["a", "::1"], "2": ["b", "::3"] }), false),
+        (json!({ "3": ["a", "::3"] }), false),
+    ] {
+        let now = health(&json!({ "addresses": addresses }));
+        assert_eq!(planner::restarted_pods(&record, &now).is_some(), is_harm, "{addresses}");
     }
 }
 
