@@ -162,16 +162,17 @@ pub(super) fn awaited_servers<'a>(
     cluster.servers().filter(|it| may_wait && is_down(it)).map(|it| it.name.as_str()).collect()
 }
 
-/// Returns whether an unready server stays behind although the others have quorum. A leader never
-/// resends entries that a member has acknowledged. K3s's etcd panics in that state instead.
+/// Returns whether an unready server stays behind although the others have quorum. The leader of an
+/// older release never resends entries that a member has acknowledged. K3s's etcd panics instead.
 fn is_stuck_behind(cluster: &ClusterFacts, host: &HostObservation) -> bool {
     let (Some(own), Some(counters)) = (&host.view, &host.counters) else { return false };
     let mut members = best_view(cluster).into_iter().flat_map(|view| &view.members);
+    let responds = |member: &crate::view::MemberView| member.healthy || member.version.is_some();
     cluster.distribution == Distribution::Embedded
         && cluster.has_ready_server()
         && own.leader_id.is_some()
         && cluster.now_unix_s > counters.started_unix_s + SETTLED_AFTER_S
-        && members.any(|it| it.id == own.member_id && it.voter && it.healthy && it.lag > Some(0))
+        && members.any(|it| it.id == own.member_id && it.voter && it.lag > Some(0) && responds(it))
 }
 
 /// Explains why the node on `host` does not respond. Returns the service state as a short label and

@@ -19,8 +19,11 @@ use super::wire::MemberStatusReport;
 #[doc(hidden)]
 pub use crate::compat::node_view::*;
 
-/// The time that a member gets to learn of a new leader.
+/// The time that a member gets to learn of a new leader, or to apply one more entry.
 const LEADER_GRACE: Duration = Duration::from_secs(1);
+
+/// The lag, in entries, that the writes in flight explain.
+const ORDINARY_LAG: u64 = 16;
 
 /// The response to `/v1-k3sup/self`.
 #[derive(Serialize, Deserialize)]
@@ -30,12 +33,15 @@ pub(crate) struct MemberReply {
     /// Absent from older versions.
     #[serde(default)]
     lacks_leader: bool,
+    /// The verdict of the server that has asked.
+    #[serde(skip)]
+    is_stalled: bool,
 }
 
 impl MemberReply {
     pub(crate) fn own(context: &ServerContext) -> Self {
         let lacks_leader = context.consensus.status().borrow().leader.is_none();
-        Self { report: own_status(context), lacks_leader }
+        Self { report: own_status(context), lacks_leader, is_stalled: false }
     }
 
     /// Returns whether this is a voter that the leader, which `status` knows, does not reach.
@@ -103,10 +109,11 @@ pub async fn members(context: &ServerContext) -> Vec<MemberView> {
 
 /// Returns the members with their status, and the snapshot status of those that responded.
 async fn collect_statuses(context: &ServerContext) -> (Vec<MemberView>, Vec<ServerSnapshotStatus>) {
-    let status = context.consensus.status().borrow().clone();
-    let records = context.state.members();
-    let statuses =
-        join_all(records.iter().map(|record| fetch_settled_status(context, record))).await;
+    let current = || context.consensus.status().borrow().clone();
+    let (status, records) = (current(), context.state.members());
+    let replies =
+        records.iter().map(|it| settled_reply(current, || fetch_member_status(context, it)));
+    let statuses = join_all(replies).await;
     let max_applied_index = statuses.iter().flatten().map(|it| it.report.applied_index).max();
     let snapshots =
         statuses.iter().flatten().filter_map(|it| it.report.snapshots.clone()).collect();
@@ -116,19 +123,25 @@ async fn collect_statuses(context: &ServerContext) -> (Vec<MemberView>, Vec<Serv
     (records.into_iter().zip(statuses).map(view).collect(), snapshots)
 }
 
-/// Asks again while the member seems cut off, as each does for a moment after an election.
-async fn fetch_settled_status(
-    context: &ServerContext,
-    record: &MemberRecord,
+/// Asks again while the member seems cut off, as each does for a moment after an election, and while
+/// it is a voter that is behind and has not advanced.
+async fn settled_reply<Reply: Future<Output = Option<MemberReply>>>(
+    status: impl Fn() -> RaftStatus,
+    ask: impl Fn() -> Reply,
 ) -> Option<MemberReply> {
-    let deadline = Instant::now() + LEADER_GRACE;
+    let (start, mut first) = (status(), None);
     loop {
-        let reply = fetch_member_status(context, record).await?;
-        if !reply.is_cut_off(&context.consensus.status().borrow()) {
+        let mut reply = ask().await?;
+        let index = reply.report.applied_index;
+        let (first_index, first_at) = *first.get_or_insert((index, Instant::now()));
+        reply.is_stalled = index == first_index
+            && start.applied_index.saturating_sub(index) > ORDINARY_LAG
+            && start.voters.contains(&reply.report.member_id);
+        if !reply.is_stalled && !reply.is_cut_off(&status()) {
             // This server may have lost its leader too in the meantime.
             return Some(MemberReply { lacks_leader: false, ..reply });
         }
-        if Instant::now() > deadline {
+        if first_at.elapsed() > LEADER_GRACE {
             return Some(reply);
         }
         sleep(LEADER_GRACE / 10).await;
@@ -154,7 +167,7 @@ fn member(
     answer: Option<MemberReply>,
     max_applied_index: Option<u64>,
 ) -> MemberView {
-    let healthy = answer.as_ref().is_some_and(|reply| !reply.is_cut_off(status));
+    let healthy = answer.as_ref().is_some_and(|it| !it.is_stalled && !it.is_cut_off(status));
     let answer = answer.map(|reply| reply.report);
     // Prefer the leader's match index. Otherwise compare the member's reported index with the most
     // advanced one.
@@ -180,6 +193,20 @@ fn member(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_voter_that_is_behind_is_stalled_unless_it_advances() {
+        let status = || RaftStatus { applied_index: 100, voters: vec![2], ..RaftStatus::default() };
+        for (start, step, is_stalled) in [(50, 0, true), (50, 1, false), (95, 0, false)] {
+            let index = std::cell::Cell::new(start);
+            let ask = || {
+                let mut reply: MemberReply = serde_json::from_str(r#"{"member_id": "2"}"#).unwrap();
+                reply.report.applied_index = index.replace(index.get() + step);
+                std::future::ready(Some(reply))
+            };
+            assert_eq!(settled_reply(status, ask).await.unwrap().is_stalled, is_stalled);
+        }
+    }
 
     #[test]
     fn a_voter_is_unhealthy_if_only_it_lacks_the_leader() {
