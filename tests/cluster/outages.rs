@@ -24,6 +24,15 @@ fn interrupt_a_wait(lab: &Lab) {
     assert_eq!(wait_for("the end of the run", || child.try_wait().unwrap()).code(), Some(130));
 }
 
+fn a_frozen_server_is_not_waited_for(lab: &Lab) {
+    let text = std::fs::read_to_string(lab.host_dir("server1").join("run/k3sup.pid")).unwrap();
+    let pid = Pid::from_raw(text.split_whitespace().next().unwrap().parse().unwrap()).unwrap();
+    kill_process(pid, Signal::STOP).unwrap();
+    let text = shown(&lab.operate(&["restart", "--limit", "agent1"]));
+    kill_process(pid, Signal::CONT).unwrap();
+    assert!(text.contains("server1: its process is frozen"), "{text}");
+}
+
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
 fn commands_name_the_server_that_is_down_and_its_data_outlives_its_identity() {
@@ -31,6 +40,7 @@ fn commands_name_the_server_that_is_down_and_its_data_outlives_its_identity() {
     lab.up(&[]);
     retry_transient("a write", || Store::of(&lab, &[1]).put("key", "value"));
     lab.ok(["snapshot", "save", "-i", lab.inventory_path()]);
+    a_frozen_server_is_not_waited_for(&lab);
     std::fs::remove_file(lab.host_dir("agent1").join("etc/k3sup/token")).unwrap();
     for (command, more) in [("restart", &[][..]), ("reboot", &["--all"])] {
         let text = lab.refused(command, more, 6);

@@ -23,6 +23,7 @@ pub(super) enum Cause {
     Unreachable,
     Stopped,
     Crashing,
+    Frozen,
     /// The node's address is not the inventory's, or not its host's.
     Address {
         message: String,
@@ -106,6 +107,7 @@ impl Node {
                 ),
             ),
             Cause::Stopped => ("its service is not running", RUN_UP.to_owned()),
+            Cause::Frozen => ("its process is frozen", RUN_UP.to_owned()),
             Cause::Crashing => (
                 "its service keeps crashing",
                 format!("{RUN_UP}. If that fails, `k3sup-rs doctor` shows why"),

@@ -1,6 +1,6 @@
 //! Refuses an operation that would wait in vain for nodes which are down.
 //!
-//! A node that is starting, slow or hung is not down. While all nodes respond, nothing is read.
+//! A node that is starting or slow is not down. While all nodes respond, nothing is read.
 
 mod decision;
 mod files;
@@ -19,7 +19,7 @@ use k3sup_rs_core::error::Failure;
 
 use self::decision::{Cause, Node, RUN_UP};
 use super::quorum::{probe_outcome, probe_read};
-use super::repair::process::{restart_count, restart_count_read};
+use super::repair::process::{is_frozen, process_read, restart_count, restart_count_read};
 use super::{Phase, no_plays};
 use crate::event::EventSink;
 use crate::execution::readiness::CrashCounter;
@@ -160,6 +160,11 @@ impl Run<'_> {
             }
         }
         self.read_all(reads).await;
+        let process =
+            |host| service_of(host).filter(|_| self.is_silent(host))?.pid.map(process_read);
+        let reads: Vec<_> = self.hosts.iter().map(|host| Vec::from_iter(process(host))).collect();
+        self.hosts.iter_mut().zip(&reads).for_each(|(host, reads)| host.invalidate_reads(reads));
+        self.read_all(reads).await;
     }
 
     /// Returns the read with which an agent tests a server that is unreachable or has moved.
@@ -191,6 +196,10 @@ impl Run<'_> {
         let outage = service_of(host).and_then(|service| {
             if !service.active && !service.starting && service.pid.is_none() {
                 return Some(Cause::Stopped);
+            }
+            let process = service.pid.and_then(|pid| host.host_state.peek(&process_read(pid)));
+            if process.is_some_and(is_frozen) {
+                return Some(Cause::Frozen);
             }
             let restarts = restart_count_read(host, &node_service(host));
             let restarts = restarts.and_then(|read| restart_count(host.host_state.peek(&read)?));

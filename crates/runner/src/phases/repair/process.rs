@@ -39,8 +39,13 @@ pub(crate) fn restart_count(result: &ReadResult) -> Option<u32> {
 
 /// Returns the read for [`process_state`]. The start of `cat` itself gives the current time, which
 /// `/proc/uptime` does not in a container.
-pub(super) fn process_read(pid: u32) -> Read {
+pub(crate) fn process_read(pid: u32) -> Read {
     command_read(&["cat", &format!("/proc/{pid}/stat"), "/proc/self/stat"])
+}
+
+/// Returns whether the result of a [`process_read`] shows a suspended process.
+pub(crate) fn is_frozen(result: &ReadResult) -> bool {
+    process_state(result).is_some_and(|it| it.is_frozen)
 }
 
 pub(super) fn process_state(result: &ReadResult) -> Option<ProcessState> {
