@@ -62,11 +62,12 @@ pub(crate) async fn change_with_progress(
     changes: Vec<Change>,
 ) -> Result<ChangeOutcome, RemoteError> {
     let awaited = changes.iter().find_map(|change| awaited_by(host, change));
-    let is_probe = matches!(
-        changes.last(),
-        Some(Change::Kubernetes { action: ApiAction::ProbePods { .. }, .. })
-    );
-    if awaited.is_none() && !is_probe {
+    let action = match changes.last() {
+        Some(Change::Kubernetes { action, .. }) => Some(action),
+        _ => None,
+    };
+    let is_drain = matches!(action, Some(ApiAction::StartMaintenance(it)) if it.drain.is_some());
+    if awaited.is_none() && !is_drain && !matches!(action, Some(ApiAction::ProbePods { .. })) {
         return host.change(context, user, changes).await;
     }
     let login = host.fleet.clone();
@@ -90,7 +91,11 @@ pub(crate) async fn change_with_progress(
     // The host finishes the step alone. Its late reply must not be taken for that of another request.
     host.close_session(user);
     host.session(context, user).await?;
-    let error = HostError::other("interrupted while waiting; the host continues this step");
+    let error = HostError::other(if is_drain {
+        "the drain was interrupted; the node may stay cordoned until the command is run again"
+    } else {
+        "interrupted while waiting; the host continues this step"
+    });
     Ok(ChangeOutcome::Results(vec![Err(error)]))
 }
 
