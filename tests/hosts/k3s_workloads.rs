@@ -5,6 +5,7 @@
 use serde_json::{Value as Json, json};
 
 use crate::built_in_kubernetes::cluster::{Cluster, HOSTS, SINGLE, WEB, application};
+use crate::built_in_kubernetes::harm;
 use crate::k3s::{SERVER_FLAGS, fleet, node_flags};
 use crate::machines::{Login, NET};
 use crate::pods::{IMAGE, network_plugin};
@@ -38,6 +39,33 @@ fn manual_real_k3s_keeps_applications_serving() {
     cluster.stop_clients();
     doctor_names_what_depends_on_one_node(&mut cluster);
     remove_moves_the_pods_first(&mut cluster);
+}
+
+#[test]
+#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+fn manual_real_k3s_undoes_harmful_edits_and_upgrades_through_up() {
+    let newer = prerequisites::variable("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to");
+    let mut cluster = Cluster { fleet: fleet(&HOSTS) };
+    write_manifest(&cluster, "web.json", &web_server("web", WEB, 3));
+    cluster.fleet.common += "    manifests: [manifests]\n";
+    cluster.ok("up", &["--yes"]);
+    cluster.wait_for_replicas("web", "3");
+    cluster.start_clients();
+    harm::taints_are_refused_or_undone(&mut cluster);
+
+    let (code, output) = harm::up_with(&mut cluster, &format!("k3s_binary: {newer}"), &["--yes"]);
+    assert!(code == Some(0) && output.contains("drained for a new release"), "{output}");
+    cluster.assert_no_call_failed("an upgrade");
+    cluster.stop_clients();
+    let older = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
+    cluster.fleet.common = cluster.fleet.common.replace(&older, &newer);
+    assert!(cluster.ok("snapshot", &["list"]).contains("pre-"));
+
+    let (code, output) = harm::up_with(&mut cluster, "{kubelet-arg: [pod-max-pids=1]}", &[]);
+    assert!(code == Some(2) && output.contains("It was rolled back"), "{output}");
+    let (code, output) = harm::up_with(&mut cluster, "{kubelet-arg: [max-pods=50]}", &[]);
+    assert_eq!(code, Some(0), "{output}");
+    cluster.wait_for_output("get nodes -o jsonpath={..capacity.pods}", "50 50 50 50");
 }
 
 /// Returns [`application`] for a Kubernetes without the `sleep` action, which is new in 1.29.

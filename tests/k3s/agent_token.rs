@@ -1,20 +1,14 @@
 //! A separate agent token. K3s writes it into a file that it compares with the datastore at its
 //! next start.
 
-use serde_json::Value;
-
 use crate::k3s::adopt::{NodeInstallation, ThirdPartyCluster};
-use crate::support::k3s::{self, state};
+use crate::support::k3s::{self, cluster, state};
 use crate::support::{Lab, wait_for};
 
 const PASSWD: &str = "var/lib/rancher/k3s/server/cred/passwd";
 
 fn read(lab: &Lab, host: &str, path: &str) -> String {
     std::fs::read_to_string(lab.host_dir(host).join(path)).unwrap()
-}
-
-fn cluster(lab: &Lab) -> Value {
-    state(lab)["clusters"].as_object().unwrap().values().next().unwrap().clone()
 }
 
 /// Reboots server1 as a power cut would, and waits until K3s runs again.

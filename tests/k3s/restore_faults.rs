@@ -139,7 +139,14 @@ fn a_rollback_undoes_a_reset_that_failed_at_any_stage() {
         assert!(output.contains("no space left on device"), "{output}");
         others.operate(&["restore", "--rollback"]);
         assert_eq!(configmaps(lab), "saved later", "{stage}");
-        assert!(files(lab) == before, "{stage}: {:#?}", files(lab).keys());
+        let after = files(lab);
+        // The first operation on an adopted cluster adds these records.
+        let is_record = |it: &Path| {
+            it.ends_with("k3sup-identity.json") || it.ends_with("k3sup-digest-key.json")
+        };
+        let paths = before.keys().chain(after.keys().filter(|it| !is_record(it)));
+        let changed: Vec<_> = paths.filter(|it| before.get(*it) != after.get(*it)).collect();
+        assert!(changed.is_empty(), "{stage}: {changed:#?}");
     }
     assert_eq!(state(lab)["alive"]["agent1"], agent, "the agent was restarted");
 

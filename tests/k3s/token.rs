@@ -151,7 +151,7 @@ fn a_server_that_is_lost_during_a_rotation_can_be_removed() {
     lab.ok(rotate(&lab, &[]));
     lab.up(&[]);
     assert_ne!(token(&lab), old);
-    assert_eq!(state(&lab)["members"].as_array().unwrap().len(), 2);
+    assert_eq!(k3s::cluster(&lab)["members"].as_array().unwrap().len(), 2);
 }
 
 #[test]

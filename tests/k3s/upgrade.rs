@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 
 use crate::support::Lab;
 use crate::support::k3s::{
-    Release, VERSION, beside, fake, kubectl, lab, state, write_image_archive,
+    Release, VERSION, beside, cluster, fake, kubectl, lab, state, write_image_archive,
 };
 
 const NEXT: &str = "v1.36.4+k3s1";
@@ -19,10 +19,6 @@ fn release(lab: &Lab, version: &str, broken: bool) -> String {
 
 fn binary(lab: &Lab, host: &str, suffix: &str) -> PathBuf {
     lab.host_dir(host).join(format!("usr/local/bin/k3s{suffix}"))
-}
-
-fn cluster(lab: &Lab) -> Json {
-    state(lab)["clusters"].as_object().unwrap().values().next().unwrap().clone()
 }
 
 #[track_caller]

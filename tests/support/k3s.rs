@@ -71,6 +71,11 @@ pub fn lab(servers: usize, agents: usize, vars: &str) -> Lab {
     lab
 }
 
+/// Returns the fake's state of the lab's only cluster.
+pub fn cluster(lab: &Lab) -> Value {
+    state(lab)["clusters"].as_object().unwrap().values().next().unwrap().clone()
+}
+
 /// Returns a lab for commands that end before they start K3s. It needs no Python.
 pub fn lab_for_refusals(servers: usize) -> Lab {
     let lab = Lab::new(servers, 0);

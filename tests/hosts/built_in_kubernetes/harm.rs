@@ -38,7 +38,7 @@ const HARMLESS: [&str; 12] = [
 ];
 
 /// Runs `up` with `edit` for all hosts. The inventory does not keep it.
-fn up_with(cluster: &mut Cluster, edit: &str, options: &[&str]) -> (Option<i32>, String) {
+pub fn up_with(cluster: &mut Cluster, edit: &str, options: &[&str]) -> (Option<i32>, String) {
     let original = cluster.fleet.common.clone();
     cluster.fleet.common = if let Some(entries) = edit.strip_prefix('{') {
         original.replace(" config: {", &format!(" config: {{{}, ", entries.trim_end_matches('}')))
@@ -69,6 +69,8 @@ pub fn a_setting_that_breaks_dns_is_undone(cluster: &mut Cluster) {
     assert!(code == Some(2) && output.contains("It was rolled back"), "{output}");
     assert!(output.contains("its new pods resolve no Service"), "{output}");
     assert!(!cluster.kubectl("get --raw /api/v1/nodes/server1/proxy/configz").contains("0.99"));
+    // Only the pod check of the restart is left to do.
+    assert!(!cluster.ok("up", &[]).contains("Restart"));
 }
 
 pub fn doctor_names_a_workload_without_a_node(cluster: &mut Cluster) {
@@ -85,6 +87,7 @@ pub fn doctor_names_a_workload_without_a_node(cluster: &mut Cluster) {
     );
 }
 
+/// `K3SUP_TEST_EDITS` selects the edits that contain one of its comma-separated words.
 #[test]
 #[ignore = "needs Kubernetes and root: run `cargo xtask test --soak`"]
 fn soak_edits_are_judged_by_the_application() {
@@ -104,7 +107,9 @@ fn soak_edits_are_judged_by_the_application() {
     let before = cluster.kubectl(containers);
     let edits = HARMFUL.map(|it| (it, false)).into_iter().chain(HARMLESS.map(|it| (it, true)));
     let mut misjudged = Vec::new();
-    for (edit, is_harmless) in edits {
+    let filter = std::env::var("K3SUP_TEST_EDITS").unwrap_or_default();
+    let is_selected = |edit: &str| filter.split(',').any(|word| edit.contains(word));
+    for (edit, is_harmless) in edits.filter(|it| is_selected(it.0)) {
         eprintln!("edit: {edit}");
         let (code, output) = up_with(&mut cluster, edit, &[]);
         assert!(!output.contains(".tar does not exist"), "{output}");

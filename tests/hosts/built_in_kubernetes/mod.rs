@@ -2,7 +2,7 @@
 
 mod benchmark;
 pub mod cluster;
-mod harm;
+pub mod harm;
 mod health;
 mod removal;
 mod rotation;
@@ -76,8 +76,8 @@ fn a_manifest_provides_the_network_with_cni_none() {
     settings::an_image_comes_from_a_mirror_with_a_password(&cluster);
     health::doctor_finds_stale_dns_and_dead_extensions(&cluster);
     harm::doctor_names_a_workload_without_a_node(&mut cluster);
-    harm::a_setting_that_breaks_dns_is_undone(&mut cluster);
     assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
+    harm::a_setting_that_breaks_dns_is_undone(&mut cluster);
     rotation::pods_and_dns_outlive_a_ca_rotation(&mut cluster);
     if std::env::var_os("K3SUP_TEST_EXHAUSTIVE").is_some() {
         chaos::doctor_names_the_quick_faults_of_kubernetes(cluster.fleet);
