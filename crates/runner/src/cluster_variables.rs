@@ -10,42 +10,36 @@ use k3sup_rs_distribution::RunState as _;
 
 use crate::Run;
 
-impl Run<'_> {
-    /// Validates and normalizes these variables on each host whose facts are known, and locates the
-    /// nodes again, because their addresses may be among them.
-    pub(crate) fn complete_cluster_variables(&mut self) -> Result<(), Failure> {
-        let (mut layers, mut errors, mut warnings) = (BTreeMap::new(), Vec::new(), Vec::new());
-        for (host, vars) in
-            self.hosts_with_vars().into_iter().filter(|(host, _)| host.facts.is_some())
-        {
-            match complete(&self.context.engine, &vars) {
-                Ok(completion) => {
-                    warnings.extend(completion.warnings);
-                    if !completion.vars.is_empty() {
-                        layers.insert(host.name.to_owned(), Arc::new(completion.vars));
-                    }
+/// Validates and normalizes these variables on each host whose facts are known, and locates the
+/// nodes again, because their addresses may be among them.
+pub(crate) fn complete_cluster_variables(run: &mut Run<'_>) -> Result<(), Failure> {
+    let (mut layers, mut errors, mut warnings) = (BTreeMap::new(), Vec::new(), Vec::new());
+    for (host, vars) in run.hosts_with_vars().into_iter().filter(|(host, _)| host.facts.is_some()) {
+        match complete(&run.context.engine, &vars) {
+            Ok(completion) => {
+                warnings.extend(completion.warnings);
+                if !completion.vars.is_empty() {
+                    layers.insert(host.name.to_owned(), Arc::new(completion.vars));
                 }
-                Err(diagnostics) => errors.extend(diagnostics),
             }
+            Err(diagnostics) => errors.extend(diagnostics),
         }
-        for line in report(&warnings).lines() {
-            self.context.warn(line.to_owned());
-        }
-        if !errors.is_empty() {
-            return Err(
-                Failure::new(ExitCode::BadInput, report(&errors)).hint("nothing was changed")
-            );
-        }
-        if layers.is_empty() {
-            return Ok(());
-        }
-        let running = self.hosts.iter_mut().map(|host| &mut host.fleet);
-        for host in self.fleet.hosts.iter_mut().chain(running) {
-            if let Some(layer) = layers.get(&host.name) {
-                host.vars.push(Arc::clone(layer));
-            }
-        }
-        self.cluster.locate_nodes(&self.context.engine, &self.fleet, &self.hosts);
-        Ok(())
     }
+    for line in report(&warnings).lines() {
+        run.context.warn(line.to_owned());
+    }
+    if !errors.is_empty() {
+        return Err(Failure::new(ExitCode::BadInput, report(&errors)).hint("nothing was changed"));
+    }
+    if layers.is_empty() {
+        return Ok(());
+    }
+    let running = run.hosts.iter_mut().map(|host| &mut host.fleet);
+    for host in run.fleet.hosts.iter_mut().chain(running) {
+        if let Some(layer) = layers.get(&host.name) {
+            host.vars.push(Arc::clone(layer));
+        }
+    }
+    run.cluster.locate_nodes(&run.context.engine, &run.fleet, &run.hosts);
+    Ok(())
 }

@@ -50,67 +50,61 @@ struct FirewallHost<'a> {
     uses_vrrp: bool,
 }
 
-impl Run<'_> {
-    /// Sets the variable `k3sup_firewall_rules` on each host whose firewall is managed.
-    ///
-    /// # Errors
-    /// Returns an error if `firewall_open` is not a list of ports.
-    pub(super) fn prepare_firewall_rules(&mut self) -> Result<(), Failure> {
-        let sets_firewall = |vars: &Vars| vars.get("firewall").is_some();
-        if !self.fleet.extra.contains_key("firewall")
-            && !self.fleet.hosts.iter().any(|host| sets_firewall(&host.vars))
-        {
-            return Ok(());
-        }
-        let engine = &self.context.engine;
-        let locations = &self.cluster.locations;
-        let neighbour = |host: &crate::hosts::fleet::FleetHost| {
-            let address = locations.get(&host.name).map(|location| location.node_ip.clone());
-            let address =
-                address.unwrap_or_else(|| configured_address(engine, &host.name, &host.vars));
-            // Firewall rules need IP addresses. A host that has only a name here is admitted once
-            // it has been observed.
-            address.parse::<std::net::IpAddr>().ok()?;
-            Some(Neighbour { name: host.name.clone(), role: host.role?, address })
-        };
-        let neighbours: Vec<Neighbour> = self.fleet.hosts.iter().filter_map(neighbour).collect();
-        let topology = NetworkTopology {
-            distribution: self.fleet.distribution,
-            external: self.cluster.has_external_datastore,
-        };
-        let no_play = PlayVars::default();
-        let scope = self.scope(&no_play);
-        let mut rules_by_host = BTreeMap::new();
-        for host in &self.hosts {
-            let (Some(role @ (Role::Server | Role::Agent)), Some(location)) =
-                (host.fleet.role, locations.get(host.name()))
-            else {
-                continue;
-            };
-            let vars = scope.host(host);
-            if !manages_firewall(engine, &vars) {
-                continue;
-            }
-            let firewall_host = FirewallHost::from_vars(
-                engine,
-                &vars,
-                host.name(),
-                role,
-                (location.port, location.kubernetes.is_some()),
-                topology.distribution,
-            )
-            .map_err(|reason| {
-                Failure::new(ExitCode::BadInput, format!("{}: {reason}", host.name()))
-            })?;
-            rules_by_host
-                .insert(host.name().to_owned(), firewall_host.rules(topology, &neighbours));
-        }
-        for (name, rules) in rules_by_host {
-            let vars = self.cluster.extra_host_vars.entry(name).or_default();
-            vars.insert("k3sup_firewall_rules".to_owned(), Var::Plain(rules.into()));
-        }
-        Ok(())
+/// Sets the variable `k3sup_firewall_rules` on each host whose firewall is managed.
+///
+/// # Errors
+/// Returns an error if `firewall_open` is not a list of ports.
+pub(super) fn prepare_firewall_rules(run: &mut Run<'_>) -> Result<(), Failure> {
+    let sets_firewall = |vars: &Vars| vars.get("firewall").is_some();
+    if !run.fleet.extra.contains_key("firewall")
+        && !run.fleet.hosts.iter().any(|host| sets_firewall(&host.vars))
+    {
+        return Ok(());
     }
+    let engine = &run.context.engine;
+    let locations = &run.cluster.locations;
+    let neighbour = |host: &crate::hosts::fleet::FleetHost| {
+        let address = locations.get(&host.name).map(|location| location.node_ip.clone());
+        let address = address.unwrap_or_else(|| configured_address(engine, &host.name, &host.vars));
+        // Firewall rules need IP addresses. A host that has only a name here is admitted once
+        // it has been observed.
+        address.parse::<std::net::IpAddr>().ok()?;
+        Some(Neighbour { name: host.name.clone(), role: host.role?, address })
+    };
+    let neighbours: Vec<Neighbour> = run.fleet.hosts.iter().filter_map(neighbour).collect();
+    let topology = NetworkTopology {
+        distribution: run.fleet.distribution,
+        external: run.cluster.has_external_datastore,
+    };
+    let no_play = PlayVars::default();
+    let scope = run.scope(&no_play);
+    let mut rules_by_host = BTreeMap::new();
+    for host in &run.hosts {
+        let (Some(role @ (Role::Server | Role::Agent)), Some(location)) =
+            (host.fleet.role, locations.get(host.name()))
+        else {
+            continue;
+        };
+        let vars = scope.host(host);
+        if !manages_firewall(engine, &vars) {
+            continue;
+        }
+        let firewall_host = FirewallHost::from_vars(
+            engine,
+            &vars,
+            host.name(),
+            role,
+            (location.port, location.kubernetes.is_some()),
+            topology.distribution,
+        )
+        .map_err(|reason| Failure::new(ExitCode::BadInput, format!("{}: {reason}", host.name())))?;
+        rules_by_host.insert(host.name().to_owned(), firewall_host.rules(topology, &neighbours));
+    }
+    for (name, rules) in rules_by_host {
+        let vars = run.cluster.extra_host_vars.entry(name).or_default();
+        vars.insert("k3sup_firewall_rules".to_owned(), Var::Plain(rules.into()));
+    }
+    Ok(())
 }
 
 impl<'a> FirewallHost<'a> {

@@ -83,10 +83,11 @@ pub use listing::{ListedPlay, ListedTask, list};
 use parking_lot::Mutex;
 pub use phases::Phase;
 pub use phases::outages::{Requirement, RestartKind, require_files, require_nodes};
+use phases::start;
 pub use preflight::{SurveyPurpose, examine};
 pub use preview::{Preview, PreviewRequest, preview, preview_with_warnings};
 use serde_json::{Value as Json, json};
-use token::TokenPolicy;
+use token::{TokenPolicy, use_token};
 use variables::hostvars_cache::{CowArc, HostVarsCache};
 
 /// The Ansible version whose playbook semantics are implemented.
@@ -339,7 +340,8 @@ impl<'a> Run<'a> {
             token_policy: None,
             bootstrap_obstacles: Vec::new(),
         };
-        run.use_token(run.cluster.secret().clone());
+        let secret = run.cluster.secret().clone();
+        use_token(&mut run, secret);
         Ok(run)
     }
 
@@ -355,7 +357,7 @@ impl<'a> Run<'a> {
         self.check_plays(playbook)?;
         self.read_ahead(playbook);
         self.record_root_usage(playbook)?;
-        let phases = self.start(playbook, phases).await;
+        let phases = start(self, playbook, phases).await;
         Box::pin(envelope::before_plays(self, playbook, phases)).await?;
         self.remaining_plays = playbook.plays.iter().map(|play| play.name.clone()).collect();
         for (index, play) in playbook.plays.iter().enumerate() {

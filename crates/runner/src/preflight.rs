@@ -19,7 +19,15 @@ use super::address::NodeLocation;
 use super::event::{Event, EventSink};
 use super::survey::SurveyDepth;
 use super::{Job, Phase, Run};
+use crate::cluster::ClusterState;
+use crate::context::RunContext;
+use crate::health::kubernetes_health;
 use crate::hosts::host::HostRun;
+use crate::phases::has_phase;
+use crate::phases::virtual_ip::virtual_ip_findings;
+use crate::survey::inspection::inspect_hosts;
+use crate::survey::{differences, safety_findings, survey};
+use crate::token::token_findings;
 
 /// The purpose of a survey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +57,9 @@ pub async fn examine(
     let (conflicts, notices): (Vec<_>, Vec<_>) = crate::envelope::findings(&run, purpose)
         .into_iter()
         .partition(|finding| finding.severity == Severity::Bad);
-    let safety = run.safety_findings();
-    let virtual_ip = run.virtual_ip_findings(purpose == SurveyPurpose::Doctor).await;
-    let token_findings = run.token_findings(purpose).await;
+    let safety = safety_findings(&mut run);
+    let virtual_ip = virtual_ip_findings(&mut run, purpose == SurveyPurpose::Doctor).await;
+    let token_findings = token_findings(&mut run, purpose).await;
     let external = run.cluster.has_external_datastore;
     let depth = |host: &HostRun| {
         if host.observe_only {
@@ -65,8 +73,8 @@ pub async fn examine(
         }
     };
     let depths: Vec<SurveyDepth> = run.hosts.iter().map(depth).collect();
-    let inspections = run.inspect_hosts(&depths).await;
-    let mut cluster_facts = run.survey(&depths).await;
+    let inspections = inspect_hosts(&mut run, &depths).await;
+    let mut cluster_facts = survey(&mut run, &depths).await;
     cluster_facts.safety = safety;
     inventory.clone_into(&mut cluster_facts.inventory);
     let mut findings = match purpose {
@@ -81,7 +89,7 @@ pub async fn examine(
             .concat()
         }
         SurveyPurpose::Doctor => {
-            let health = run.kubernetes_health(&cluster_facts).await;
+            let health = kubernetes_health(&mut run, &cluster_facts).await;
             let addresses = checks::address_findings(&run.cluster.addresses);
             let causes = [addresses, token_findings, virtual_ip, notices].concat();
             checks::diagnose(&cluster_facts, &inspections, causes, &health)
@@ -112,131 +120,127 @@ fn ignore_managed_firewalls(cluster: &mut ClusterFacts, inspections: &checks::In
     }
 }
 
-impl Run<'_> {
-    /// Checks the hosts that get another release of Kubernetes, unless [`Self::preflight`] does.
-    pub(super) async fn check_release_requirements(&mut self) -> Result<(), Failure> {
-        let has_preflight = self.has_phase(Phase::Preflight);
-        let depth = |host: &HostRun| {
-            let is_skipped = host.observe_only || (has_preflight && self.will_start_node(host));
-            let is_new = matches!(
-                self.prepared_var(host.name(), "kubernetes_source"),
-                Some(Var::Plain(source)) if source.get("version") != source.get("current")
-            );
-            SurveyDepth { basics: is_new && !is_skipped, ..SurveyDepth::default() }
+/// Checks the hosts that get another release of Kubernetes, unless [`preflight`] does.
+pub(super) async fn check_release_requirements(run: &mut Run<'_>) -> Result<(), Failure> {
+    let has_preflight = has_phase(run, Phase::Preflight);
+    let depth = |host: &HostRun| {
+        let is_skipped =
+            host.observe_only || (has_preflight && will_start_node(&run.cluster, host));
+        let is_new = matches!(
+            run.prepared_var(host.name(), "kubernetes_source"),
+            Some(Var::Plain(source)) if source.get("version") != source.get("current")
+        );
+        SurveyDepth { basics: is_new && !is_skipped, ..SurveyDepth::default() }
+    };
+    let depths: Vec<SurveyDepth> = run.hosts.iter().map(depth).collect();
+    if run.context.options.skip_preflight || depths.iter().all(|depth| !depth.basics) {
+        return Ok(());
+    }
+    let inspections = inspect_hosts(run, &depths).await;
+    let check = |host: &HostRun| {
+        let kubelet = inspections.get(host.name())?.kubelet.as_ref()?;
+        let host = checks::HostObservation {
+            name: host.name().to_owned(),
+            facts: host.facts().cloned(),
+            view: run.cluster.view(host).cloned(),
+            ..checks::HostObservation::default()
         };
-        let depths: Vec<SurveyDepth> = self.hosts.iter().map(depth).collect();
-        if self.context.options.skip_preflight || depths.iter().all(|depth| !depth.basics) {
-            return Ok(());
-        }
-        let inspections = self.inspect_hosts(&depths).await;
-        let check = |host: &HostRun| {
-            let kubelet = inspections.get(host.name())?.kubelet.as_ref()?;
-            let host = checks::HostObservation {
-                name: host.name().to_owned(),
-                facts: host.facts().cloned(),
-                view: self.cluster.view(host).cloned(),
-                ..checks::HostObservation::default()
-            };
-            Some(checks::requirements::check(&ClusterFacts::default(), &host, kubelet))
-        };
-        let mut findings: Vec<Finding> = self.hosts.iter().filter_map(check).flatten().collect();
-        // `upgrade` has no `--force`.
-        for finding in &mut findings {
-            finding.forceable &= has_preflight;
-        }
-        self.enforce_findings(&findings)
+        Some(checks::requirements::check(&ClusterFacts::default(), &host, kubelet))
+    };
+    let mut findings: Vec<Finding> = run.hosts.iter().filter_map(check).flatten().collect();
+    // `upgrade` has no `--force`.
+    for finding in &mut findings {
+        finding.forceable &= has_preflight;
     }
+    enforce_findings(&run.context, &findings)
+}
 
-    /// Checks the hosts on which a node will be started.
-    ///
-    /// # Errors
-    /// Returns all problems found, each with its host.
-    pub(super) async fn preflight(&mut self) -> Result<(), Failure> {
-        let depths: Vec<SurveyDepth> =
-            self.hosts.iter().map(|host| self.survey_depth(host)).collect();
-        let differences = self.differences();
-        if depths.iter().all(|depth| !depth.basics) && differences.is_empty() {
-            return Ok(());
-        }
-        let inspections = self.inspect_hosts(&depths).await;
-        let cluster_facts = self.survey(&depths).await;
-        let surveyed: Vec<&str> = self
-            .hosts
-            .iter()
-            .zip(&depths)
-            .filter(|(host, depth)| depth.basics || (depth.network && !host.is_out))
-            .map(|(host, _)| host.name())
-            .collect();
-        // All lab hosts (simulated hosts, which have a `lab_root`) share one machine. Its capacity
-        // is reported by `preflight`, not by every run.
-        let is_lab = cluster_facts.hosts.iter().any(checks::HostObservation::is_lab);
-        let capacity_checks = [Check::Processors, Check::Memory, Check::Disk];
-        let is_relevant = |finding: &Finding| match &finding.host {
-            _ if is_lab
-                && finding.severity < Severity::Bad
-                && capacity_checks.contains(&finding.check) =>
-            {
-                false
-            }
-            // Problems on other hosts are no reason not to bring up these.
-            Some(host) => surveyed.contains(&host.as_str()) && finding.check != Check::Reach,
-            None => finding.check == Check::Settings,
-        };
-        let findings: Vec<Finding> = checks::preflight_with(&cluster_facts, &inspections)
-            .into_iter()
-            .filter(is_relevant)
-            .collect();
-        self.enforce_findings(&findings)
+/// Checks the hosts on which a node will be started.
+///
+/// # Errors
+/// Returns all problems found, each with its host.
+pub(super) async fn preflight(run: &mut Run<'_>) -> Result<(), Failure> {
+    let depths: Vec<SurveyDepth> = run.hosts.iter().map(|host| survey_depth(run, host)).collect();
+    let differences = differences(run);
+    if depths.iter().all(|depth| !depth.basics) && differences.is_empty() {
+        return Ok(());
     }
+    let inspections = inspect_hosts(run, &depths).await;
+    let cluster_facts = survey(run, &depths).await;
+    let surveyed: Vec<&str> = run
+        .hosts
+        .iter()
+        .zip(&depths)
+        .filter(|(host, depth)| depth.basics || (depth.network && !host.is_out))
+        .map(|(host, _)| host.name())
+        .collect();
+    // All lab hosts (simulated hosts, which have a `lab_root`) share one machine. Its capacity
+    // is reported by `preflight`, not by every run.
+    let is_lab = cluster_facts.hosts.iter().any(checks::HostObservation::is_lab);
+    let capacity_checks = [Check::Processors, Check::Memory, Check::Disk];
+    let is_relevant = |finding: &Finding| match &finding.host {
+        _ if is_lab
+            && finding.severity < Severity::Bad
+            && capacity_checks.contains(&finding.check) =>
+        {
+            false
+        }
+        // Problems on other hosts are no reason not to bring up these.
+        Some(host) => surveyed.contains(&host.as_str()) && finding.check != Check::Reach,
+        None => finding.check == Check::Settings,
+    };
+    let findings: Vec<Finding> = checks::preflight_with(&cluster_facts, &inspections)
+        .into_iter()
+        .filter(is_relevant)
+        .collect();
+    enforce_findings(&run.context, &findings)
+}
 
-    /// Warns about snapshots that were not taken or are missing from their destination.
-    pub(super) fn warn_about_snapshots(&self) {
-        let snapshots = self.best_view().into_iter().flat_map(|view| &view.snapshots);
-        for warning in snapshots.flat_map(ServerSnapshotStatus::warnings) {
-            self.context.emit(&Event::Warning { message: self.context.masker.mask(&warning) });
-        }
+/// Warns about snapshots that were not taken or are missing from their destination.
+pub(super) fn warn_about_snapshots(run: &Run<'_>) {
+    let snapshots = run.best_view().into_iter().flat_map(|view| &view.snapshots);
+    for warning in snapshots.flat_map(ServerSnapshotStatus::warnings) {
+        run.context.emit(&Event::Warning { message: run.context.masker.mask(&warning) });
     }
+}
 
-    /// Warns about tolerable findings and fails on the rest.
-    fn enforce_findings(&self, findings: &[Finding]) -> Result<(), Failure> {
-        let force = self.context.options.force;
-        let (blocking, rest): (Vec<&Finding>, Vec<&Finding>) =
-            findings.iter().partition(|finding| finding.stops(force));
-        for finding in rest.iter().filter(|finding| finding.severity >= Severity::Warning) {
-            self.context
-                .emit(&Event::Warning { message: self.context.masker.mask(&finding.line()) });
-        }
-        if blocking.is_empty() { Ok(()) } else { Err(checks::refusal(&blocking)) }
+/// Warns about tolerable findings and fails on the rest.
+fn enforce_findings(context: &RunContext<'_>, findings: &[Finding]) -> Result<(), Failure> {
+    let force = context.options.force;
+    let (blocking, rest): (Vec<&Finding>, Vec<&Finding>) =
+        findings.iter().partition(|finding| finding.stops(force));
+    for finding in rest.iter().filter(|finding| finding.severity >= Severity::Warning) {
+        context.emit(&Event::Warning { message: context.masker.mask(&finding.line()) });
     }
+    if blocking.is_empty() { Ok(()) } else { Err(checks::refusal(&blocking)) }
+}
 
-    /// Returns how thoroughly `host` is surveyed.
-    fn survey_depth(&self, host: &HostRun) -> SurveyDepth {
-        if !self.will_start_node(host) {
-            return SurveyDepth::default();
-        }
-        let location = self.cluster.locations.get(host.name());
-        let is_fresh = location.is_some_and(|location| !has_data(location, host))
-            && !self.context.options.check;
-        let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
-        let has_store =
-            host.fleet.role == Some(Role::Server) && !self.cluster.has_external_datastore;
-        // The firewall is opened just before the node starts, so the network cannot be tested yet.
-        let manages_firewall =
-            super::firewall_rules::manages_firewall(&self.context.engine, &host.fleet.vars);
-        // Lab hosts share one disk, which the user cannot change.
-        SurveyDepth {
-            basics: true,
-            network: is_fresh && !manages_firewall,
-            disk: is_fresh && has_store && !is_lab,
-            node: false,
-        }
+/// Returns how thoroughly `host` is surveyed.
+fn survey_depth(run: &Run<'_>, host: &HostRun) -> SurveyDepth {
+    if !will_start_node(&run.cluster, host) {
+        return SurveyDepth::default();
     }
+    let location = run.cluster.locations.get(host.name());
+    let is_fresh =
+        location.is_some_and(|location| !has_data(location, host)) && !run.context.options.check;
+    let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
+    let has_store = host.fleet.role == Some(Role::Server) && !run.cluster.has_external_datastore;
+    // The firewall is opened just before the node starts, so the network cannot be tested yet.
+    let manages_firewall =
+        super::firewall_rules::manages_firewall(&run.context.engine, &host.fleet.vars);
+    // Lab hosts share one disk, which the user cannot change.
+    SurveyDepth {
+        basics: true,
+        network: is_fresh && !manages_firewall,
+        disk: is_fresh && has_store && !is_lab,
+        node: false,
+    }
+}
 
-    /// Returns whether a node will be started on `host`, as far as is known.
-    fn will_start_node(&self, host: &HostRun) -> bool {
-        let has_node = matches!(host.fleet.role, Some(Role::Server | Role::Agent));
-        has_node && !host.is_out && !host.observe_only && !self.cluster.is_ready(host.name())
-    }
+/// Returns whether a node will be started on `host`, as far as is known.
+fn will_start_node(cluster: &ClusterState, host: &HostRun) -> bool {
+    let has_node = matches!(host.fleet.role, Some(Role::Server | Role::Agent));
+    has_node && !host.is_out && !host.observe_only && !cluster.is_ready(host.name())
 }
 
 /// Returns whether `host` has node data at `location`.

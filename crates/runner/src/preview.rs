@@ -4,7 +4,7 @@
 //! Facts that only the host knows are assumed: no data, systemd, Debian and the inventory's
 //! addresses. Variables with the same names (`-e`) override these assumptions.
 
-mod config_check;
+pub(crate) mod config_check;
 mod planned_files;
 mod user_data;
 
@@ -21,6 +21,9 @@ use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_ssh::{RemoteError, Session};
 
+use self::config_check::check_node_files;
+use self::user_data::user_data_vars;
+use crate::cluster_variables::complete_cluster_variables;
 use crate::event::{Event, EventSink};
 use crate::files::library::Library;
 use crate::hosts::fleet::{Fleet, FleetHost};
@@ -91,87 +94,86 @@ pub fn preview_with_warnings(
         interrupted: Arc::default(),
     };
     let mut warnings = Warnings::default();
-    let preview = Run::new(job, &mut warnings)?.preview(request)?;
+    let preview = render_preview(&mut Run::new(job, &mut warnings)?, request)?;
     Ok((preview, warnings.0))
 }
 
-impl Run<'_> {
-    fn preview(mut self, request: PreviewRequest<'_>) -> Result<Preview, Failure> {
-        let template = self.context.library.template(request.template).map_err(bad_input)?;
-        let not_found = || bad_input(format!("{} is not in the inventory", request.host));
-        let index =
-            self.hosts.iter().position(|host| host.name() == request.host).ok_or_else(not_found)?;
-        let is_openrc = request.template.ends_with(".openrc.j2");
-        self.assume_facts(if is_openrc { "openrc" } else { "systemd" });
-        let references = Reference::in_template(&template.file.text, Syntax::default());
-        let is_user_data = references.iter().any(|it| it.is_to(&[user_data::NODE_FILES]));
-        if !WITHOUT_SETTINGS.contains(&request.template) {
-            self.prepare_only(index)?;
-        }
-        self.cluster.plan_bootstrap(&self.hosts).map_err(|findings| {
-            let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
-            bad_input(lines.join("\n"))
-        })?;
-        let host = self.hosts.get(index).ok_or_else(not_found)?;
-        if is_user_data || host.fleet.role == Some(Role::LoadBalancer) {
-            self.warn_about_unknown_addresses();
-        }
-        let mut vars = self.preview_vars(host, request.vars);
-        if is_user_data {
-            vars.push(self.user_data_vars(host, &vars, request.secrets)?);
-        }
-        let rendered = planned_files::render_template(&self.context.engine, &template, &vars)
-            .map_err(|error| bad_input(error.message))?;
-        if ["server.yaml.j2", "agent.yaml.j2"].iter().any(|name| request.template.ends_with(name))
-            && let Some(location) = self.cluster.locations.get(host.name())
+fn render_preview(run: &mut Run<'_>, request: PreviewRequest<'_>) -> Result<Preview, Failure> {
+    let template = run.context.library.template(request.template).map_err(bad_input)?;
+    let not_found = || bad_input(format!("{} is not in the inventory", request.host));
+    let index =
+        run.hosts.iter().position(|host| host.name() == request.host).ok_or_else(not_found)?;
+    let is_openrc = request.template.ends_with(".openrc.j2");
+    assume_facts(run, if is_openrc { "openrc" } else { "systemd" });
+    let references = Reference::in_template(&template.file.text, Syntax::default());
+    let is_user_data = references.iter().any(|it| it.is_to(&[user_data::NODE_FILES]));
+    if !WITHOUT_SETTINGS.contains(&request.template) {
+        prepare_only(run, index)?;
+    }
+    run.cluster.plan_bootstrap(&run.hosts).map_err(|findings| {
+        let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
+        bad_input(lines.join("\n"))
+    })?;
+    let host = run.hosts.get(index).ok_or_else(not_found)?;
+    if is_user_data || host.fleet.role == Some(Role::LoadBalancer) {
+        warn_about_unknown_addresses(run);
+    }
+    let mut vars = preview_vars(run, host, request.vars);
+    if is_user_data {
+        vars.push(user_data_vars(run, host, &vars, request.secrets)?);
+    }
+    let rendered = planned_files::render_template(&run.context.engine, &template, &vars)
+        .map_err(|error| bad_input(error.message))?;
+    if ["server.yaml.j2", "agent.yaml.j2"].iter().any(|name| request.template.ends_with(name))
+        && let Some(location) = run.cluster.locations.get(host.name())
+    {
+        check_node_files(
+            run,
+            host,
+            &[(location.layout.config_file.clone(), rendered.text.clone())].into(),
+        )?;
+    }
+    // User data leaves out whole files, because a masked value would be used as it is.
+    let is_masked = rendered.secret && !request.secrets && !is_user_data;
+    let text = if is_masked { run.context.masker.mask(&rendered.text) } else { rendered.text };
+    Ok(Preview { text, origin: template.origin })
+}
+
+fn preview_vars(run: &Run<'_>, host: &HostRun, more: BTreeMap<String, Var>) -> Vars {
+    run.scope(&PlayVars::default()).host(host).with(more)
+}
+
+/// Gives every host assumed facts, with `manager` as its service manager.
+fn assume_facts(run: &mut Run<'_>, manager: &str) {
+    for host in &mut run.hosts {
+        let facts = assumed_facts(&run.context.engine, &host.fleet, manager);
+        host.record_observation(Read::Facts, Ok(ReadResult::Facts(Box::new(facts))));
+    }
+    run.cluster.locate_nodes(&run.context.engine, &run.fleet, &run.hosts);
+}
+
+/// Validates and prepares the settings of one host. Those of the others may need their facts.
+fn prepare_only(run: &mut Run<'_>, index: usize) -> Result<(), Failure> {
+    let mut others = std::mem::take(&mut run.hosts);
+    run.hosts.push(others.remove(index));
+    let result =
+        complete_cluster_variables(run).and_then(|()| block_on(run.prepare_distribution()));
+    others.splice(index..index, run.hosts.drain(..));
+    run.hosts = others;
+    result
+}
+
+/// Names the servers and load balancers whose address in the cluster depends on their facts.
+fn warn_about_unknown_addresses(run: &Run<'_>) {
+    for host in &run.hosts {
+        let vars = preview_vars(run, host, BTreeMap::new());
+        if matches!(host.fleet.role, Some(Role::Server | Role::LoadBalancer))
+            && let Err(error) = NodeNetwork::configured(&run.context.engine, &vars)
         {
-            self.check_node_files(
-                host,
-                &[(location.layout.config_file.clone(), rendered.text.clone())].into(),
-            )?;
-        }
-        // User data leaves out whole files, because a masked value would be used as it is.
-        let is_masked = rendered.secret && !request.secrets && !is_user_data;
-        let text = if is_masked { self.context.masker.mask(&rendered.text) } else { rendered.text };
-        Ok(Preview { text, origin: template.origin })
-    }
-
-    fn preview_vars(&self, host: &HostRun, more: BTreeMap<String, Var>) -> Vars {
-        self.scope(&PlayVars::default()).host(host).with(more)
-    }
-
-    /// Gives every host assumed facts, with `manager` as its service manager.
-    fn assume_facts(&mut self, manager: &str) {
-        for host in &mut self.hosts {
-            let facts = assumed_facts(&self.context.engine, &host.fleet, manager);
-            host.record_observation(Read::Facts, Ok(ReadResult::Facts(Box::new(facts))));
-        }
-        self.cluster.locate_nodes(&self.context.engine, &self.fleet, &self.hosts);
-    }
-
-    /// Validates and prepares the settings of one host. Those of the others may need their facts.
-    fn prepare_only(&mut self, index: usize) -> Result<(), Failure> {
-        let mut others = std::mem::take(&mut self.hosts);
-        self.hosts.push(others.remove(index));
-        let result =
-            self.complete_cluster_variables().and_then(|()| block_on(self.prepare_distribution()));
-        others.splice(index..index, self.hosts.drain(..));
-        self.hosts = others;
-        result
-    }
-
-    /// Names the servers and load balancers whose address in the cluster depends on their facts.
-    fn warn_about_unknown_addresses(&self) {
-        for host in &self.hosts {
-            let vars = self.preview_vars(host, BTreeMap::new());
-            if matches!(host.fleet.role, Some(Role::Server | Role::LoadBalancer))
-                && let Err(error) = NodeNetwork::configured(&self.context.engine, &vars)
-            {
-                self.context.warn(format!(
-                    "{}: its SSH address is used, because its address in the cluster is not known: {error}",
-                    host.name()
-                ));
-            }
+            run.context.warn(format!(
+                "{}: its SSH address is used, because its address in the cluster is not known: {error}",
+                host.name()
+            ));
         }
     }
 }

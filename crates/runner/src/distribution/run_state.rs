@@ -12,6 +12,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{Provisioner, RunHost, RunState};
 
 use crate::hosts::host::HostRun;
+use crate::phases::has_phase;
 use crate::variables::vars::PlayVars;
 use crate::{Phase, Run};
 
@@ -23,7 +24,7 @@ impl Run<'_> {
 
     /// Has the distribution validate the hosts' settings, and records the result.
     pub(crate) async fn prepare_distribution(&mut self) -> Result<(), Failure> {
-        let installs = self.has_phase(Phase::ResolveRelease);
+        let installs = has_phase(self, Phase::ResolveRelease);
         let preparation = self.provisioner().prepare(self, installs).await?;
         self.cluster.differences = preparation.differences;
         self.cluster.has_external_datastore = preparation.has_external_datastore;

@@ -15,6 +15,7 @@ use super::observation::{Depth, Observation, observe};
 use super::spec::{IdentityPolicy, Resume, SettingsPolicy};
 use super::{Envelope, Participation, unfinished};
 use crate::execution::wait::pause;
+use crate::phases::has_phase;
 use crate::{Phase, Run};
 
 /// A built-in agent stays ready for 20 seconds after the loss of its servers.
@@ -39,7 +40,7 @@ pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
         let text = format!("{message}; {procedure}");
         if *kind == VerdictKind::MissingServer {
             run.report_findings(&[SafetyFinding::new(SafetyRule::UnknownMember, text)], false);
-        } else if !kind.is_conflict() && run.has_phase(Phase::CheckBootstrap) {
+        } else if !kind.is_conflict() && has_phase(run, Phase::CheckBootstrap) {
             run.context.warn(text);
         }
     }
@@ -50,7 +51,7 @@ pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
 fn stops_playbook(run: &Run<'_>, verdict: &Verdict) -> bool {
     let Some(participation) = run.context.participation else {
         let changes_nodes =
-            run.has_phase(Phase::CheckBootstrap) || !run.context.library.is_user_playbook();
+            has_phase(run, Phase::CheckBootstrap) || !run.context.library.is_user_playbook();
         return changes_nodes && verdict.kind.is_conflict();
     };
     // The supervisor has judged all hosts but those that it could not reach.

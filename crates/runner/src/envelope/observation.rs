@@ -13,6 +13,8 @@ use super::identity::{Evidence, HostEvidence, UnobservedHost};
 use super::records::{HostRecords, exists, path_read};
 use super::unfinished;
 use crate::hosts::host::HostRun;
+use crate::phases::addresses::addresses_of;
+use crate::token::configured_token;
 use crate::{NodeLocation, Run};
 
 /// Returns the reads that an envelope adds to the first observation of a host.
@@ -126,7 +128,7 @@ impl Observation {
     fn host_evidence<'a>(&'a self, run: &Run<'_>, host: &'a HostRun) -> Option<HostEvidence<'a>> {
         let (records, role) = (self.records.get(host.name())?, host.fleet.role?);
         let location = run.cluster.locations.get(host.name())?;
-        let node = run.addresses_of(host).unwrap_or_else(|| {
+        let node = addresses_of(run, host).unwrap_or_else(|| {
             let mut node = NodeAddresses::default();
             host.name().clone_into(&mut node.host);
             run.cluster.node_name(host.name()).clone_into(&mut node.node);
@@ -135,7 +137,7 @@ impl Observation {
         let units = unit_files(host).into_iter().filter(|(_, path)| exists(host, path.clone()));
         let ca_hash = match host.host_state.peek(&location.disk_read()) {
             Some(ReadResult::Disk(Some(disk))) => disk.ca_hash.clone(),
-            _ => run.configured_token(host).and_then(|token| token.ca_hash),
+            _ => configured_token(run, host).and_then(|token| token.ca_hash),
         };
         let is_node = role != Role::LoadBalancer;
         let mut evidence = HostEvidence {

@@ -16,6 +16,7 @@ use super::spec::{IdentityPolicy, Resume, SettingsPolicy, SnapshotPolicy};
 use super::{Envelope, SafetySnapshot, State};
 use crate::hosts::host::HostRun;
 use crate::operator::owner;
+use crate::phases::has_phase;
 use crate::{Phase, Run};
 
 /// The number of lines of a plan that the history keeps.
@@ -214,7 +215,7 @@ pub(super) async fn finish_step(run: &mut Run<'_>, envelope: &Envelope) {
         return;
     }
     envelope.state.lock().has_changed = true;
-    if run.has_phase(Phase::CheckBootstrap) {
+    if has_phase(run, Phase::CheckBootstrap) {
         observe(run, Depth::Files).await;
         write(run, changes(run, envelope, &Observation::of(run), true)).await;
     }

@@ -16,7 +16,9 @@ use super::plan::{ChangePlan, list};
 use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
 use super::{Envelope, project};
+use crate::cluster_variables::complete_cluster_variables;
 use crate::operator::owner;
+use crate::workloads::prepare_workloads;
 use crate::{Phase, Run};
 
 /// Reviews the inventory. With the `playbook` that applies it, the plan also has nodes and objects.
@@ -91,12 +93,12 @@ pub(super) async fn find_cause(
 /// playbooks report any errors and warnings themselves.
 async fn read_templates(run: &mut Run<'_>, envelope: &Envelope) {
     run.context.is_muted.set(true);
-    if run.complete_cluster_variables().is_ok()
+    if complete_cluster_variables(run).is_ok()
         && envelope.spec.needs.contains(&Phase::ReadWorkloads)
         && run.prepare_distribution().await.is_ok()
     {
         drop(run.cluster.plan_bootstrap(&run.hosts));
-        drop(run.prepare_workloads().await);
+        drop(prepare_workloads(run).await);
     }
     run.context.is_muted.set(false);
 }

@@ -11,6 +11,7 @@ use super::spec::{Marker, OperationSpec, Resume};
 use crate::hosts::host::HostRun;
 use crate::hosts::initial_reads::fence_read;
 use crate::hosts::lock::is_held_by_live_run;
+use crate::phases::servers::describe_fences;
 use crate::{NodeLocation, Run};
 
 /// An operation that was started and not completed.
@@ -84,7 +85,7 @@ pub(super) fn may_be_running(run: &Run<'_>, operation: &OperationRecord) -> bool
 
 /// Returns the unfinished operations according to the fences, the history and the markers.
 pub(super) fn find(run: &Run<'_>, history: &History) -> Vec<Unfinished> {
-    if let Some((message, advice)) = run.describe_fences() {
+    if let Some((message, advice)) = describe_fences(run) {
         return vec![Unfinished { spec: OperationSpec::RESTORE, scope: None, message, advice }];
     }
     let mut found: Vec<Unfinished> = Vec::new();

@@ -17,7 +17,9 @@ use super::play_keywords::ResolvedKeywords;
 use super::selection::wave_sizes;
 use crate::Run;
 use crate::event::Event;
-use crate::phases::repair;
+use crate::phases::repair::prepare_play;
+use crate::phases::servers::target_servers;
+use crate::phases::{prepare_step, repair};
 use crate::variables::vars::{PlayVars, VarScope};
 use crate::variables::vars_files::has_templated_vars_files;
 
@@ -63,12 +65,12 @@ impl Run<'_> {
         if is_user_defined {
             self.use_variable_files_of(play)?;
         }
-        self.prepare_play(play).await;
+        prepare_play(self, play).await;
         let vars = self.play_vars(play, &[])?;
         let keywords = self.resolve_keywords(play, &vars)?;
         let pattern = self.host_pattern(play, &vars)?;
         let names = self.hosts_matching(play, &pattern)?;
-        self.target_servers(play, &vars, &names).await?;
+        target_servers(self, play, &vars, &names).await?;
         let mut hosts: Vec<usize> = self.active_hosts(&names);
         if is_user_defined {
             self.report_pattern_mismatch(play, &pattern, hosts.is_empty())?;
@@ -284,7 +286,7 @@ impl Run<'_> {
         if !is_handler && (!self.is_tagged(step) || self.is_before_start(step)) {
             return Ok(());
         }
-        self.prepare_step(step, &play_state.vars, wave).await?;
+        prepare_step(self, step, &play_state.vars, wave).await?;
         if step.task.later.is_some() {
             self.include(play_state, program, next, step, wave, is_handler);
             return Ok(());

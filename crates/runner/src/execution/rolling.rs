@@ -10,7 +10,9 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 
 use crate::Run;
 use crate::event::Event;
-use crate::phases::CLUSTER_STATE;
+use crate::health::observe_health;
+use crate::phases::api_servers::guards_kubernetes;
+use crate::phases::{CLUSTER_STATE, add_phases};
 
 impl Run<'_> {
     /// Sorts the remaining hosts of a play. Before the first wave, also checks that the whole
@@ -23,7 +25,7 @@ impl Run<'_> {
         host_indices: &mut [usize],
         is_first_wave: bool,
     ) -> Result<(), Failure> {
-        self.add_phases(CLUSTER_STATE).await?;
+        add_phases(self, CLUSTER_STATE).await?;
         if !is_first_wave && !self.context.options.check {
             self.reobserve_cluster().await;
         }
@@ -39,7 +41,7 @@ impl Run<'_> {
             let host = self.hosts.get(*index);
             host.and_then(|host| names.iter().position(|name| *name == node(host)))
         });
-        if self.guards_kubernetes() && host_indices.len() > 1 {
+        if guards_kubernetes(self) && host_indices.len() > 1 {
             self.sort_broken_first(host_indices).await;
         }
         Ok(())
@@ -47,7 +49,7 @@ impl Run<'_> {
 
     /// A member that is down stays ahead of all others, because their stop needs its vote.
     async fn sort_broken_first(&mut self, host_indices: &mut [usize]) {
-        let health = self.observe_health(HealthScope::ControlPlane).await;
+        let health = observe_health(self, HealthScope::ControlPlane).await;
         host_indices.sort_by_cached_key(|index| {
             let host = self.hosts.get(*index)?.name();
             let mut members = self.best_view().into_iter().flat_map(|view| &view.members);

@@ -18,8 +18,12 @@ use self::lookahead::TaskPosition;
 use super::job::{Job, TaskContext};
 use super::perform::{execute_job, plan_job};
 use super::play::PlayState;
+use super::serial_restart::{can_run_serially, execute_serially};
 use crate::event::Event;
 use crate::hosts::invalidation::written_path;
+use crate::phases::api_servers::check_spare;
+use crate::phases::bootstrap::bootstrap_plan_changed;
+use crate::phases::quorum::check_safety;
 use crate::variables::vars::{PlayVars, VarScope};
 use crate::{Run, transaction};
 
@@ -83,15 +87,15 @@ impl Run<'_> {
         let others: Vec<_> =
             host_indices.iter().copied().filter(|it| !ahead.contains(it)).collect();
         jobs.extend(self.plan_jobs(step, vars, &others).await);
-        self.check_spare(step, &mut jobs).await?;
+        check_spare(self, step, &mut jobs).await?;
         let is_judged = transaction::applies(self);
         if is_judged {
             transaction::before_task(self, step, &mut jobs).await?;
         }
-        let mut findings = self.check_safety(&jobs).await?;
-        if findings.is_some() && self.bootstrap_plan_changed(step, vars, host_indices) {
+        let mut findings = check_safety(self, &jobs).await?;
+        if findings.is_some() && bootstrap_plan_changed(self, step, vars, host_indices) {
             jobs = self.plan_jobs(step, vars, host_indices).await;
-            findings = self.check_safety(&jobs).await?;
+            findings = check_safety(self, &jobs).await?;
         }
         if is_judged && findings.as_ref().is_none_or(Vec::is_empty) {
             Box::pin(transaction::before_changes(self, step, &jobs)).await?;
@@ -112,8 +116,8 @@ impl Run<'_> {
         vars: &PlayVars,
         host_indices: &[usize],
     ) -> Result<(), Failure> {
-        if !findings.is_empty() && self.can_run_serially(jobs) {
-            self.execute_serially(jobs, step).await?;
+        if !findings.is_empty() && can_run_serially(&self.context, jobs) {
+            execute_serially(self, jobs, step).await?;
         } else {
             self.refuse(findings)?;
             let throttle = step.inherited.throttle.as_ref();

@@ -13,83 +13,78 @@ pub(super) fn is_contacted(role: Option<Role>, scope: HealthScope) -> bool {
     role == Some(Role::Server) || (role == Some(Role::Agent) && scope == HealthScope::Full)
 }
 
-impl Run<'_> {
-    /// Returns the facts that are known before any node is asked.
-    pub(super) fn configured_facts(&self, scope: HealthScope) -> HealthFacts {
-        let nodes = self.fleet.hosts.iter().filter(|it| is_contacted(it.role, HealthScope::Full));
-        let mut facts = HealthFacts::default();
-        facts.scope = scope;
-        facts.hosts = nodes.map(|host| self.configured_host(host, scope)).collect();
-        if let Some(server) = self.hosts.iter().find(|it| it.is_server() && it.facts().is_some()) {
-            facts.settings = self.health_settings(server);
-            // K3s's agents get this setting from the servers.
-            if self.fleet.distribution == Distribution::K3s
-                && self.is_switched_on(server, "disable-kube-proxy")
-            {
-                for host in &mut facts.hosts {
-                    host.lacks_kube_proxy = true;
-                }
+/// Returns the facts that are known before any node is asked.
+pub(super) fn configured_facts(run: &Run<'_>, scope: HealthScope) -> HealthFacts {
+    let nodes = run.fleet.hosts.iter().filter(|it| is_contacted(it.role, HealthScope::Full));
+    let mut facts = HealthFacts::default();
+    facts.scope = scope;
+    facts.hosts = nodes.map(|host| configured_host(run, host, scope)).collect();
+    if let Some(server) = run.hosts.iter().find(|it| it.is_server() && it.facts().is_some()) {
+        facts.settings = health_settings(run, server);
+        // K3s's agents get this setting from the servers.
+        if run.fleet.distribution == Distribution::K3s
+            && is_switched_on(run, server, "disable-kube-proxy")
+        {
+            for host in &mut facts.hosts {
+                host.lacks_kube_proxy = true;
             }
         }
-        facts
     }
+    facts
+}
 
-    fn configured_host(&self, host: &FleetHost, scope: HealthScope) -> HostHealthFacts {
-        let location = self.cluster.locations.get(&host.name);
-        let mut facts = HostHealthFacts::default();
-        facts.name.clone_from(&host.name);
-        self.cluster.node_name(&host.name).clone_into(&mut facts.node_name);
-        facts.is_server = host.role == Some(Role::Server);
-        let run = self.hosts.iter().find(|run| run.name() == host.name);
-        let Some(run) = run.filter(|_| is_contacted(host.role, scope)) else { return facts };
-        facts.contact = run.lost_reason.clone().map(Err).or(location.map(|_| Ok(())));
-        facts.is_lab = run.facts().is_some_and(|facts| facts.lab_root.is_some());
-        if let Some(node) = location.and_then(|location| location.kubernetes.as_ref()) {
-            facts.has_kubelet = node.has_kubelet && !self.is_switched_on(run, "disable-agent");
-            facts.lacks_kube_proxy = self.is_switched_on(run, "disable-kube-proxy");
+fn configured_host(run: &Run<'_>, host: &FleetHost, scope: HealthScope) -> HostHealthFacts {
+    let location = run.cluster.locations.get(&host.name);
+    let mut facts = HostHealthFacts::default();
+    facts.name.clone_from(&host.name);
+    run.cluster.node_name(&host.name).clone_into(&mut facts.node_name);
+    facts.is_server = host.role == Some(Role::Server);
+    let observed = run.hosts.iter().find(|it| it.name() == host.name);
+    let Some(observed) = observed.filter(|_| is_contacted(host.role, scope)) else { return facts };
+    facts.contact = observed.lost_reason.clone().map(Err).or(location.map(|_| Ok(())));
+    facts.is_lab = observed.facts().is_some_and(|facts| facts.lab_root.is_some());
+    if let Some(node) = location.and_then(|location| location.kubernetes.as_ref()) {
+        facts.has_kubelet = node.has_kubelet && !is_switched_on(run, observed, "disable-agent");
+        facts.lacks_kube_proxy = is_switched_on(run, observed, "disable-kube-proxy");
+    }
+    facts
+}
+
+fn health_settings(run: &Run<'_>, server: &HostRun) -> HealthSettings {
+    let holds =
+        |condition: &str| run.context.engine.condition(condition, &server.fleet.vars) == Ok(true);
+    let is_none = |key| node_setting(run, server, key).as_deref() == Some("none");
+    let mut settings = HealthSettings::default();
+    settings.distribution = run.fleet.distribution;
+    settings.domain =
+        node_setting(run, server, "cluster-domain").unwrap_or_else(|| "cluster.local".into());
+    settings.skips_leader_election = ["kube-controller-manager-arg", "kube-scheduler-arg"]
+        .into_iter()
+        .filter_map(|key| node_setting(run, server, key))
+        .any(|arguments| arguments.contains("leader-elect=false"));
+    match run.fleet.distribution {
+        Distribution::K3s => {
+            settings.has_custom_network = is_none("flannel-backend");
+            settings.enforces_policies = !is_switched_on(run, server, "disable-network-policy");
         }
-        facts
-    }
-
-    fn health_settings(&self, server: &HostRun) -> HealthSettings {
-        let holds = |condition: &str| {
-            self.context.engine.condition(condition, &server.fleet.vars) == Ok(true)
-        };
-        let is_none = |key| self.node_setting(server, key).as_deref() == Some("none");
-        let mut settings = HealthSettings::default();
-        settings.distribution = self.fleet.distribution;
-        settings.domain =
-            self.node_setting(server, "cluster-domain").unwrap_or_else(|| "cluster.local".into());
-        settings.skips_leader_election = ["kube-controller-manager-arg", "kube-scheduler-arg"]
-            .into_iter()
-            .filter_map(|key| self.node_setting(server, key))
-            .any(|arguments| arguments.contains("leader-elect=false"));
-        match self.fleet.distribution {
-            Distribution::K3s => {
-                settings.has_custom_network = is_none("flannel-backend");
-                settings.enforces_policies = !self.is_switched_on(server, "disable-network-policy");
-            }
-            Distribution::Embedded => {
-                settings.has_custom_network =
-                    is_none("cni") || holds("cni | default('') == 'none'");
-                settings.applies_dns = holds("kubernetes_dns | default(true) | bool");
-            }
+        Distribution::Embedded => {
+            settings.has_custom_network = is_none("cni") || holds("cni | default('') == 'none'");
+            settings.applies_dns = holds("kubernetes_dns | default(true) | bool");
         }
-        settings
     }
+    settings
+}
 
-    /// Returns a setting of the node as text: the one that K3s has installed, or else the inventory's.
-    fn node_setting(&self, host: &HostRun, key: &str) -> Option<String> {
-        let facts = host.facts().filter(|_| self.fleet.distribution == Distribution::K3s);
-        let installed =
-            facts.and_then(|facts| facts.k3s.iter().find_map(|it| it.settings.get(key)));
-        installed.map(|values| values.join(" ")).or_else(|| {
-            let expression = format!("(config | default({{}}))['{key}'] | default('') | string");
-            eval_host_var(&self.context.engine, &host.fleet.vars, &expression)
-        })
-    }
+/// Returns a setting of the node as text: the one that K3s has installed, or else the inventory's.
+fn node_setting(run: &Run<'_>, host: &HostRun, key: &str) -> Option<String> {
+    let facts = host.facts().filter(|_| run.fleet.distribution == Distribution::K3s);
+    let installed = facts.and_then(|facts| facts.k3s.iter().find_map(|it| it.settings.get(key)));
+    installed.map(|values| values.join(" ")).or_else(|| {
+        let expression = format!("(config | default({{}}))['{key}'] | default('') | string");
+        eval_host_var(&run.context.engine, &host.fleet.vars, &expression)
+    })
+}
 
-    fn is_switched_on(&self, host: &HostRun, key: &str) -> bool {
-        self.node_setting(host, key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
-    }
+fn is_switched_on(run: &Run<'_>, host: &HostRun, key: &str) -> bool {
+    node_setting(run, host, key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }

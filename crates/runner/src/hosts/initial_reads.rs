@@ -10,9 +10,15 @@ use k3sup_rs_cluster::protocol::Read;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_ssh::RemoteError;
 
+use crate::cluster_variables::complete_cluster_variables;
 use crate::event::{Event, Status, TaskResult};
 use crate::execution::items::loop_iterations;
 use crate::execution::job;
+use crate::firewall_rules::prepare_firewall_rules;
+use crate::phases::addresses::plan_addresses;
+use crate::phases::has_phase;
+use crate::phases::servers::select_participants;
+use crate::phases::virtual_ip::prepare_virtual_ip;
 use crate::variables::vars::{PlayVars, VarScope};
 use crate::{Phase, Run};
 
@@ -24,7 +30,7 @@ impl Run<'_> {
     /// that the playbook's tasks need to read.
     pub(crate) async fn gather(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         self.set_initial_logins(playbook);
-        let participates = self.select_participants(playbook);
+        let participates = select_participants(self, playbook);
         let facts =
             |participates: &bool| if *participates { vec![Read::Facts] } else { Vec::new() };
         self.read_all(participates.iter().map(facts).collect()).await;
@@ -34,9 +40,9 @@ impl Run<'_> {
             host.locate_run_files();
         }
         self.cluster.locate_nodes(&self.context.engine, &self.fleet, &self.hosts);
-        self.complete_cluster_variables()?;
+        complete_cluster_variables(self)?;
         self.prepare_distribution().await?;
-        self.prepare_firewall_rules()?;
+        prepare_firewall_rules(self)?;
         let programs: Vec<(Vec<usize>, PlayProgram, PlayVars)> = playbook
             .plays
             .iter()
@@ -67,7 +73,7 @@ impl Run<'_> {
             .filter(|(_, participates)| **participates)
         {
             if let Some(location) = self.cluster.locations.get(host.name()) {
-                if self.has_phase(Phase::ObserveCluster) {
+                if has_phase(self, Phase::ObserveCluster) {
                     planned_reads.extend(location.state_reads());
                     planned_reads.extend(crate::envelope::reads(host, location));
                     if host.fleet.role != Some(Role::LoadBalancer) {
@@ -76,7 +82,7 @@ impl Run<'_> {
                     }
                 }
                 planned_reads.extend(crate::token::reads(&location.layout));
-                if self.has_phase(Phase::ResolveRelease) {
+                if has_phase(self, Phase::ResolveRelease) {
                     planned_reads
                         .extend(crate::distribution::node_reads(location).installed_release());
                 }
@@ -90,9 +96,9 @@ impl Run<'_> {
             }
         }
         self.read_all(planned_reads).await;
-        self.prepare_virtual_ip();
-        if self.has_phase(Phase::ObserveCluster) {
-            self.plan_addresses().await;
+        prepare_virtual_ip(self);
+        if has_phase(self, Phase::ObserveCluster) {
+            plan_addresses(self).await;
         }
         let new_hosts = self.hosts.iter_mut().zip(is_new).filter(|(_, is_new)| *is_new);
         let tasks = new_hosts.map(|(host, _)| host.read_run_files(&self.context));

@@ -6,46 +6,45 @@ use std::net::IpAddr;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 use crate::Run;
+use crate::context::RunContext;
 use crate::hosts::host::HostRun;
+use crate::survey::inspection::{cluster_networks, config_value};
 
 const KUBELET_FIELD: &str =
     "[(kubelet_config | default({})).get('clusterDNS', [])] | flatten | join(',')";
 
-impl Run<'_> {
-    /// Only warns, because a resolver on the nodes may have any address.
-    pub(super) fn warn_about_cluster_dns(&self) {
-        let mut users = BTreeMap::<IpAddr, Vec<&str>>::new();
-        let nodes =
-            self.hosts.iter().filter(|it| !it.observe_only && self.cluster.has_kubernetes());
-        for host in nodes.filter(|it| it.is_server() || self.cluster.has_kubelet(it.name())) {
-            for address in self.dns_addresses(host) {
-                users.entry(address).or_default().push(host.name());
-            }
-        }
-        for (address, mut hosts) in users {
-            let networks = self.cluster_networks().into_iter().filter(|it| it.0 == "service-cidr");
-            let networks: Vec<String> = networks.map(|it| it.1).collect();
-            if !is_expected(address, &networks) {
-                hosts.dedup();
-                self.context.warn(format!(
-                    "{}: `cluster-dns` {address} is outside the Service network {}, so pods resolve \
-                     no Service unless you run a DNS server for the cluster there",
-                    hosts.join(", "),
-                    networks.join(",")
-                ));
-            }
+/// Only warns, because a resolver on the nodes may have any address.
+pub(super) fn warn_about_cluster_dns(run: &Run<'_>) {
+    let mut users = BTreeMap::<IpAddr, Vec<&str>>::new();
+    let nodes = run.hosts.iter().filter(|it| !it.observe_only && run.cluster.has_kubernetes());
+    for host in nodes.filter(|it| it.is_server() || run.cluster.has_kubelet(it.name())) {
+        for address in dns_addresses(&run.context, host) {
+            users.entry(address).or_default().push(host.name());
         }
     }
+    for (address, mut hosts) in users {
+        let networks = cluster_networks(run).into_iter().filter(|it| it.0 == "service-cidr");
+        let networks: Vec<String> = networks.map(|it| it.1).collect();
+        if !is_expected(address, &networks) {
+            hosts.dedup();
+            run.context.warn(format!(
+                "{}: `cluster-dns` {address} is outside the Service network {}, so pods resolve \
+                 no Service unless you run a DNS server for the cluster there",
+                hosts.join(", "),
+                networks.join(",")
+            ));
+        }
+    }
+}
 
-    fn dns_addresses(&self, host: &HostRun) -> Vec<IpAddr> {
-        let arguments = self.config_value(host, "kubelet-arg").unwrap_or_default();
-        let settings = [
-            self.config_value(host, "cluster-dns"),
-            eval_host_var(&self.context.engine, &host.fleet.vars, KUBELET_FIELD),
-        ];
-        let lists = settings.iter().flatten().map(String::as_str);
-        lists.chain(arguments.split("cluster-dns=").skip(1)).flat_map(leading_addresses).collect()
-    }
+fn dns_addresses(context: &RunContext<'_>, host: &HostRun) -> Vec<IpAddr> {
+    let arguments = config_value(context, host, "kubelet-arg").unwrap_or_default();
+    let settings = [
+        config_value(context, host, "cluster-dns"),
+        eval_host_var(&context.engine, &host.fleet.vars, KUBELET_FIELD),
+    ];
+    let lists = settings.iter().flatten().map(String::as_str);
+    lists.chain(arguments.split("cluster-dns=").skip(1)).flat_map(leading_addresses).collect()
 }
 
 /// Parses a comma-separated list, up to the first item that is not an address.

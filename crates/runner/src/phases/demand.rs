@@ -8,7 +8,7 @@ use k3sup_rs_ansible::playbook::{HostOrder, Play, Playbook};
 use k3sup_rs_ansible::template::{Reference, Syntax};
 use k3sup_rs_core::error::Failure;
 
-use super::{CLUSTER_STATE, Phase};
+use super::{CLUSTER_STATE, Phase, has_cluster};
 use crate::Run;
 use crate::cluster::VARS_AFTER_OBSERVATION;
 use crate::variables::references::loop_variables;
@@ -50,103 +50,102 @@ impl Assigned {
     }
 }
 
-impl Run<'_> {
-    /// Returns the phases that `playbook` is known to need before it starts. For a user's playbook,
-    /// [`Self::prepare_step`] adds the rest.
-    pub(super) fn phases_of_playbook(&self, playbook: &Playbook) -> Result<Vec<Phase>, Failure> {
-        let is_user_defined = self.context.library.is_user_playbook();
-        let (mut phases, mut assigned) = (Vec::new(), Assigned::default());
-        for play in playbook.plays.iter().filter(|_| self.has_cluster()) {
-            let hosts = if is_user_defined {
-                assigned.is_incomplete |= has_templated_vars_files(play);
-                self.active_hosts(&self.hosts_of(play)?)
-            } else {
-                // An override gets its variables whatever `--limit` and `--tags` select.
-                vec![0]
-            };
-            phases.extend(self.phases_of_keywords(play, &assigned));
-            if hosts.is_empty() {
-                assigned.is_incomplete = true;
-                continue;
-            }
-            if play.order == HostOrder::Rolling {
-                phases.extend(CLUSTER_STATE);
-            }
-            let vars = self.play_vars(play, &[])?;
-            let (tasks, handlers) =
-                (PlayProgram::ahead(play), PlayProgram::handlers(play, &play.handlers));
-            let tasks = tasks.tasks().filter(|step| !is_user_defined || self.is_tagged(step));
-            for step in tasks.chain(handlers.tasks()) {
-                phases.extend(self.phases_after(&assigned, step, &vars, &hosts));
-                if is_user_defined {
-                    assigned.record(step);
-                }
-            }
+/// Returns the phases that `playbook` is known to need before it starts. For a user's playbook,
+/// [`super::prepare_step`] adds the rest.
+pub(super) fn phases_of_playbook(
+    run: &Run<'_>,
+    playbook: &Playbook,
+) -> Result<Vec<Phase>, Failure> {
+    let is_user_defined = run.context.library.is_user_playbook();
+    let (mut phases, mut assigned) = (Vec::new(), Assigned::default());
+    for play in playbook.plays.iter().filter(|_| has_cluster(run)) {
+        let hosts = if is_user_defined {
+            assigned.is_incomplete |= has_templated_vars_files(play);
+            run.active_hosts(&run.hosts_of(play)?)
+        } else {
+            // An override gets its variables whatever `--limit` and `--tags` select.
+            vec![0]
+        };
+        phases.extend(phases_of_keywords(run, play, &assigned));
+        if hosts.is_empty() {
+            assigned.is_incomplete = true;
+            continue;
         }
-        Ok(phases)
-    }
-
-    fn phases_of_keywords(&self, play: &Play, assigned: &Assigned) -> Vec<Phase> {
-        // A pattern is evaluated without a host, so it sees the cluster only through `hostvars`.
-        let mut references = Reference::in_template(&play.hosts.text, Syntax::default());
-        references.retain(|reference| {
-            matches!(reference, Reference::HostVariable(name, _)
-                if self.fleet.hosts.iter().all(|host| host.vars.get(name).is_none()))
-        });
-        references.iter().flat_map(|it| self.phases_of_variable(it, assigned)).collect()
-    }
-
-    /// Returns the phases that `step` needs if it runs now on the hosts at `hosts`.
-    pub(super) fn phases_of_step(
-        &self,
-        step: &TaskStep,
-        vars: &PlayVars,
-        hosts: &[usize],
-    ) -> Vec<Phase> {
-        self.phases_after(&Assigned::default(), step, vars, hosts)
-    }
-
-    fn phases_after(
-        &self,
-        assigned: &Assigned,
-        step: &TaskStep,
-        vars: &PlayVars,
-        hosts: &[usize],
-    ) -> Vec<Phase> {
-        let variables = self.free_variables(step, vars, hosts);
-        let mut phases: Vec<Phase> =
-            variables.iter().flat_map(|it| self.phases_of_variable(it, assigned)).collect();
-        // `binary` only copies the program. The others talk to the cluster.
-        if needs_full_program(step.task.module) && step.task.module.name != "binary" {
+        if play.order == HostOrder::Rolling {
             phases.extend(CLUSTER_STATE);
         }
-        phases
+        let vars = run.play_vars(play, &[])?;
+        let (tasks, handlers) =
+            (PlayProgram::ahead(play), PlayProgram::handlers(play, &play.handlers));
+        let tasks = tasks.tasks().filter(|step| !is_user_defined || run.is_tagged(step));
+        for step in tasks.chain(handlers.tasks()) {
+            phases.extend(phases_after(run, &assigned, step, &vars, &hosts));
+            if is_user_defined {
+                assigned.record(step);
+            }
+        }
     }
+    Ok(phases)
+}
 
-    fn phases_of_variable(&self, reference: &Reference, assigned: &Assigned) -> Vec<Phase> {
-        let (Reference::Variable(name, attribute) | Reference::HostVariable(name, attribute)) =
-            reference
-        else {
-            return Vec::new();
-        };
-        let further: &[Phase] = match name.as_str() {
-            name if assigned.may_contain(name) => return Vec::new(),
-            "bootstrap" | "k3sup_bootstrap" => {
-                &[Phase::CheckBootstrap, Phase::CheckSnapshots, Phase::Preflight]
-            }
-            "cluster" | "k3sup_cluster" if attribute.as_deref() == Some("name") => &[],
-            "cluster" | "k3sup_cluster" | "cluster_token" => &[Phase::RequireToken],
-            "k3sup_files" => &[Phase::ReadWorkloads],
-            "k3sup_node" => &[],
-            "layout" | "node_ip" | "node_name"
-                if matches!(reference, Reference::HostVariable(..)) =>
-            {
-                &[]
-            }
-            name if self.provisioner().release_variable() == Some(name) => &[Phase::ResolveRelease],
-            name if state_variables().any(|it| it == name) => &[],
-            _ => return Vec::new(),
-        };
-        [CLUSTER_STATE, further].concat()
+fn phases_of_keywords(run: &Run<'_>, play: &Play, assigned: &Assigned) -> Vec<Phase> {
+    // A pattern is evaluated without a host, so it sees the cluster only through `hostvars`.
+    let mut references = Reference::in_template(&play.hosts.text, Syntax::default());
+    references.retain(|reference| {
+        matches!(reference, Reference::HostVariable(name, _)
+            if run.fleet.hosts.iter().all(|host| host.vars.get(name).is_none()))
+    });
+    references.iter().flat_map(|it| phases_of_variable(run, it, assigned)).collect()
+}
+
+/// Returns the phases that `step` needs if it runs now on the hosts at `hosts`.
+pub(super) fn phases_of_step(
+    run: &Run<'_>,
+    step: &TaskStep,
+    vars: &PlayVars,
+    hosts: &[usize],
+) -> Vec<Phase> {
+    phases_after(run, &Assigned::default(), step, vars, hosts)
+}
+
+fn phases_after(
+    run: &Run<'_>,
+    assigned: &Assigned,
+    step: &TaskStep,
+    vars: &PlayVars,
+    hosts: &[usize],
+) -> Vec<Phase> {
+    let variables = run.free_variables(step, vars, hosts);
+    let mut phases: Vec<Phase> =
+        variables.iter().flat_map(|it| phases_of_variable(run, it, assigned)).collect();
+    // `binary` only copies the program. The others talk to the cluster.
+    if needs_full_program(step.task.module) && step.task.module.name != "binary" {
+        phases.extend(CLUSTER_STATE);
     }
+    phases
+}
+
+fn phases_of_variable(run: &Run<'_>, reference: &Reference, assigned: &Assigned) -> Vec<Phase> {
+    let (Reference::Variable(name, attribute) | Reference::HostVariable(name, attribute)) =
+        reference
+    else {
+        return Vec::new();
+    };
+    let further: &[Phase] = match name.as_str() {
+        name if assigned.may_contain(name) => return Vec::new(),
+        "bootstrap" | "k3sup_bootstrap" => {
+            &[Phase::CheckBootstrap, Phase::CheckSnapshots, Phase::Preflight]
+        }
+        "cluster" | "k3sup_cluster" if attribute.as_deref() == Some("name") => &[],
+        "cluster" | "k3sup_cluster" | "cluster_token" => &[Phase::RequireToken],
+        "k3sup_files" => &[Phase::ReadWorkloads],
+        "k3sup_node" => &[],
+        "layout" | "node_ip" | "node_name" if matches!(reference, Reference::HostVariable(..)) => {
+            &[]
+        }
+        name if run.provisioner().release_variable() == Some(name) => &[Phase::ResolveRelease],
+        name if state_variables().any(|it| it == name) => &[],
+        _ => return Vec::new(),
+    };
+    [CLUSTER_STATE, further].concat()
 }

@@ -11,49 +11,47 @@ use crate::Run;
 
 const FIELDS: [&str; 2] = ["evictionHard", "evictionSoft"];
 
-impl Run<'_> {
-    /// A pod may use up the memory at any time, so only a threshold above half of it is suspect.
-    pub(super) async fn check_eviction_thresholds(&mut self) -> Result<(), Failure> {
-        let context = &self.context;
-        // A restore must finish.
-        if context.options.past_fence {
-            return Ok(());
-        }
-        let mut lines = Vec::new();
-        for host in &mut self.hosts {
-            let has_kubelet = self.cluster.has_kubelet(host.name());
-            let total = host.facts().map_or(0, |facts| facts.memory_bytes);
-            if !has_kubelet || host.observe_only || host.is_out || total == 0 {
-                continue;
-            }
-            for field in FIELDS {
-                let expression = format!("kubelet_config.{field}['memory.available']");
-                let threshold = eval_host_var(&context.engine, &host.fleet.vars, &expression);
-                let Some(threshold) = threshold.filter(|it| exceeds(it, total / 2, total)) else {
-                    continue;
-                };
-                let (user, read) = (host.observing_user(), Read::Measure(MeasureRequest::Vitals));
-                if let Ok(Ok(ReadResult::Measured(MeasureResult::Vitals(vitals)))) =
-                    host.read_uncached(context, user.as_deref(), read).await
-                    && exceeds(&threshold, vitals.memory_available_bytes, total)
-                {
-                    lines.push(format!(
-                        "{}: `kubelet_config` sets `memory.available` in `{field}` to {threshold}, \
-                         but only {} of {} MiB are available",
-                        host.name(),
-                        vitals.memory_available_bytes >> 20,
-                        total >> 20
-                    ));
-                }
-            }
-        }
-        if lines.is_empty() {
-            return Ok(());
-        }
-        let message = format!("the kubelet would evict all pods\n{}", lines.join("\n"));
-        Err(Failure::new(ExitCode::Refused, message)
-            .hint("set the amount of memory that must stay free, such as 200Mi"))
+/// A pod may use up the memory at any time, so only a threshold above half of it is suspect.
+pub(super) async fn check_eviction_thresholds(run: &mut Run<'_>) -> Result<(), Failure> {
+    let context = &run.context;
+    // A restore must finish.
+    if context.options.past_fence {
+        return Ok(());
     }
+    let mut lines = Vec::new();
+    for host in &mut run.hosts {
+        let has_kubelet = run.cluster.has_kubelet(host.name());
+        let total = host.facts().map_or(0, |facts| facts.memory_bytes);
+        if !has_kubelet || host.observe_only || host.is_out || total == 0 {
+            continue;
+        }
+        for field in FIELDS {
+            let expression = format!("kubelet_config.{field}['memory.available']");
+            let threshold = eval_host_var(&context.engine, &host.fleet.vars, &expression);
+            let Some(threshold) = threshold.filter(|it| exceeds(it, total / 2, total)) else {
+                continue;
+            };
+            let (user, read) = (host.observing_user(), Read::Measure(MeasureRequest::Vitals));
+            if let Ok(Ok(ReadResult::Measured(MeasureResult::Vitals(vitals)))) =
+                host.read_uncached(context, user.as_deref(), read).await
+                && exceeds(&threshold, vitals.memory_available_bytes, total)
+            {
+                lines.push(format!(
+                    "{}: `kubelet_config` sets `memory.available` in `{field}` to {threshold}, \
+                     but only {} of {} MiB are available",
+                    host.name(),
+                    vitals.memory_available_bytes >> 20,
+                    total >> 20
+                ));
+            }
+        }
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let message = format!("the kubelet would evict all pods\n{}", lines.join("\n"));
+    Err(Failure::new(ExitCode::Refused, message)
+        .hint("set the amount of memory that must stay free, such as 200Mi"))
 }
 
 /// Returns whether `threshold`, a quantity or a percentage of `total`, is more than `bytes`.

@@ -4,16 +4,16 @@
 //! An operation lists its phases. A playbook adds those whose variables or modules it refers to,
 //! and cannot remove any.
 
-mod addresses;
-mod api_servers;
-mod bootstrap;
+pub(crate) mod addresses;
+pub(crate) mod api_servers;
+pub(crate) mod bootstrap;
 mod cluster_dns;
 mod demand;
 mod eviction;
 pub(crate) mod outages;
-mod quorum;
+pub(crate) mod quorum;
 pub(crate) mod repair;
-mod servers;
+pub(crate) mod servers;
 pub(crate) mod virtual_ip;
 
 use std::collections::BTreeSet;
@@ -24,9 +24,21 @@ use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_core::error::Failure;
 
-use self::outages::{Requirement, RestartKind};
+use self::addresses::check_addresses;
+use self::bootstrap::{check_bootstrap, plan_bootstrap};
+use self::cluster_dns::warn_about_cluster_dns;
+use self::demand::{phases_of_playbook, phases_of_step};
+use self::eviction::check_eviction_thresholds;
+use self::outages::files::refuse_missing_files;
+use self::outages::{Requirement, RestartKind, require};
+use self::servers::check_fences;
+use self::virtual_ip::check_virtual_ip;
 use crate::Run;
+use crate::preflight::{check_release_requirements, preflight, warn_about_snapshots};
+use crate::preview::config_check::check_planned_configuration;
+use crate::token::{choose_token, mask_tokens};
 use crate::variables::vars::PlayVars;
+use crate::workloads::{plan_rollout, prepare_workloads};
 
 /// A step that reads or checks the cluster before a playbook runs. No phase changes a host. They
 /// run in the order of this list.
@@ -74,125 +86,123 @@ impl Phase {
 /// The phases that any use of the cluster's state needs.
 pub(crate) const CLUSTER_STATE: &[Phase] = &[Phase::ObserveCluster, Phase::FindToken];
 
-impl Run<'_> {
-    pub(crate) fn has_phase(&self, phase: Phase) -> bool {
-        self.phases.contains(&phase)
-    }
+pub(crate) fn has_phase(run: &Run<'_>, phase: Phase) -> bool {
+    run.phases.contains(&phase)
+}
 
-    /// Returns whether tasks see the cluster's variables.
-    fn has_cluster(&self) -> bool {
-        self.server_count > 0 || !self.context.library.is_user_playbook()
-    }
+/// Returns whether tasks see the cluster's variables.
+fn has_cluster(run: &Run<'_>) -> bool {
+    run.server_count > 0 || !run.context.library.is_user_playbook()
+}
 
-    /// Observes the hosts, and runs the `listed` phases and those that `playbook` needs.
-    pub(crate) async fn start(
-        &mut self,
-        playbook: &Playbook,
-        listed: &[Phase],
-    ) -> Result<(), Failure> {
-        self.phases = self.phases_of_playbook(playbook)?.into_iter().collect();
-        self.phases.extend(listed);
-        if !self.phases.is_empty() {
-            self.phases.insert(Phase::ObserveCluster);
-        }
-        self.run_phases(playbook, self.phases.clone()).await
+/// Observes the hosts, and runs the `listed` phases and those that `playbook` needs.
+pub(crate) async fn start(
+    run: &mut Run<'_>,
+    playbook: &Playbook,
+    listed: &[Phase],
+) -> Result<(), Failure> {
+    run.phases = phases_of_playbook(run, playbook)?.into_iter().collect();
+    run.phases.extend(listed);
+    if !run.phases.is_empty() {
+        run.phases.insert(Phase::ObserveCluster);
     }
+    run_phases(run, playbook, run.phases.clone()).await
+}
 
-    /// Provides what `step` is about to read on the hosts of `wave`.
-    pub(crate) async fn prepare_step(
-        &mut self,
-        step: &TaskStep,
-        vars: &PlayVars,
-        wave: &[usize],
-    ) -> Result<(), Failure> {
-        let is_user_defined = self.context.library.is_user_playbook();
-        if !self.has_cluster() || (!is_user_defined && self.cluster.has_ca()) {
-            return Ok(());
-        }
-        let hosts = self.hosts_reaching(wave, step);
-        if hosts.is_empty() {
-            return Ok(());
-        }
-        let needed = self.phases_of_step(step, vars, &hosts);
-        self.add_phases(&needed).await?;
-        // The token contains the hash of the CA, which a new cluster has once a server has started.
-        if needed.contains(&Phase::RequireToken) && !self.cluster.has_ca() {
-            self.refresh_cluster().await;
-        }
-        Ok(())
+/// Provides what `step` is about to read on the hosts of `wave`.
+pub(crate) async fn prepare_step(
+    run: &mut Run<'_>,
+    step: &TaskStep,
+    vars: &PlayVars,
+    wave: &[usize],
+) -> Result<(), Failure> {
+    let is_user_defined = run.context.library.is_user_playbook();
+    if !has_cluster(run) || (!is_user_defined && run.cluster.has_ca()) {
+        return Ok(());
     }
-
-    /// Runs the phases that a user's playbook turns out to need, for example in a dynamic include.
-    pub(crate) async fn add_phases(&mut self, needed: &[Phase]) -> Result<(), Failure> {
-        let mut added: BTreeSet<Phase> =
-            needed.iter().copied().filter(|phase| !self.has_phase(*phase)).collect();
-        if added.is_empty() || self.server_count == 0 || !self.context.library.is_user_playbook() {
-            return Ok(());
-        }
-        self.phases.extend(&added);
-        // The token's checks depend on the other phases, so they are repeated.
-        added.extend(self.phases.range(Phase::FindToken..=Phase::RequireToken));
-        self.run_phases(&no_plays(), added).await
+    let hosts = run.hosts_reaching(wave, step);
+    if hosts.is_empty() {
+        return Ok(());
     }
-
-    /// Observes the hosts and runs `phases`. The future is boxed because every task may await it.
-    fn run_phases<'s>(
-        &'s mut self,
-        playbook: &'s Playbook,
-        phases: BTreeSet<Phase>,
-    ) -> LocalBoxFuture<'s, Result<(), Failure>> {
-        Box::pin(async move {
-            self.gather(playbook).await?;
-            self.lock.include_new_hosts();
-            self.mask_tokens()?;
-            self.check_fences()?;
-            crate::transaction::resume(self);
-            for phase in phases {
-                self.run_phase(phase, playbook).await?;
-            }
-            Ok(())
-        })
+    let needed = phases_of_step(run, step, vars, &hosts);
+    add_phases(run, &needed).await?;
+    // The token contains the hash of the CA, which a new cluster has once a server has started.
+    if needed.contains(&Phase::RequireToken) && !run.cluster.has_ca() {
+        run.refresh_cluster().await;
     }
+    Ok(())
+}
 
-    async fn run_phase(&mut self, phase: Phase, playbook: &Playbook) -> Result<(), Failure> {
-        match phase {
-            Phase::ObserveCluster => {
-                crate::envelope::identify(self).await?;
-                self.check_addresses()?;
-                self.refuse_differing_settings()?;
-                self.plan_bootstrap();
-            }
-            // Observing the hosts has resolved it. A restore has checked it already.
-            Phase::ResolveRelease if !self.context.options.past_fence => {
-                let applies_settings = self.has_phase(Phase::CheckBootstrap);
-                self.provisioner().check_release(self, applies_settings).await?;
-                self.check_release_requirements().await?;
-            }
-            Phase::CheckBootstrap => self.check_bootstrap()?,
-            Phase::FindToken if !self.has_phase(Phase::RequireToken) => {
-                self.choose_token(false).await?;
-            }
-            Phase::RequireToken => self.choose_token(true).await?,
-            Phase::PlanRollout => self.plan_rollout(),
-            Phase::ReadWorkloads => self.prepare_workloads().await?,
-            Phase::CheckConfiguration => self.check_planned_configuration(playbook)?,
-            Phase::CheckSnapshots => self.warn_about_snapshots(),
-            Phase::RequireServers => self.require(Requirement::ServersForTargets).await?,
-            Phase::RequireAddresses => self.require(Requirement::Addresses).await?,
-            Phase::RequireAllNodes => self.require(Requirement::AllNodes).await?,
-            Phase::RequireFiles => self.require_files(RestartKind::Service).await?,
-            Phase::Preflight => {
-                self.warn_about_cluster_dns();
-                self.check_virtual_ip().await?;
-                if !self.context.options.skip_preflight {
-                    self.check_eviction_thresholds().await?;
-                    self.preflight().await?;
-                }
-            }
-            Phase::ResolveRelease | Phase::FindToken => {}
+/// Runs the phases that a user's playbook turns out to need, for example in a dynamic include.
+pub(crate) async fn add_phases(run: &mut Run<'_>, needed: &[Phase]) -> Result<(), Failure> {
+    let mut added: BTreeSet<Phase> =
+        needed.iter().copied().filter(|phase| !has_phase(run, *phase)).collect();
+    if added.is_empty() || run.server_count == 0 || !run.context.library.is_user_playbook() {
+        return Ok(());
+    }
+    run.phases.extend(&added);
+    // The token's checks depend on the other phases, so they are repeated.
+    added.extend(run.phases.range(Phase::FindToken..=Phase::RequireToken));
+    run_phases(run, &no_plays(), added).await
+}
+
+/// Observes the hosts and runs `phases`. The future is boxed because every task may await it.
+fn run_phases<'s>(
+    run: &'s mut Run<'_>,
+    playbook: &'s Playbook,
+    phases: BTreeSet<Phase>,
+) -> LocalBoxFuture<'s, Result<(), Failure>> {
+    Box::pin(async move {
+        run.gather(playbook).await?;
+        run.lock.include_new_hosts();
+        mask_tokens(run)?;
+        check_fences(run)?;
+        crate::transaction::resume(run);
+        for phase in phases {
+            run_phase(run, phase, playbook).await?;
         }
         Ok(())
+    })
+}
+
+async fn run_phase(run: &mut Run<'_>, phase: Phase, playbook: &Playbook) -> Result<(), Failure> {
+    match phase {
+        Phase::ObserveCluster => {
+            crate::envelope::identify(run).await?;
+            check_addresses(run)?;
+            run.refuse_differing_settings()?;
+            plan_bootstrap(run);
+        }
+        // Observing the hosts has resolved it. A restore has checked it already.
+        Phase::ResolveRelease if !run.context.options.past_fence => {
+            let applies_settings = has_phase(run, Phase::CheckBootstrap);
+            run.provisioner().check_release(run, applies_settings).await?;
+            check_release_requirements(run).await?;
+        }
+        Phase::CheckBootstrap => check_bootstrap(run)?,
+        Phase::FindToken if !has_phase(run, Phase::RequireToken) => {
+            choose_token(run, false).await?;
+        }
+        Phase::RequireToken => choose_token(run, true).await?,
+        Phase::PlanRollout => plan_rollout(run),
+        Phase::ReadWorkloads => prepare_workloads(run).await?,
+        Phase::CheckConfiguration => check_planned_configuration(run, playbook)?,
+        Phase::CheckSnapshots => warn_about_snapshots(run),
+        Phase::RequireServers => require(run, Requirement::ServersForTargets).await?,
+        Phase::RequireAddresses => require(run, Requirement::Addresses).await?,
+        Phase::RequireAllNodes => require(run, Requirement::AllNodes).await?,
+        Phase::RequireFiles => refuse_missing_files(run, RestartKind::Service).await?,
+        Phase::Preflight => {
+            warn_about_cluster_dns(run);
+            check_virtual_ip(run).await?;
+            if !run.context.options.skip_preflight {
+                check_eviction_thresholds(run).await?;
+                preflight(run).await?;
+            }
+        }
+        Phase::ResolveRelease | Phase::FindToken => {}
     }
+    Ok(())
 }
 
 /// Returns a playbook with which hosts are observed without reading anything for tasks.

@@ -11,7 +11,10 @@ use k3sup_rs_cluster::protocol::{
 use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, node_of};
 use k3sup_rs_core::error::Failure;
 
-use super::CLUSTER_STATE;
+use super::api_servers::check_api_remains;
+use super::outages::check_agent_restart;
+use super::servers::observe_servers;
+use super::{CLUSTER_STATE, add_phases};
 use crate::Run;
 use crate::execution::job::Job;
 use crate::hosts::host::HostRun;
@@ -38,135 +41,133 @@ fn is_blocked(remote: &ProbeOutcome, local: &ProbeOutcome) -> bool {
         && matches!(local, ProbeOutcome::Yes { .. } | ProbeOutcome::TimedOut)
 }
 
-impl Run<'_> {
-    /// Acquires the lock and returns the safety findings for the combined plan, before anything is
-    /// sent. Returns `None` if no change can be dangerous. Otherwise the cluster has been observed
-    /// again.
-    pub(crate) async fn check_safety(
-        &mut self,
-        jobs: &[Job],
-    ) -> Result<Option<Vec<SafetyFinding>>, Failure> {
-        let changes_by_host: Vec<(usize, Vec<&Change>)> =
-            jobs.iter().map(|job| (job.target, job.changes().collect())).collect();
-        // Playbooks request a daemon reload on every run, and it cannot disturb another operator.
-        let mut changes = changes_by_host.iter().flat_map(|(_, changes)| changes);
-        if changes.all(|change| matches!(change, Change::ReloadUnits)) {
-            return Ok(None);
-        }
-        let changed = changes_by_host.iter().filter(|(_, changes)| !changes.is_empty());
-        self.observe_servers(&changed.map(|(index, _)| *index).collect::<Vec<_>>()).await?;
-        let mut hazards: Vec<(String, QuorumHazard)> = Vec::new();
-        let (mut stopping, mut restarts_agent) = (Vec::new(), false);
-        for (host_index, changes) in &changes_by_host {
-            let Some(host) = self.hosts.get(*host_index) else { continue };
-            let Some(location) = self.cluster.locations.get(host.name()) else { continue };
-            let service = &location.layout.service;
-            let host_hazards =
-                changes.iter().filter_map(|change| QuorumHazard::from_change(change, service));
-            // A server that has lost its address cannot serve the cluster until it is stopped.
-            let has_lost_address = self.cluster.addresses.is_lost(host.name());
-            let host_hazards =
-                host_hazards.filter(|hazard| !(has_lost_address && *hazard == QuorumHazard::Stops));
-            let stops = |hazard| matches!(hazard, QuorumHazard::Stops | QuorumHazard::Restarts);
-            if host.is_server() && host_hazards.clone().any(stops) {
-                stopping.push(*host_index);
-            }
-            let reconfigures = changes.iter().any(|change| {
-                matches!(change, Change::PutFile { path, .. } if *path == location.layout.config_file)
-            });
-            restarts_agent |= host.fleet.role == Some(Role::Agent)
-                && (reconfigures || host_hazards.clone().any(|it| it == QuorumHazard::Restarts));
-            let node = self.cluster.node_name(host.name());
-            hazards.extend(
-                host_hazards.filter(|_| host.is_server()).map(|hazard| (node.to_owned(), hazard)),
-            );
-        }
-        if restarts_agent {
-            self.check_agent_restart().await?;
-        }
-        let affects_quorum = !hazards.is_empty() && !self.context.options.ends_cluster;
-        if affects_quorum {
-            self.add_phases(CLUSTER_STATE).await?;
-        }
-        // Two runs that each stop another server would both pass the check.
-        if affects_quorum || !self.context.options.unlocked {
-            self.lock.acquire(&self.context, &mut self.hosts).await?;
-        }
-        if !affects_quorum {
-            return Ok(None);
-        }
-        self.reobserve_cluster().await;
-        let named_hazards: Vec<(&str, QuorumHazard)> =
-            hazards.iter().map(|(name, hazard)| (name.as_str(), hazard.clone())).collect();
-        let mut findings = plan::check(&named_hazards, self.best_view());
-        if findings.is_empty() {
-            findings.extend(self.check_api_remains(&stopping).await);
-        }
-        // A server that stops for good needs no new connections.
-        if findings.is_empty() && hazards.iter().any(|it| it.1 == QuorumHazard::Restarts) {
-            findings.extend(self.check_peer_ports(&stopping).await);
-        }
-        Ok(Some(findings))
+/// Acquires the lock and returns the safety findings for the combined plan, before anything is
+/// sent. Returns `None` if no change can be dangerous. Otherwise the cluster has been observed
+/// again.
+pub(crate) async fn check_safety(
+    run: &mut Run<'_>,
+    jobs: &[Job],
+) -> Result<Option<Vec<SafetyFinding>>, Failure> {
+    let changes_by_host: Vec<(usize, Vec<&Change>)> =
+        jobs.iter().map(|job| (job.target, job.changes().collect())).collect();
+    // Playbooks request a daemon reload on every run, and it cannot disturb another operator.
+    let mut changes = changes_by_host.iter().flat_map(|(_, changes)| changes);
+    if changes.all(|change| matches!(change, Change::ReloadUnits)) {
+        return Ok(None);
     }
+    let changed = changes_by_host.iter().filter(|(_, changes)| !changes.is_empty());
+    observe_servers(run, &changed.map(|(index, _)| *index).collect::<Vec<_>>()).await?;
+    let mut hazards: Vec<(String, QuorumHazard)> = Vec::new();
+    let (mut stopping, mut restarts_agent) = (Vec::new(), false);
+    for (host_index, changes) in &changes_by_host {
+        let Some(host) = run.hosts.get(*host_index) else { continue };
+        let Some(location) = run.cluster.locations.get(host.name()) else { continue };
+        let service = &location.layout.service;
+        let host_hazards =
+            changes.iter().filter_map(|change| QuorumHazard::from_change(change, service));
+        // A server that has lost its address cannot serve the cluster until it is stopped.
+        let has_lost_address = run.cluster.addresses.is_lost(host.name());
+        let host_hazards =
+            host_hazards.filter(|hazard| !(has_lost_address && *hazard == QuorumHazard::Stops));
+        let stops = |hazard| matches!(hazard, QuorumHazard::Stops | QuorumHazard::Restarts);
+        if host.is_server() && host_hazards.clone().any(stops) {
+            stopping.push(*host_index);
+        }
+        let reconfigures = changes.iter().any(|change| {
+            matches!(change, Change::PutFile { path, .. } if *path == location.layout.config_file)
+        });
+        restarts_agent |= host.fleet.role == Some(Role::Agent)
+            && (reconfigures || host_hazards.clone().any(|it| it == QuorumHazard::Restarts));
+        let node = run.cluster.node_name(host.name());
+        hazards.extend(
+            host_hazards.filter(|_| host.is_server()).map(|hazard| (node.to_owned(), hazard)),
+        );
+    }
+    if restarts_agent {
+        check_agent_restart(run).await?;
+    }
+    let affects_quorum = !hazards.is_empty() && !run.context.options.ends_cluster;
+    if affects_quorum {
+        add_phases(run, CLUSTER_STATE).await?;
+    }
+    // Two runs that each stop another server would both pass the check.
+    if affects_quorum || !run.context.options.unlocked {
+        run.lock.acquire(&run.context, &mut run.hosts).await?;
+    }
+    if !affects_quorum {
+        return Ok(None);
+    }
+    run.reobserve_cluster().await;
+    let named_hazards: Vec<(&str, QuorumHazard)> =
+        hazards.iter().map(|(name, hazard)| (name.as_str(), hazard.clone())).collect();
+    let mut findings = plan::check(&named_hazards, run.best_view());
+    if findings.is_empty() {
+        findings.extend(check_api_remains(run, &stopping).await);
+    }
+    // A server that stops for good needs no new connections.
+    if findings.is_empty() && hazards.iter().any(|it| it.1 == QuorumHazard::Restarts) {
+        findings.extend(check_peer_ports(run, &stopping).await);
+    }
+    Ok(Some(findings))
+}
 
-    /// Returns the peer address of `host`, if it is a healthy voter.
-    fn voter_address(&self, host: &HostRun) -> Option<SocketAddr> {
-        if !host.is_server() || host.is_out {
+/// Returns the peer address of `host`, if it is a healthy voter.
+fn voter_address(run: &Run<'_>, host: &HostRun) -> Option<SocketAddr> {
+    if !host.is_server() || host.is_out {
+        return None;
+    }
+    let mut voters = run.best_view()?.members.iter().filter(|it| it.voter && it.healthy);
+    let member = voters.find(|it| node_of(&it.name) == run.cluster.node_name(host.name()))?;
+    member.peer_urls.first()?.strip_prefix("https://")?.parse().ok()
+}
+
+/// Returns the finding if a voter among the hosts at `indices` must not restart, because the
+/// voters cannot open new connections to each other. A new firewall rule spares the old ones.
+pub(super) async fn check_peer_ports(
+    run: &mut Run<'_>,
+    indices: &[usize],
+) -> Option<SafetyFinding> {
+    let peers: Vec<_> = run.hosts.iter().map(|host| voter_address(run, host)).collect();
+    let restarts_voter = indices.iter().any(|index| matches!(peers.get(*index), Some(Some(_))));
+    if !restarts_voter || peers.iter().flatten().count() < 2 || run.context.options.past_fence {
+        return None;
+    }
+    let mut blocked = Vec::new();
+    for timeout_ms in PROBE_TIMEOUTS_MS {
+        let reads: Vec<_> = peers.iter().flatten().map(|it| probe_read(*it, timeout_ms)).collect();
+        for host in &mut run.hosts {
+            host.invalidate_reads(&reads);
+        }
+        let by_host = peers.iter().map(|it| if it.is_some() { reads.clone() } else { Vec::new() });
+        run.read_all(by_host.collect()).await;
+        let voters = run.hosts.iter().zip(&peers);
+        blocked = voters
+            .filter_map(|(to, peer)| describe_block(&run.hosts, to, (*peer)?, timeout_ms))
+            .collect();
+        if blocked.is_empty() {
             return None;
         }
-        let mut voters = self.best_view()?.members.iter().filter(|it| it.voter && it.healthy);
-        let member = voters.find(|it| node_of(&it.name) == self.cluster.node_name(host.name()))?;
-        member.peer_urls.first()?.strip_prefix("https://")?.parse().ok()
     }
+    let (names, blocked) = (run.host_names(indices).join(", "), blocked.join("; "));
+    let message =
+        format!("restarting {names} needs new connections between the servers, but {blocked}");
+    let hint = "open the port between all servers; `k3sup-rs doctor` checks it";
+    Some(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(hint))
+}
 
-    /// Returns the finding if a voter among the hosts at `indices` must not restart, because the
-    /// voters cannot open new connections to each other. A new firewall rule spares the old ones.
-    pub(super) async fn check_peer_ports(&mut self, indices: &[usize]) -> Option<SafetyFinding> {
-        let peers: Vec<_> = self.hosts.iter().map(|host| self.voter_address(host)).collect();
-        let restarts_voter = indices.iter().any(|index| matches!(peers.get(*index), Some(Some(_))));
-        if !restarts_voter || peers.iter().flatten().count() < 2 || self.context.options.past_fence
-        {
-            return None;
-        }
-        let mut blocked = Vec::new();
-        for timeout_ms in PROBE_TIMEOUTS_MS {
-            let reads: Vec<_> =
-                peers.iter().flatten().map(|it| probe_read(*it, timeout_ms)).collect();
-            for host in &mut self.hosts {
-                host.invalidate_reads(&reads);
-            }
-            let by_host =
-                peers.iter().map(|it| if it.is_some() { reads.clone() } else { Vec::new() });
-            self.read_all(by_host.collect()).await;
-            let voters = self.hosts.iter().zip(&peers);
-            blocked = voters
-                .filter_map(|(to, peer)| self.describe_block(to, (*peer)?, timeout_ms))
-                .collect();
-            if blocked.is_empty() {
-                return None;
-            }
-        }
-        let (names, blocked) = (self.host_names(indices).join(", "), blocked.join("; "));
-        let message =
-            format!("restarting {names} needs new connections between the servers, but {blocked}");
-        let hint = "open the port between all servers; `k3sup-rs doctor` checks it";
-        Some(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(hint))
-    }
-
-    /// Names the hosts whose probe did not reach `target` at `peer`, if there are any.
-    fn describe_block(
-        &self,
-        target: &HostRun,
-        peer: SocketAddr,
-        timeout_ms: u64,
-    ) -> Option<String> {
-        let (read, name) = (probe_read(peer, timeout_ms), target.name());
-        let local = probe_outcome(target, &read)?;
-        let fails =
-            |host: &&HostRun| probe_outcome(host, &read).is_some_and(|it| is_blocked(it, local));
-        let sources = self.hosts.iter().filter(fails).map(HostRun::name);
-        let sources = sources.filter(|it| *it != name).collect::<Vec<_>>().join(", ");
-        (!sources.is_empty())
-            .then(|| format!("port {} is blocked from {sources} to {name}", peer.port()))
-    }
+/// Names the hosts whose probe did not reach `target` at `peer`, if there are any.
+fn describe_block(
+    hosts: &[HostRun],
+    target: &HostRun,
+    peer: SocketAddr,
+    timeout_ms: u64,
+) -> Option<String> {
+    let (read, name) = (probe_read(peer, timeout_ms), target.name());
+    let local = probe_outcome(target, &read)?;
+    let fails =
+        |host: &&HostRun| probe_outcome(host, &read).is_some_and(|it| is_blocked(it, local));
+    let sources = hosts.iter().filter(fails).map(HostRun::name);
+    let sources = sources.filter(|it| *it != name).collect::<Vec<_>>().join(", ");
+    (!sources.is_empty())
+        .then(|| format!("port {} is blocked from {sources} to {name}", peer.port()))
 }

@@ -27,61 +27,57 @@ pub(super) struct PlannedFile<'a, 'run> {
     vars: Vars,
 }
 
-impl Run<'_> {
-    /// Calls `visit` for each file and directory of `playbook` on the selected hosts, in the order
-    /// of the tasks. `overrides` take precedence over all other variables.
-    pub(super) fn visit_planned_files(
-        &self,
-        playbook: &Playbook,
-        is_selected: &dyn Fn(&HostRun) -> bool,
-        overrides: &VarLayer,
-        visit: &mut dyn FnMut(&PlannedFile<'_, '_>) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        for play in &playbook.plays {
-            let indices = self.active_hosts(&self.hosts_of(play)?);
-            let play_vars = self.play_vars(play, &indices)?;
-            let scope = self.scope(&play_vars);
-            let hosts = indices.iter().filter_map(|index| self.hosts.get(*index));
-            let hosts: Vec<&HostRun> = hosts.filter(|host| is_selected(host)).collect();
-            let program = PlayProgram::from_play(play);
-            for step in program.tasks().filter(|step| self.is_tagged(step)) {
-                let Some(path) = destination(step) else { continue };
-                for host in &hosts {
-                    let vars_with = |item| {
-                        scope.step(host, step, &VarLayer::new(), item).with(overrides.clone())
-                    };
-                    let iterations =
-                        loop_iterations(&self.context, step, &vars_with(VarLayer::new()));
-                    for iteration in iterations.unwrap_or_default() {
-                        let vars = vars_with(iteration.vars);
-                        let Some(is_certain) = self.may_run(step, &vars) else { continue };
-                        let evaluated = self.context.engine.evaluate(path, &vars);
-                        if let Ok(EvaluatedValue { value: Json::String(path), .. }) = evaluated {
-                            visit(&PlannedFile {
-                                host,
-                                step,
-                                path,
-                                is_certain,
-                                context: &self.context,
-                                vars,
-                            })?;
-                        }
+/// Calls `visit` for each file and directory of `playbook` on the selected hosts, in the order
+/// of the tasks. `overrides` take precedence over all other variables.
+pub(super) fn visit_planned_files(
+    run: &Run<'_>,
+    playbook: &Playbook,
+    is_selected: &dyn Fn(&HostRun) -> bool,
+    overrides: &VarLayer,
+    visit: &mut dyn FnMut(&PlannedFile<'_, '_>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    for play in &playbook.plays {
+        let indices = run.active_hosts(&run.hosts_of(play)?);
+        let play_vars = run.play_vars(play, &indices)?;
+        let scope = run.scope(&play_vars);
+        let hosts = indices.iter().filter_map(|index| run.hosts.get(*index));
+        let hosts: Vec<&HostRun> = hosts.filter(|host| is_selected(host)).collect();
+        let program = PlayProgram::from_play(play);
+        for step in program.tasks().filter(|step| run.is_tagged(step)) {
+            let Some(path) = destination(step) else { continue };
+            for host in &hosts {
+                let vars_with =
+                    |item| scope.step(host, step, &VarLayer::new(), item).with(overrides.clone());
+                let iterations = loop_iterations(&run.context, step, &vars_with(VarLayer::new()));
+                for iteration in iterations.unwrap_or_default() {
+                    let vars = vars_with(iteration.vars);
+                    let Some(is_certain) = may_run(&run.context, step, &vars) else { continue };
+                    let evaluated = run.context.engine.evaluate(path, &vars);
+                    if let Ok(EvaluatedValue { value: Json::String(path), .. }) = evaluated {
+                        visit(&PlannedFile {
+                            host,
+                            step,
+                            path,
+                            is_certain,
+                            context: &run.context,
+                            vars,
+                        })?;
                     }
                 }
             }
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Returns `None` if `step` is skipped, or else whether all its conditions could be evaluated.
-    fn may_run(&self, step: &TaskStep, vars: &Vars) -> Option<bool> {
-        step.inherited.when.iter().try_fold(true, |is_certain, condition| {
-            match self.context.engine.condition(&condition.text, vars) {
-                Ok(holds) => holds.then_some(is_certain),
-                Err(_) => Some(false),
-            }
-        })
-    }
+/// Returns `None` if `step` is skipped, or else whether all its conditions could be evaluated.
+fn may_run(context: &RunContext<'_>, step: &TaskStep, vars: &Vars) -> Option<bool> {
+    step.inherited.when.iter().try_fold(true, |is_certain, condition| {
+        match context.engine.condition(&condition.text, vars) {
+            Ok(holds) => holds.then_some(is_certain),
+            Err(_) => Some(false),
+        }
+    })
 }
 
 /// Returns the argument that names the file or directory that `step` creates on its own host.

@@ -10,11 +10,14 @@ use k3sup_rs_cluster::protocol::{HostAnswer, HostErrorKind, HostQuery, Read, Rea
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_distribution::settings::eval_host_var;
 
-use super::SurveyDepth;
+use super::balancer::inspect_balancer;
 use super::reader::Reader;
-use super::system::inspect_firewall;
+use super::system::{inspect_firewall, inspect_kubelet};
+use super::{SurveyDepth, location_of, survey_all};
 use crate::Run;
 use crate::address::NodeLocation;
+use crate::cluster::ClusterState;
+use crate::context::RunContext;
 use crate::firewall_rules::manages_firewall;
 use crate::hosts::host::HostRun;
 use crate::hosts::initial_reads::fence_read;
@@ -30,195 +33,192 @@ const OWN_DROP_INS: [&str; 4] =
 /// The drop-in of the unit that `playbooks/k3s/passwd-file.yml` writes.
 const PASSWD_DROP_IN: &str = "k3sup-passwd.conf";
 
-impl Run<'_> {
-    /// Inspects each host according to its entry in `depths`.
-    pub(crate) async fn inspect_hosts(&mut self, depths: &[SurveyDepth]) -> Inspections {
-        let mut states: Vec<HostState> = self.hosts.iter().map(|_| HostState::default()).collect();
-        loop {
-            let mut inspections = Inspections::new();
-            let mut wanted = Vec::new();
-            for ((host, depth), state) in self.hosts.iter().zip(depths).zip(&states) {
-                let mut reader = Reader::new(state);
-                if let Some(location) = self.location_of(host)
-                    && depth.basics
-                    && !host.is_out
-                {
-                    let mut inspection = self.inspect_host(host, location, *depth, &mut reader);
-                    inspection.unread = reader.errors;
-                    inspections.insert(host.name().to_owned(), inspection);
-                }
-                wanted.push(reader.wanted);
+/// Inspects each host according to its entry in `depths`.
+pub(crate) async fn inspect_hosts(run: &mut Run<'_>, depths: &[SurveyDepth]) -> Inspections {
+    let mut states: Vec<HostState> = run.hosts.iter().map(|_| HostState::default()).collect();
+    loop {
+        let mut inspections = Inspections::new();
+        let mut wanted = Vec::new();
+        for ((host, depth), state) in run.hosts.iter().zip(depths).zip(&states) {
+            let mut reader = Reader::new(state);
+            if let Some(location) = location_of(&run.cluster, host)
+                && depth.basics
+                && !host.is_out
+            {
+                let mut inspection = inspect_host(run, host, location, *depth, &mut reader);
+                inspection.unread = reader.errors;
+                inspections.insert(host.name().to_owned(), inspection);
             }
-            let results = self.survey_all(wanted.clone()).await;
-            let mut has_news = false;
-            for ((state, results), reads) in states.iter_mut().zip(results).zip(wanted) {
-                for read in reads {
-                    if let Some(answer) = results.host_state.answer(&read) {
-                        state.insert(read, answer.clone());
-                        has_news = true;
-                    }
+            wanted.push(reader.wanted);
+        }
+        let results = survey_all(run, wanted.clone()).await;
+        let mut has_news = false;
+        for ((state, results), reads) in states.iter_mut().zip(results).zip(wanted) {
+            for read in reads {
+                if let Some(answer) = results.host_state.answer(&read) {
+                    state.insert(read, answer.clone());
+                    has_news = true;
                 }
             }
-            if !has_news {
-                return inspections;
-            }
+        }
+        if !has_news {
+            return inspections;
         }
     }
+}
 
-    fn inspect_host(
-        &self,
-        host: &HostRun,
-        location: &NodeLocation,
-        depth: SurveyDepth,
-        reader: &mut Reader<'_>,
-    ) -> HostInspection {
-        let mut inspection = HostInspection::default();
-        if host.fleet.role == Some(Role::LoadBalancer) {
-            if depth.node {
-                self.inspect_balancer(host, location, reader, &mut inspection);
-            }
-            return inspection;
-        }
-        // Lab hosts share the routes, disks and cgroups of one machine.
-        inspection.has_kubelet =
-            self.cluster.has_kubelet(host.name()) && host.lab_root().is_empty();
-        if inspection.has_kubelet {
-            inspection.route_table = reader.text("/proc/net/route").unwrap_or_default();
-            inspection.cluster_networks = self.cluster_networks();
-            if location.k3s.is_none() {
-                inspection.kubelet = Some(self.inspect_kubelet(host, location, depth.node, reader));
-            }
-        }
-        let is_managed = manages_firewall(&self.context.engine, &host.fleet.vars);
-        if inspection.has_kubelet || (is_managed && depth.network) {
-            inspection.firewall = inspect_firewall(is_managed, reader);
-        }
+fn inspect_host(
+    run: &Run<'_>,
+    host: &HostRun,
+    location: &NodeLocation,
+    depth: SurveyDepth,
+    reader: &mut Reader<'_>,
+) -> HostInspection {
+    let mut inspection = HostInspection::default();
+    if host.fleet.role == Some(Role::LoadBalancer) {
         if depth.node {
-            self.inspect_data(host, location, reader, &mut inspection);
-            self.inspect_files(host, location, reader, &mut inspection);
+            inspect_balancer(run, host, location, reader, &mut inspection);
         }
-        inspection
+        return inspection;
     }
+    // Lab hosts share the routes, disks and cgroups of one machine.
+    inspection.has_kubelet = run.cluster.has_kubelet(host.name()) && host.lab_root().is_empty();
+    if inspection.has_kubelet {
+        inspection.route_table = reader.text("/proc/net/route").unwrap_or_default();
+        inspection.cluster_networks = cluster_networks(run);
+        if location.k3s.is_none() {
+            inspection.kubelet = Some(inspect_kubelet(run, host, location, depth.node, reader));
+        }
+    }
+    let is_managed = manages_firewall(&run.context.engine, &host.fleet.vars);
+    if inspection.has_kubelet || (is_managed && depth.network) {
+        inspection.firewall = inspect_firewall(is_managed, reader);
+    }
+    if depth.node {
+        inspect_data(&run.cluster, host, location, reader, &mut inspection);
+        inspect_files(run, host, location, reader, &mut inspection);
+    }
+    inspection
+}
 
-    pub(crate) fn cluster_networks(&self) -> Vec<(&'static str, String)> {
-        let server = self.hosts.iter().find(|host| host.is_server());
-        let mut networks = Vec::new();
-        for (key, default) in NETWORKS {
-            let installed = || server?.facts()?.k3s.first()?.setting(key).map(str::to_owned);
-            let value = server.and_then(|host| self.config_value(host, key)).or_else(installed);
-            let cidrs = value.as_deref().unwrap_or(default).split(',');
-            networks.extend(cidrs.map(|cidr| (key, cidr.to_owned())));
-        }
-        networks
+pub(crate) fn cluster_networks(run: &Run<'_>) -> Vec<(&'static str, String)> {
+    let server = run.hosts.iter().find(|host| host.is_server());
+    let mut networks = Vec::new();
+    for (key, default) in NETWORKS {
+        let installed = || server?.facts()?.k3s.first()?.setting(key).map(str::to_owned);
+        let value =
+            server.and_then(|host| config_value(&run.context, host, key)).or_else(installed);
+        let cidrs = value.as_deref().unwrap_or(default).split(',');
+        networks.extend(cidrs.map(|cidr| (key, cidr.to_owned())));
     }
+    networks
+}
 
-    pub(crate) fn config_value(&self, host: &HostRun, key: &str) -> Option<String> {
-        let value = format!("[(config | default({{}})).get('{key}', [])] | flatten | join(',')");
-        eval_host_var(&self.context.engine, &host.fleet.vars, &value)
-    }
+pub(crate) fn config_value(context: &RunContext<'_>, host: &HostRun, key: &str) -> Option<String> {
+    let value = format!("[(config | default({{}})).get('{key}', [])] | flatten | join(',')");
+    eval_host_var(&context.engine, &host.fleet.vars, &value)
+}
 
-    fn inspect_data(
-        &self,
-        host: &HostRun,
-        location: &NodeLocation,
-        reader: &mut Reader<'_>,
-        inspection: &mut HostInspection,
-    ) {
-        let data_dir = &location.layout.data_dir;
-        self.cluster.node_name(host.name()).clone_into(&mut inspection.node_name);
-        inspection.pending_handlers = host.run_files.markers.len();
-        inspection.has_store = host.is_server()
-            && !self.cluster.has_external_datastore
-            && location.k3s.as_ref().is_none_or(|node| node.duties.store);
-        match host.host_state.answer(&location.disk_read()) {
-            // Nothing is known about data that this user may not read.
-            Some(Err(error)) if error.kind == HostErrorKind::Permission => {
-                inspection.has_store = false;
-            }
-            Some(Err(error)) => inspection.data_error = Some(error.message.clone()),
-            _ => {}
+fn inspect_data(
+    cluster: &ClusterState,
+    host: &HostRun,
+    location: &NodeLocation,
+    reader: &mut Reader<'_>,
+    inspection: &mut HostInspection,
+) {
+    let data_dir = &location.layout.data_dir;
+    cluster.node_name(host.name()).clone_into(&mut inspection.node_name);
+    inspection.pending_handlers = host.run_files.markers.len();
+    inspection.has_store = host.is_server()
+        && !cluster.has_external_datastore
+        && location.k3s.as_ref().is_none_or(|node| node.duties.store);
+    match host.host_state.answer(&location.disk_read()) {
+        // Nothing is known about data that this user may not read.
+        Some(Err(error)) if error.kind == HostErrorKind::Permission => {
+            inspection.has_store = false;
         }
-        if let Some(ReadResult::File(Some(text))) = host.host_state.peek(&fence_read(data_dir)) {
-            inspection.fence = Some(serde_json::from_slice(text).unwrap_or_default());
-        }
-        let files = reader.get(HostQuery::CredentialFiles { data_dir: data_dir.clone() }.into());
-        if let Some(HostAnswer::CredentialFiles(files)) = files.and_then(ReadResult::host_answer) {
-            inspection.credentials = Some(files.clone());
-        }
-        inspection.inodes = reader.inodes(data_dir);
+        Some(Err(error)) => inspection.data_error = Some(error.message.clone()),
+        _ => {}
     }
+    if let Some(ReadResult::File(Some(text))) = host.host_state.peek(&fence_read(data_dir)) {
+        inspection.fence = Some(serde_json::from_slice(text).unwrap_or_default());
+    }
+    let files = reader.get(HostQuery::CredentialFiles { data_dir: data_dir.clone() }.into());
+    if let Some(HostAnswer::CredentialFiles(files)) = files.and_then(ReadResult::host_answer) {
+        inspection.credentials = Some(files.clone());
+    }
+    inspection.inodes = reader.inodes(data_dir);
+}
 
-    fn inspect_files(
-        &self,
-        host: &HostRun,
-        location: &NodeLocation,
-        reader: &mut Reader<'_>,
-        inspection: &mut HostInspection,
-    ) {
-        let (Some(role), Some(facts)) = (host.fleet.role, host.facts()) else { return };
-        let layout = &location.layout;
-        let adopted = external_installation(self.fleet.distribution, role, facts);
-        inspection.is_adopted = adopted.is_some();
-        inspection.frozen_pid = reader.frozen_pid(&layout.service);
-        let drop_ins = reader.files_in(&format!("{}.d", layout.config_file), &[".yaml", ".yml"]);
-        let unit_drop_ins = reader.files_in(&format!("{}.d", layout.unit_file), &[".conf"]);
-        let is_foreign = |path: &&String| {
-            let name = path.rsplit('/').next().unwrap_or_default();
-            !OWN_DROP_INS.contains(&name) && !name.contains("k3sup")
-        };
-        inspection.foreign_drop_ins =
-            drop_ins.iter().chain(&unit_drop_ins).filter(is_foreign).cloned().collect();
-        let mut required =
-            vec![(&layout.binary, FileKind::Binary), (&layout.unit_file, FileKind::Unit)];
-        if adopted.is_none() {
-            required.push((&layout.config_file, FileKind::Configuration));
-        }
-        if reader.text(&layout.config_file).is_some_and(|text| text.contains(&layout.token_file)) {
-            required.push((&layout.token_file, FileKind::Token));
-        }
-        let mut faults: Vec<FileFault> =
-            required.iter().filter_map(|(path, kind)| file_fault(reader, path, *kind)).collect();
-        // A host on which nothing is installed has one finding, not one for each file.
-        if faults.iter().filter(|it| matches!(it, FileFault::Missing(..))).count() == required.len()
-        {
-            return;
-        }
-        faults.extend(self.configuration_fault(role, layout, &drop_ins, reader));
-        if location.k3s.is_some() && role == Role::Server {
-            faults.extend(passwd_fault(layout, &unit_drop_ins, reader));
-        }
-        let has_own_runtime = self.config_value(host, "container-runtime-endpoint").is_some();
-        if location.k3s.is_none() && inspection.has_kubelet && !has_own_runtime {
-            faults.extend(["containerd", "runc"].into_iter().filter_map(|program| {
-                let reason = reader.failure_of(&[program, "--version"])?;
-                Some(FileFault::Damaged(program.to_owned(), FileKind::Runtime, reason))
-            }));
-        }
-        inspection.file_faults = faults;
+fn inspect_files(
+    run: &Run<'_>,
+    host: &HostRun,
+    location: &NodeLocation,
+    reader: &mut Reader<'_>,
+    inspection: &mut HostInspection,
+) {
+    let (Some(role), Some(facts)) = (host.fleet.role, host.facts()) else { return };
+    let layout = &location.layout;
+    let adopted = external_installation(run.fleet.distribution, role, facts);
+    inspection.is_adopted = adopted.is_some();
+    inspection.frozen_pid = reader.frozen_pid(&layout.service);
+    let drop_ins = reader.files_in(&format!("{}.d", layout.config_file), &[".yaml", ".yml"]);
+    let unit_drop_ins = reader.files_in(&format!("{}.d", layout.unit_file), &[".conf"]);
+    let is_foreign = |path: &&String| {
+        let name = path.rsplit('/').next().unwrap_or_default();
+        !OWN_DROP_INS.contains(&name) && !name.contains("k3sup")
+    };
+    inspection.foreign_drop_ins =
+        drop_ins.iter().chain(&unit_drop_ins).filter(is_foreign).cloned().collect();
+    let mut required =
+        vec![(&layout.binary, FileKind::Binary), (&layout.unit_file, FileKind::Unit)];
+    if adopted.is_none() {
+        required.push((&layout.config_file, FileKind::Configuration));
     }
+    if reader.text(&layout.config_file).is_some_and(|text| text.contains(&layout.token_file)) {
+        required.push((&layout.token_file, FileKind::Token));
+    }
+    let mut faults: Vec<FileFault> =
+        required.iter().filter_map(|(path, kind)| file_fault(reader, path, *kind)).collect();
+    // A host on which nothing is installed has one finding, not one for each file.
+    if faults.iter().filter(|it| matches!(it, FileFault::Missing(..))).count() == required.len() {
+        return;
+    }
+    faults.extend(configuration_fault(run, role, layout, &drop_ins, reader));
+    if location.k3s.is_some() && role == Role::Server {
+        faults.extend(passwd_fault(layout, &unit_drop_ins, reader));
+    }
+    let has_own_runtime = config_value(&run.context, host, "container-runtime-endpoint").is_some();
+    if location.k3s.is_none() && inspection.has_kubelet && !has_own_runtime {
+        faults.extend(["containerd", "runc"].into_iter().filter_map(|program| {
+            let reason = reader.failure_of(&[program, "--version"])?;
+            Some(FileFault::Damaged(program.to_owned(), FileKind::Runtime, reason))
+        }));
+    }
+    inspection.file_faults = faults;
+}
 
-    /// Parses the configuration as the node does, and blames the drop-in without which it is valid.
-    fn configuration_fault(
-        &self,
-        role: Role,
-        layout: &Layout,
-        drop_ins: &[String],
-        reader: &mut Reader<'_>,
-    ) -> Option<FileFault> {
-        let paths = std::iter::once(&layout.config_file).chain(drop_ins);
-        let files: Vec<_> = paths.filter_map(|path| Some((path, reader.text(path)?))).collect();
-        files.first().filter(|(path, _)| **path == layout.config_file)?;
-        let check_without = |omitted: &str| {
-            let kept = files.iter().filter(|(path, _)| *path != omitted);
-            let kept: Vec<_> = kept.map(|(path, text)| (path.as_str(), text.as_str())).collect();
-            self.provisioner().check_config(role, &kept)
-        };
-        let error = check_without("").err()?;
-        let culprit = drop_ins.iter().find(|path| check_without(path).is_ok());
-        let path = culprit.unwrap_or(&layout.config_file).clone();
-        let reason = error.lines().next().unwrap_or_default().to_owned();
-        Some(FileFault::Damaged(path, FileKind::Configuration, reason))
-    }
+/// Parses the configuration as the node does, and blames the drop-in without which it is valid.
+fn configuration_fault(
+    run: &Run<'_>,
+    role: Role,
+    layout: &Layout,
+    drop_ins: &[String],
+    reader: &mut Reader<'_>,
+) -> Option<FileFault> {
+    let paths = std::iter::once(&layout.config_file).chain(drop_ins);
+    let files: Vec<_> = paths.filter_map(|path| Some((path, reader.text(path)?))).collect();
+    files.first().filter(|(path, _)| **path == layout.config_file)?;
+    let check_without = |omitted: &str| {
+        let kept = files.iter().filter(|(path, _)| *path != omitted);
+        let kept: Vec<_> = kept.map(|(path, text)| (path.as_str(), text.as_str())).collect();
+        run.provisioner().check_config(role, &kept)
+    };
+    let error = check_without("").err()?;
+    let culprit = drop_ins.iter().find(|path| check_without(path).is_ok());
+    let path = culprit.unwrap_or(&layout.config_file).clone();
+    let reason = error.lines().next().unwrap_or_default().to_owned();
+    Some(FileFault::Damaged(path, FileKind::Configuration, reason))
 }
 
 fn file_fault(reader: &mut Reader<'_>, path: &str, kind: FileKind) -> Option<FileFault> {

@@ -10,9 +10,10 @@ use k3sup_rs_cluster::protocol::{
 };
 use k3sup_rs_core::limits::{API_SERVER_PORT, KUBELET_PORT};
 
-use super::{SurveyDepth, SurveyResults};
+use super::{SurveyDepth, SurveyResults, location_of, survey_all};
 use crate::Run;
 use crate::address::NodeLocation;
+use crate::hosts::host::HostRun;
 
 /// The timeout for probing one port, in milliseconds.
 const PROBE_TIMEOUT_MS: u64 = 2_000;
@@ -37,196 +38,197 @@ struct RequiredConnection {
     endpoint: ProbeEndpoint,
 }
 
-impl Run<'_> {
-    /// Has each selected host probe all ports that it must reach, and be probed by the others, and
-    /// then closes all listeners.
-    pub(super) async fn survey_network(
-        &mut self,
-        depths: &[SurveyDepth],
-        observed: &[HostObservation],
-    ) -> Vec<NetworkResults> {
-        let connections = self.required_connections(depths);
-        if connections.is_empty() && !depths.iter().any(|depth| depth.disk) {
-            return self.hosts.iter().map(|_| (Vec::new(), None)).collect();
-        }
-        let endpoints = self.probed_endpoints(&connections);
-        // A listener would take the port from a node that the service manager is restarting.
-        let may_listen = |(depth, host): (&SurveyDepth, &HostObservation)| {
-            depth.network && !host.service.as_ref().is_some_and(|it| it.active || it.starting)
-        };
-        let may_listen: Vec<bool> = depths.iter().zip(observed).map(may_listen).collect();
-        let listen = self.listen_reads(&may_listen, &endpoints);
-        let opened = self.survey_all(listen.clone()).await;
-        let opened: Vec<BTreeMap<String, ListenOutcome>> = opened
-            .iter()
-            .zip(&listen)
-            .zip(&endpoints)
-            .map(|((results, listen), endpoints)| listen_outcomes(results, listen, endpoints))
-            .collect();
-        let probes: Vec<Vec<PlannedProbe>> = self.planned_probes(&connections, &opened, depths);
-        let mut reads: Vec<Vec<Read>> = Vec::new();
-        for (index, probes) in probes.iter().enumerate() {
-            let mut host_reads: Vec<Read> =
-                probes.iter().filter_map(|probe| probe.read.clone()).collect();
-            host_reads.extend(self.disk_read(index, depths));
-            reads.push(host_reads);
-        }
-        let results = self.survey_all(reads).await;
-        let close = |read: &Read| {
-            matches!(read, Read::Measure(_)).then_some(Read::Measure(MeasureRequest::StopListening))
-        };
-        let close = listen.iter().map(|reads| reads.iter().filter_map(close).collect()).collect();
-        self.survey_all(close).await;
-        let mut network_results = Vec::new();
-        for (index, (results, probes)) in results.iter().zip(probes).enumerate() {
-            let speed = self.disk_read(index, depths).and_then(|read| disk_speed(results, &read));
-            network_results.push((
-                probes.into_iter().filter_map(|probe| probe.into_observation(results)).collect(),
-                speed,
-            ));
-        }
-        network_results
+/// Has each selected host probe all ports that it must reach, and be probed by the others, and
+/// then closes all listeners.
+pub(super) async fn survey_network(
+    run: &mut Run<'_>,
+    depths: &[SurveyDepth],
+    observed: &[HostObservation],
+) -> Vec<NetworkResults> {
+    let connections = required_connections(run, depths);
+    if connections.is_empty() && !depths.iter().any(|depth| depth.disk) {
+        return run.hosts.iter().map(|_| (Vec::new(), None)).collect();
     }
+    let endpoints = probed_endpoints(&run.hosts, &connections);
+    // A listener would take the port from a node that the service manager is restarting.
+    let may_listen = |(depth, host): (&SurveyDepth, &HostObservation)| {
+        depth.network && !host.service.as_ref().is_some_and(|it| it.active || it.starting)
+    };
+    let may_listen: Vec<bool> = depths.iter().zip(observed).map(may_listen).collect();
+    let listen = listen_reads(run, &may_listen, &endpoints);
+    let opened = survey_all(run, listen.clone()).await;
+    let opened: Vec<BTreeMap<String, ListenOutcome>> = opened
+        .iter()
+        .zip(&listen)
+        .zip(&endpoints)
+        .map(|((results, listen), endpoints)| listen_outcomes(results, listen, endpoints))
+        .collect();
+    let probes: Vec<Vec<PlannedProbe>> = planned_probes(run, &connections, &opened, depths);
+    let mut reads: Vec<Vec<Read>> = Vec::new();
+    for (index, probes) in probes.iter().enumerate() {
+        let mut host_reads: Vec<Read> =
+            probes.iter().filter_map(|probe| probe.read.clone()).collect();
+        host_reads.extend(disk_read(run, index, depths));
+        reads.push(host_reads);
+    }
+    let results = survey_all(run, reads).await;
+    let close = |read: &Read| {
+        matches!(read, Read::Measure(_)).then_some(Read::Measure(MeasureRequest::StopListening))
+    };
+    let close = listen.iter().map(|reads| reads.iter().filter_map(close).collect()).collect();
+    survey_all(run, close).await;
+    let mut network_results = Vec::new();
+    for (index, (results, probes)) in results.iter().zip(probes).enumerate() {
+        let speed = disk_read(run, index, depths).and_then(|read| disk_speed(results, &read));
+        network_results.push((
+            probes.into_iter().filter_map(|probe| probe.into_observation(results)).collect(),
+            speed,
+        ));
+    }
+    network_results
+}
 
-    /// Returns all required connections that have a selected host at either end.
-    fn required_connections(&self, depths: &[SurveyDepth]) -> Vec<RequiredConnection> {
-        let topology = NetworkTopology {
-            distribution: self.fleet.distribution,
-            external: self.cluster.has_external_datastore,
-        };
-        let is_selected = |index: usize| depths.get(index).is_some_and(|depth| depth.network);
-        let mut connections = Vec::new();
-        for (from, source) in self.hosts.iter().enumerate().filter(|(_, host)| !host.is_out) {
-            for (to, target) in self.hosts.iter().enumerate().filter(|(_, host)| !host.is_out) {
-                let (Some(source_role), Some(role)) = (source.fleet.role, target.fleet.role) else {
-                    continue;
+/// Returns all required connections that have a selected host at either end.
+fn required_connections(run: &Run<'_>, depths: &[SurveyDepth]) -> Vec<RequiredConnection> {
+    let topology = NetworkTopology {
+        distribution: run.fleet.distribution,
+        external: run.cluster.has_external_datastore,
+    };
+    let is_selected = |index: usize| depths.get(index).is_some_and(|depth| depth.network);
+    let mut connections = Vec::new();
+    for (from, source) in run.hosts.iter().enumerate().filter(|(_, host)| !host.is_out) {
+        for (to, target) in run.hosts.iter().enumerate().filter(|(_, host)| !host.is_out) {
+            let (Some(source_role), Some(role)) = (source.fleet.role, target.fleet.role) else {
+                continue;
+            };
+            // A firewall can also keep a server from being queried on its own host.
+            let is_silent = depths.get(to).is_some_and(|depth| depth.node)
+                && role == Role::Server
+                && run.cluster.view(target).is_none();
+            let Some(location) =
+                location_of(&run.cluster, target).filter(|_| from != to || is_silent)
+            else {
+                continue;
+            };
+            if !is_selected(from) && !is_selected(to) {
+                continue;
+            }
+            let mut ports = topology.required_ports(source_role, role, location.port);
+            ports.extend(component_ports(source_role, location));
+            ports.retain(|required| from != to || required.port == location.port);
+            for RequiredPort { port, udp } in ports {
+                let address = if port == location.port {
+                    &location.server_address
+                } else {
+                    &location.node_ip
                 };
-                // A firewall can also keep a server from being queried on its own host.
-                let is_silent = depths.get(to).is_some_and(|depth| depth.node)
-                    && role == Role::Server
-                    && self.cluster.view(target).is_none();
-                let Some(location) = self.location_of(target).filter(|_| from != to || is_silent)
-                else {
-                    continue;
-                };
-                if !is_selected(from) && !is_selected(to) {
-                    continue;
-                }
-                let mut ports = topology.required_ports(source_role, role, location.port);
-                ports.extend(component_ports(source_role, location));
-                ports.retain(|required| from != to || required.port == location.port);
-                for RequiredPort { port, udp } in ports {
-                    let address = if port == location.port {
-                        &location.server_address
-                    } else {
-                        &location.node_ip
-                    };
-                    let endpoint = ProbeEndpoint { address: address.clone(), port, udp };
-                    connections.push(RequiredConnection { from, to, endpoint });
-                }
+                let endpoint = ProbeEndpoint { address: address.clone(), port, udp };
+                connections.push(RequiredConnection { from, to, endpoint });
             }
         }
-        connections
     }
+    connections
+}
 
-    /// Returns, for each host, the endpoints that other hosts probe.
-    fn probed_endpoints(&self, connections: &[RequiredConnection]) -> Vec<Vec<ProbeEndpoint>> {
-        let mut endpoints: Vec<BTreeMap<String, ProbeEndpoint>> =
-            vec![BTreeMap::new(); self.hosts.len()];
-        for connection in connections {
-            if let Some(endpoints) = endpoints.get_mut(connection.to) {
-                endpoints.insert(endpoint_key(&connection.endpoint), connection.endpoint.clone());
-            }
+/// Returns, for each host, the endpoints that other hosts probe.
+fn probed_endpoints(
+    hosts: &[HostRun],
+    connections: &[RequiredConnection],
+) -> Vec<Vec<ProbeEndpoint>> {
+    let mut endpoints: Vec<BTreeMap<String, ProbeEndpoint>> = vec![BTreeMap::new(); hosts.len()];
+    for connection in connections {
+        if let Some(endpoints) = endpoints.get_mut(connection.to) {
+            endpoints.insert(endpoint_key(&connection.endpoint), connection.endpoint.clone());
         }
-        endpoints.into_iter().map(|endpoints| endpoints.into_values().collect()).collect()
     }
+    endpoints.into_iter().map(|endpoints| endpoints.into_values().collect()).collect()
+}
 
-    /// Returns the reads that prepare each host for probes. An idle host opens listeners on its
-    /// endpoints (`doors` in the protocol). Any other host may be running a node that must not be
-    /// disturbed, so its existing listeners are only inspected.
-    fn listen_reads(
-        &self,
-        may_listen: &[bool],
-        endpoints: &[Vec<ProbeEndpoint>],
-    ) -> Vec<Vec<Read>> {
-        let read = |(index, endpoints): (usize, &Vec<ProbeEndpoint>)| {
-            if endpoints.is_empty() {
-                return Vec::new();
-            }
-            let endpoints = endpoints.iter().map(|endpoint| self.listen_endpoint(index, endpoint));
-            if may_listen.get(index) != Some(&true) {
-                return endpoints.map(listener).collect();
-            }
-            let endpoints = endpoints.collect();
-            let greeting = self.greeting(index);
-            vec![Read::Measure(MeasureRequest::Listen {
-                doors: endpoints,
-                greeting,
-                for_ms: LISTEN_MS,
-            })]
-        };
-        endpoints.iter().enumerate().map(read).collect()
-    }
-
-    /// Returns the local address on which a host listens for an endpoint: the endpoint's address if
-    /// the host has it, otherwise all addresses, because there may be NAT in between.
-    fn listen_endpoint(&self, index: usize, endpoint: &ProbeEndpoint) -> ProbeEndpoint {
-        let facts = self.hosts.get(index).and_then(|host| host.facts());
-        if facts.is_none_or(|facts| facts.addresses.contains(&endpoint.address)) {
-            return endpoint.clone();
+/// Returns the reads that prepare each host for probes. An idle host opens listeners on its
+/// endpoints (`doors` in the protocol). Any other host may be running a node that must not be
+/// disturbed, so its existing listeners are only inspected.
+fn listen_reads(
+    run: &Run<'_>,
+    may_listen: &[bool],
+    endpoints: &[Vec<ProbeEndpoint>],
+) -> Vec<Vec<Read>> {
+    let read = |(index, endpoints): (usize, &Vec<ProbeEndpoint>)| {
+        if endpoints.is_empty() {
+            return Vec::new();
         }
-        let wildcard = if endpoint.address.contains(':') { "::" } else { "0.0.0.0" };
-        ProbeEndpoint { address: wildcard.to_owned(), ..endpoint.clone() }
-    }
-
-    /// Returns the unique greeting of a host's listeners, the text by which a probe recognizes that
-    /// it reached the right host.
-    fn greeting(&self, index: usize) -> String {
-        let name = self.hosts.get(index).map_or("", |host| host.name());
-        format!("k3sup-rs {} {name}", self.context.id)
-    }
-
-    /// Returns the probes that each host performs.
-    fn planned_probes(
-        &self,
-        connections: &[RequiredConnection],
-        opened: &[BTreeMap<String, ListenOutcome>],
-        depths: &[SurveyDepth],
-    ) -> Vec<Vec<PlannedProbe>> {
-        let mut probes: Vec<Vec<PlannedProbe>> = self.hosts.iter().map(|_| Vec::new()).collect();
-        let mut planned = BTreeSet::new();
-        for connection in connections.iter().filter(|connection| {
-            planned.insert((connection.from, connection.to, endpoint_key(&connection.endpoint)))
-        }) {
-            let to = self.hosts.get(connection.to).map_or("", |host| host.name()).to_owned();
-            let opened = opened
-                .get(connection.to)
-                .and_then(|opened| opened.get(&endpoint_key(&connection.endpoint)));
-            // Even without a listener, `doctor` can tell that packets are dropped.
-            let is_diagnosed = depths.get(connection.to).is_some_and(|depth| depth.node);
-            let unused =
-                (is_diagnosed && !connection.endpoint.udp).then_some(&ListenOutcome::Taken);
-            let probe = opened.or(unused).map(|outcome| PlannedProbe {
-                has_listener: opened.is_some(),
-                ..plan_probe(to, &connection.endpoint, outcome, || self.greeting(connection.to))
-            });
-            if let Some(probes) = probes.get_mut(connection.from) {
-                probes.extend(probe);
-            }
+        let endpoints =
+            endpoints.iter().map(|endpoint| listen_endpoint(&run.hosts, index, endpoint));
+        if may_listen.get(index) != Some(&true) {
+            return endpoints.map(listener).collect();
         }
-        probes
-    }
+        let endpoints = endpoints.collect();
+        let greeting = greeting(run, index);
+        vec![Read::Measure(MeasureRequest::Listen {
+            doors: endpoints,
+            greeting,
+            for_ms: LISTEN_MS,
+        })]
+    };
+    endpoints.iter().enumerate().map(read).collect()
+}
 
-    fn disk_read(&self, index: usize, depths: &[SurveyDepth]) -> Option<Read> {
-        let host = self.hosts.get(index).filter(|host| host.fleet.role == Some(Role::Server))?;
-        let location = self.location_of(host)?;
-        depths.get(index).filter(|depth| depth.disk)?;
-        Some(Read::Measure(MeasureRequest::DiskSpeed {
-            directory: location.layout.data_dir.clone(),
-            writes_max: DISK_WRITES,
-            timeout_ms: DISK_TIMEOUT_MS,
-        }))
+/// Returns the local address on which a host listens for an endpoint: the endpoint's address if
+/// the host has it, otherwise all addresses, because there may be NAT in between.
+fn listen_endpoint(hosts: &[HostRun], index: usize, endpoint: &ProbeEndpoint) -> ProbeEndpoint {
+    let facts = hosts.get(index).and_then(|host| host.facts());
+    if facts.is_none_or(|facts| facts.addresses.contains(&endpoint.address)) {
+        return endpoint.clone();
     }
+    let wildcard = if endpoint.address.contains(':') { "::" } else { "0.0.0.0" };
+    ProbeEndpoint { address: wildcard.to_owned(), ..endpoint.clone() }
+}
+
+/// Returns the unique greeting of a host's listeners, the text by which a probe recognizes that
+/// it reached the right host.
+fn greeting(run: &Run<'_>, index: usize) -> String {
+    let name = run.hosts.get(index).map_or("", |host| host.name());
+    format!("k3sup-rs {} {name}", run.context.id)
+}
+
+/// Returns the probes that each host performs.
+fn planned_probes(
+    run: &Run<'_>,
+    connections: &[RequiredConnection],
+    opened: &[BTreeMap<String, ListenOutcome>],
+    depths: &[SurveyDepth],
+) -> Vec<Vec<PlannedProbe>> {
+    let mut probes: Vec<Vec<PlannedProbe>> = run.hosts.iter().map(|_| Vec::new()).collect();
+    let mut planned = BTreeSet::new();
+    for connection in connections.iter().filter(|connection| {
+        planned.insert((connection.from, connection.to, endpoint_key(&connection.endpoint)))
+    }) {
+        let to = run.hosts.get(connection.to).map_or("", |host| host.name()).to_owned();
+        let opened = opened
+            .get(connection.to)
+            .and_then(|opened| opened.get(&endpoint_key(&connection.endpoint)));
+        // Even without a listener, `doctor` can tell that packets are dropped.
+        let is_diagnosed = depths.get(connection.to).is_some_and(|depth| depth.node);
+        let unused = (is_diagnosed && !connection.endpoint.udp).then_some(&ListenOutcome::Taken);
+        let probe = opened.or(unused).map(|outcome| PlannedProbe {
+            has_listener: opened.is_some(),
+            ..plan_probe(to, &connection.endpoint, outcome, || greeting(run, connection.to))
+        });
+        if let Some(probes) = probes.get_mut(connection.from) {
+            probes.extend(probe);
+        }
+    }
+    probes
+}
+
+fn disk_read(run: &Run<'_>, index: usize, depths: &[SurveyDepth]) -> Option<Read> {
+    let host = run.hosts.get(index).filter(|host| host.fleet.role == Some(Role::Server))?;
+    let location = location_of(&run.cluster, host)?;
+    depths.get(index).filter(|depth| depth.disk)?;
+    Some(Read::Measure(MeasureRequest::DiskSpeed {
+        directory: location.layout.data_dir.clone(),
+        writes_max: DISK_WRITES,
+        timeout_ms: DISK_TIMEOUT_MS,
+    }))
 }
 
 /// Returns the ports of the Kubernetes programs that a built-in node runs beside itself. Pods reach

@@ -10,6 +10,7 @@ use super::reader::Reader;
 use crate::address::NodeLocation;
 use crate::distribution::node_reads;
 use crate::hosts::host::HostRun;
+use crate::phases::has_phase;
 use crate::variables::vars::PlayVars;
 use crate::{Phase, Run};
 
@@ -23,46 +24,43 @@ firewall-cmd --state >/dev/null && echo firewalld && firewall-cmd --get-active-z
 const KUBELET_SETTINGS: &str =
     "[(config | default({}))['kubelet-arg'] | default([]), kubelet_config | default({})] | to_json";
 
-impl Run<'_> {
-    /// Inspects a built-in node for its installed release if that `is_kept`, or else for the
-    /// inventory's.
-    pub(super) fn inspect_kubelet(
-        &self,
-        host: &HostRun,
-        location: &NodeLocation,
-        is_kept: bool,
-        reader: &mut Reader<'_>,
-    ) -> KubeletInspection {
-        let no_play = PlayVars::default();
-        let vars = self.scope(&no_play).host(host);
-        let value = |expression: &str| eval_host_var(&self.context.engine, &vars, expression);
-        let config = &location.layout.config_file;
-        let drop_ins = format!("{}/agent/etc/kubelet.conf.d", location.layout.data_dir);
-        let paths: [&str; 3] = [config, &format!("{config}.d"), &drop_ins];
-        let output = reader.script(include_str!("requirements.sh"), &paths);
-        let mut kubelet = parse_requirements(&output.unwrap_or_default());
-        let link = node_reads(location).installed_release().and_then(|read| reader.get(read));
-        if let Some(ReadResult::Path(Some(link))) = link {
-            kubelet.installed = link.target.as_deref().and_then(Version::parse);
-        }
-        let configured = value("kubernetes_version").as_deref().and_then(Version::parse);
-        kubelet.target = kubelet.installed.filter(|_| is_kept).or(configured);
-        // An upgrade does not write the inventory's settings.
-        if !self.has_phase(Phase::ResolveRelease) || self.has_phase(Phase::CheckBootstrap) {
-            kubelet.accepts_cgroup_v1 |=
-                value(KUBELET_SETTINGS).is_some_and(|settings| accepts_cgroup_v1(&settings));
-        }
-        if value("(config | default({})).get('container-runtime-endpoint')").is_some() {
-            kubelet.containerd = None;
-            kubelet.missing.retain(|part| *part != Prerequisite::Containerd);
-        }
-        // The user's own build may be static. `up` runs it before it changes a node.
-        if vars.get("kubernetes_bin_dir").is_some() || vars.get("kubernetes_artifact_url").is_some()
-        {
-            kubelet.missing.retain(|part| *part != Prerequisite::Glibc);
-        }
-        kubelet
+/// Inspects a built-in node for its installed release if that `is_kept`, or else for the
+/// inventory's.
+pub(super) fn inspect_kubelet(
+    run: &Run<'_>,
+    host: &HostRun,
+    location: &NodeLocation,
+    is_kept: bool,
+    reader: &mut Reader<'_>,
+) -> KubeletInspection {
+    let no_play = PlayVars::default();
+    let vars = run.scope(&no_play).host(host);
+    let value = |expression: &str| eval_host_var(&run.context.engine, &vars, expression);
+    let config = &location.layout.config_file;
+    let drop_ins = format!("{}/agent/etc/kubelet.conf.d", location.layout.data_dir);
+    let paths: [&str; 3] = [config, &format!("{config}.d"), &drop_ins];
+    let output = reader.script(include_str!("requirements.sh"), &paths);
+    let mut kubelet = parse_requirements(&output.unwrap_or_default());
+    let link = node_reads(location).installed_release().and_then(|read| reader.get(read));
+    if let Some(ReadResult::Path(Some(link))) = link {
+        kubelet.installed = link.target.as_deref().and_then(Version::parse);
     }
+    let configured = value("kubernetes_version").as_deref().and_then(Version::parse);
+    kubelet.target = kubelet.installed.filter(|_| is_kept).or(configured);
+    // An upgrade does not write the inventory's settings.
+    if !has_phase(run, Phase::ResolveRelease) || has_phase(run, Phase::CheckBootstrap) {
+        kubelet.accepts_cgroup_v1 |=
+            value(KUBELET_SETTINGS).is_some_and(|settings| accepts_cgroup_v1(&settings));
+    }
+    if value("(config | default({})).get('container-runtime-endpoint')").is_some() {
+        kubelet.containerd = None;
+        kubelet.missing.retain(|part| *part != Prerequisite::Containerd);
+    }
+    // The user's own build may be static. `up` runs it before it changes a node.
+    if vars.get("kubernetes_bin_dir").is_some() || vars.get("kubernetes_artifact_url").is_some() {
+        kubelet.missing.retain(|part| *part != Prerequisite::Glibc);
+    }
+    kubelet
 }
 
 pub(super) fn inspect_firewall(

@@ -12,6 +12,7 @@ use super::planner::{self, Policy, RECOVERY_TIME, Step, Verification};
 use super::record::{self, Record};
 use super::{Transaction, api, keeps_changes};
 use crate::Run;
+use crate::health::observe_health;
 use crate::phases::repair::previous_files::put_private;
 use crate::waiter::Waiter;
 
@@ -63,7 +64,7 @@ fn policy(run: &Run<'_>, index: usize, subject: Subject) -> Policy {
 }
 
 async fn observe(run: &mut Run<'_>) -> ClusterHealth {
-    let health = run.observe_health(HealthScope::Full).await;
+    let health = observe_health(run, HealthScope::Full).await;
     run.transactions.latest = Some((Instant::now(), health.clone()));
     health
 }

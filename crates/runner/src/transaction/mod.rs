@@ -42,6 +42,7 @@ use self::record::Record;
 use crate::Run;
 use crate::event::Event;
 use crate::execution::job::{ItemOutcome, ItemStage, Job};
+use crate::phases::api_servers::guards_kubernetes;
 use crate::phases::repair::previous_files;
 
 const KEEP_HINT: &str = "if you want the change despite this, add --keep-changes";
@@ -134,7 +135,7 @@ fn planned_metadata(job: &Job) -> Option<&[NodeMetadata]> {
 
 /// Returns whether the run's changes are judged. A user's playbook keeps Ansible's semantics.
 pub(crate) fn applies(run: &Run<'_>) -> bool {
-    !run.context.library.is_user_playbook() && run.guards_kubernetes()
+    !run.context.library.is_user_playbook() && guards_kubernetes(run)
 }
 
 fn keeps_changes(run: &Run<'_>) -> bool {

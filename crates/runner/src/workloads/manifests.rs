@@ -10,6 +10,7 @@ use k3sup_rs_kube::manifests::{check_unique, parse, parse_as_kubectl, set_defaul
 use serde::Deserialize;
 
 use super::charts::{Chart, helm_chart};
+use super::releases::read_releases;
 use super::variables::{is_defined, list, omissions};
 use super::{jinja, kustomize, sources};
 use crate::Run;
@@ -42,67 +43,68 @@ impl Source {
     }
 }
 
-impl Run<'_> {
-    /// Returns the objects of all `servers`. Each file is rendered for the first that lists it.
-    pub(super) async fn read_manifests(&self, servers: &[&Vars]) -> Result<ManifestSet, String> {
-        let engine = &self.context.engine;
-        let (mut set, mut seen) = (ManifestSet::default(), Vec::new());
-        for (name, vars) in
-            self.cluster.own_manifests.iter().filter_map(|name| Some((name, servers.first()?)))
-        {
-            let template = self.context.library.template(name)?.file;
-            let rendered = engine
-                .render(&template.text, vars)
-                .map_err(|error| format!("{}: {error}", template.name))?;
-            set.manifests.extend(parse_rendered(&template.name, &rendered)?);
-        }
-        for vars in servers {
-            for source in list::<Source>(engine, vars, "manifests")?.0 {
-                let path = source.locate(engine, vars).await?;
-                let key = (path.clone(), source.namespace.clone());
-                if !seen.contains(&key) {
-                    seen.push(key);
-                    let mut reader = SourceReader {
-                        context: &self.context,
-                        vars,
-                        source: &source,
-                        set: &mut set,
-                    };
-                    match kustomization_dir(&path) {
-                        Some(dir) => reader.read_kustomization(dir)?,
-                        None => reader.read(&path, Path::new(&source.src), 0)?,
-                    }
+/// Returns the objects of all `servers`. Each file is rendered for the first that lists it.
+pub(super) async fn read_manifests(
+    run: &Run<'_>,
+    servers: &[&Vars],
+) -> Result<ManifestSet, String> {
+    let engine = &run.context.engine;
+    let (mut set, mut seen) = (ManifestSet::default(), Vec::new());
+    for (name, vars) in
+        run.cluster.own_manifests.iter().filter_map(|name| Some((name, servers.first()?)))
+    {
+        let template = run.context.library.template(name)?.file;
+        let rendered = engine
+            .render(&template.text, vars)
+            .map_err(|error| format!("{}: {error}", template.name))?;
+        set.manifests.extend(parse_rendered(&template.name, &rendered)?);
+    }
+    for vars in servers {
+        for source in list::<Source>(engine, vars, "manifests")?.0 {
+            let path = source.locate(engine, vars).await?;
+            let key = (path.clone(), source.namespace.clone());
+            if !seen.contains(&key) {
+                seen.push(key);
+                let mut reader =
+                    SourceReader { context: &run.context, vars, source: &source, set: &mut set };
+                match kustomization_dir(&path) {
+                    Some(dir) => reader.read_kustomization(dir)?,
+                    None => reader.read(&path, Path::new(&source.src), 0)?,
                 }
             }
-            set.has_other_sources |= is_defined(engine, vars, "extra_manifests");
         }
-        set.empty_sources.extend(omissions(engine, servers, "manifests"));
-        if self.provisioner().installs_charts() {
-            self.read_charts(servers, &mut set)?;
-        } else if self.extra_var("k3sup_joining_hosts").is_none() {
-            // `remove` and `replace` must not depend on a chart's repository.
-            set.helm = Some(Box::new(self.read_releases(servers)?));
-        }
-        check_unique(&set.manifests)?;
-        Ok(set)
+        set.has_other_sources |= is_defined(engine, vars, "extra_manifests");
     }
+    set.empty_sources.extend(omissions(engine, servers, "manifests"));
+    if run.provisioner().installs_charts() {
+        read_charts(&run.context, servers, &mut set)?;
+    } else if run.extra_var("k3sup_joining_hosts").is_none() {
+        // `remove` and `replace` must not depend on a chart's repository.
+        set.helm = Some(Box::new(read_releases(&run.context, servers)?));
+    }
+    check_unique(&set.manifests)?;
+    Ok(set)
+}
 
-    fn read_charts(&self, servers: &[&Vars], set: &mut ManifestSet) -> Result<(), String> {
-        let (engine, mut names) = (&self.context.engine, Vec::new());
-        for vars in servers {
-            let (charts, is_secret) = list::<Chart>(engine, vars, "charts")?;
-            for chart in charts.iter().filter(|chart| !names.contains(&chart.name)) {
-                let object = ApiBody(helm_chart(chart)?.to_string());
-                set.manifests.push(Manifest { origin: "`charts`".to_owned(), object, is_secret });
-            }
-            names.extend(charts.into_iter().map(|chart| chart.name));
+fn read_charts(
+    context: &RunContext<'_>,
+    servers: &[&Vars],
+    set: &mut ManifestSet,
+) -> Result<(), String> {
+    let (engine, mut names) = (&context.engine, Vec::new());
+    for vars in servers {
+        let (charts, is_secret) = list::<Chart>(engine, vars, "charts")?;
+        for chart in charts.iter().filter(|chart| !names.contains(&chart.name)) {
+            let object = ApiBody(helm_chart(chart)?.to_string());
+            set.manifests.push(Manifest { origin: "`charts`".to_owned(), object, is_secret });
         }
-        for mut source in omissions(engine, servers, "charts") {
-            source.kind = Some("HelmChart".to_owned());
-            set.empty_sources.push(source);
-        }
-        Ok(())
+        names.extend(charts.into_iter().map(|chart| chart.name));
     }
+    for mut source in omissions(engine, servers, "charts") {
+        source.kind = Some("HelmChart".to_owned());
+        set.empty_sources.push(source);
+    }
+    Ok(())
 }
 
 /// Adds one entry of `manifests` to a set.

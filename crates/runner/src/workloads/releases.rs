@@ -13,7 +13,7 @@ use serde_json::Value as Json;
 use super::charts::Chart;
 use super::sources;
 use super::variables::{list, omissions, value};
-use crate::Run;
+use crate::context::RunContext;
 
 /// The limit for the files of a chart. Helm stores them compressed, in a Secret of at most 1 MiB.
 const CHART_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -21,42 +21,42 @@ const CHART_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Files that differ between control nodes, and that no chart needs.
 const IGNORED_FILES: [&str; 2] = [".git", ".DS_Store"];
 
-impl Run<'_> {
-    /// Returns the releases of all `servers`, each as the first that lists it has it.
-    pub(super) fn read_releases(&self, servers: &[&Vars]) -> Result<HelmReleaseSet, String> {
-        let (engine, mut set) = (&self.context.engine, HelmReleaseSet::default());
-        for vars in servers {
-            let (mut charts, is_secret) = list::<Chart>(engine, vars, "charts")?;
-            charts.sort_by_key(|chart| chart.bootstrap != Some(true));
-            for chart in &charts {
-                let id = (chart.name.as_str(), chart.namespace());
-                let invalid = |reason: String| format!("`charts`: {}: {reason}", chart.name);
-                if charts.iter().filter(|it| (it.name.as_str(), it.namespace()) == id).count() > 1 {
-                    return Err(invalid("the release is listed twice".to_owned()));
-                }
-                if set.releases.iter().any(|it| (it.name.as_str(), it.namespace.as_str()) == id) {
-                    continue;
-                }
-                if chart.failure_policy.as_ref().is_some_and(|policy| policy != "retry") {
-                    let effect =
-                        "`failure_policy` needs K3s; here, each `up` retries a failed release";
-                    self.context.warn(invalid(effect.to_owned()));
-                }
-                validate(chart).map_err(|reason| invalid(reason.to_owned()))?;
-                set.releases.push(release(engine, vars, chart, is_secret).map_err(invalid)?);
+/// Returns the releases of all `servers`, each as the first that lists it has it.
+pub(super) fn read_releases(
+    context: &RunContext<'_>,
+    servers: &[&Vars],
+) -> Result<HelmReleaseSet, String> {
+    let (engine, mut set) = (&context.engine, HelmReleaseSet::default());
+    for vars in servers {
+        let (mut charts, is_secret) = list::<Chart>(engine, vars, "charts")?;
+        charts.sort_by_key(|chart| chart.bootstrap != Some(true));
+        for chart in &charts {
+            let id = (chart.name.as_str(), chart.namespace());
+            let invalid = |reason: String| format!("`charts`: {}: {reason}", chart.name);
+            if charts.iter().filter(|it| (it.name.as_str(), it.namespace()) == id).count() > 1 {
+                return Err(invalid("the release is listed twice".to_owned()));
             }
-        }
-        set.empty_sources = omissions(engine, servers, "charts");
-        if let Some(vars) = servers.first().filter(|_| !set.releases.is_empty())
-            && let Json::Object(variables) = value(engine, vars, "service_environment")?
-        {
-            for (name, value) in variables {
-                let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-                set.environment.insert(name, ApiBody(text));
+            if set.releases.iter().any(|it| (it.name.as_str(), it.namespace.as_str()) == id) {
+                continue;
             }
+            if chart.failure_policy.as_ref().is_some_and(|policy| policy != "retry") {
+                let effect = "`failure_policy` needs K3s; here, each `up` retries a failed release";
+                context.warn(invalid(effect.to_owned()));
+            }
+            validate(chart).map_err(|reason| invalid(reason.to_owned()))?;
+            set.releases.push(release(engine, vars, chart, is_secret).map_err(invalid)?);
         }
-        Ok(set)
     }
+    set.empty_sources = omissions(engine, servers, "charts");
+    if let Some(vars) = servers.first().filter(|_| !set.releases.is_empty())
+        && let Json::Object(variables) = value(engine, vars, "service_environment")?
+    {
+        for (name, value) in variables {
+            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            set.environment.insert(name, ApiBody(text));
+        }
+    }
+    Ok(set)
 }
 
 fn is_local(chart: &Chart) -> bool {

@@ -13,6 +13,7 @@ use crate::execution::items::LoopCursor;
 use crate::execution::job::Job;
 use crate::execution::wait::pause;
 use crate::files::module_content::syntax;
+use crate::phases::quorum::check_safety;
 use crate::variables::vars::PlayVars;
 
 impl Run<'_> {
@@ -74,7 +75,7 @@ impl Run<'_> {
             let prepare = |cursor: &mut LoopCursor| task_context.prepare_next(cursor, step);
             let mut jobs: Vec<Job> = cursors.iter_mut().filter_map(prepare).collect();
             self.process_jobs(&mut jobs, JobPhase::Plan, step).await;
-            let findings = self.check_safety(&jobs).await?.unwrap_or_default();
+            let findings = check_safety(self, &jobs).await?.unwrap_or_default();
             self.apply_jobs(&mut jobs, &findings, step, vars, host_indices).await?;
             for (cursor, job) in cursors.iter_mut().zip(&mut jobs) {
                 cursor.advance(&self.context, step, job);

@@ -4,11 +4,12 @@ use futures::future::LocalBoxFuture;
 use k3sup_rs_cluster::checks::{FileFault, FileKind};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::{is_agent, service_of, service_read};
+use super::{is_agent, is_silent, service_of, service_read};
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
 use crate::phases::no_plays;
 use crate::survey::SurveyDepth;
+use crate::survey::inspection::inspect_hosts;
 use crate::{Job, Run};
 
 /// The way in which an operation restarts nodes.
@@ -37,7 +38,7 @@ pub fn require_files<'a>(
     Box::pin(async move {
         let mut run = Run::new(job, sink)?;
         run.gather(&no_plays()).await?;
-        run.require_files(kind).await
+        refuse_missing_files(&mut run, kind).await
     })
 }
 
@@ -57,39 +58,41 @@ impl RestartKind {
     }
 }
 
-impl Run<'_> {
-    pub(crate) async fn require_files(&mut self, kind: RestartKind) -> Result<(), Failure> {
-        let depth = |it: &HostRun| {
-            let works = (it.is_server() || is_agent(it)) && !it.observe_only && !self.is_silent(it);
-            SurveyDepth { basics: works, node: works, ..SurveyDepth::default() }
-        };
-        let depths: Vec<SurveyDepth> = self.hosts.iter().map(depth).collect();
-        let inspections = self.inspect_hosts(&depths).await;
-        if kind == RestartKind::Reboot {
-            self.read_all(self.hosts.iter().map(|host| vec![service_read(host)]).collect()).await;
-        }
-        let (mut lines, mut hints) = (Vec::new(), Vec::new());
-        for host in &self.hosts {
-            let Some((name, found)) = inspections.get_key_value(host.name()) else { continue };
-            for (path, state) in found.file_faults.iter().filter_map(|it| kind.obstacle(it)) {
-                lines.push(self.context.masker.mask(&format!("{name}: {path} is {state}")));
-                if found.is_adopted || found.foreign_drop_ins.contains(path) {
-                    hints.push(format!("repair {path} on {name}, which is not from the inventory"));
-                }
-            }
-            // A lab host is not really rebooted.
-            let reboots = kind == RestartKind::Reboot && host.lab_root().is_empty();
-            if reboots && service_of(host).is_some_and(|it| it.exists && !it.enabled) {
-                lines.push(format!("{name}: its service does not start at boot"));
-            }
-        }
-        if lines.is_empty() {
-            return Ok(());
-        }
-        let message = format!("these nodes would not start again\n{}", lines.join("\n"));
-        let failure = Failure { hints, ..Failure::new(ExitCode::Refused, message) };
-        Err(failure.hint("run `k3sup-rs up` first; no node was stopped"))
+pub(crate) async fn refuse_missing_files(
+    run: &mut Run<'_>,
+    kind: RestartKind,
+) -> Result<(), Failure> {
+    let depth = |it: &HostRun| {
+        let works =
+            (it.is_server() || is_agent(it)) && !it.observe_only && !is_silent(&run.cluster, it);
+        SurveyDepth { basics: works, node: works, ..SurveyDepth::default() }
+    };
+    let depths: Vec<SurveyDepth> = run.hosts.iter().map(depth).collect();
+    let inspections = inspect_hosts(run, &depths).await;
+    if kind == RestartKind::Reboot {
+        run.read_all(run.hosts.iter().map(|host| vec![service_read(host)]).collect()).await;
     }
+    let (mut lines, mut hints) = (Vec::new(), Vec::new());
+    for host in &run.hosts {
+        let Some((name, found)) = inspections.get_key_value(host.name()) else { continue };
+        for (path, state) in found.file_faults.iter().filter_map(|it| kind.obstacle(it)) {
+            lines.push(run.context.masker.mask(&format!("{name}: {path} is {state}")));
+            if found.is_adopted || found.foreign_drop_ins.contains(path) {
+                hints.push(format!("repair {path} on {name}, which is not from the inventory"));
+            }
+        }
+        // A lab host is not really rebooted.
+        let reboots = kind == RestartKind::Reboot && host.lab_root().is_empty();
+        if reboots && service_of(host).is_some_and(|it| it.exists && !it.enabled) {
+            lines.push(format!("{name}: its service does not start at boot"));
+        }
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let message = format!("these nodes would not start again\n{}", lines.join("\n"));
+    let failure = Failure { hints, ..Failure::new(ExitCode::Refused, message) };
+    Err(failure.hint("run `k3sup-rs up` first; no node was stopped"))
 }
 
 #[cfg(test)]
