@@ -59,7 +59,7 @@ fn manual_real_k3s_undoes_harmful_edits_and_upgrades_through_up() {
     cluster.stop_clients();
     let older = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
     cluster.fleet.common = cluster.fleet.common.replace(&older, &newer);
-    assert!(cluster.ok("snapshot", &["list"]).contains("pre-"));
+    assert!(cluster.ok("snapshot", &["list"]).contains("k3sup-safety"));
 
     let (code, output) = harm::up_with(&mut cluster, "{kubelet-arg: [pod-max-pids=1]}", &[]);
     assert!(code == Some(2) && output.contains("It was rolled back"), "{output}");

@@ -56,6 +56,7 @@ pub fn up_with(cluster: &mut Cluster, edit: &str, options: &[&str]) -> (Option<i
 pub fn taints_are_refused_or_undone(cluster: &mut Cluster) {
     let (code, output) = up_with(cluster, HARMFUL[0], &[]);
     assert!(code == Some(6) && output.contains("no node: Deployment default/web"), "{output}");
+    assert!(!output.contains("Write the"), "{output}");
     let (code, output) = up_with(cluster, HARMFUL[0], &["--limit", "server1,server2"]);
     assert!(code == Some(2) && output.contains("web has 2 of 3 pods ready"), "{output}");
     assert_eq!(cluster.kubectl("get nodes -o jsonpath={..spec.unschedulable}"), "");

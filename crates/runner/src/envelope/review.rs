@@ -51,6 +51,9 @@ pub(super) async fn review(
         run.context.sinks.lock().report.plan(&plan);
     }
     stop_at_slips(run, envelope, &find_slips(run, &difference, losses), &previous)?;
+    if plan.objects.values().flatten().any(|object| object.starts_with("Node ")) {
+        crate::transaction::check_metadata(run).await?;
+    }
     warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;
     let mut state = envelope.state.lock();
     (state.inputs, state.plan) = (Some(current), plan);

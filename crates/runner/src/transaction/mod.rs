@@ -179,6 +179,16 @@ pub(crate) fn resume(run: &mut Run<'_>) {
     }
 }
 
+/// Refuses labels and taints that leave pods no node, before the run changes anything. If it adds
+/// nodes, the decision waits until they exist.
+pub(crate) async fn check_metadata(run: &mut Run<'_>) -> Result<(), Failure> {
+    let Some(workloads) = run.cluster.workloads.clone() else { return Ok(()) };
+    if applies(run) && workloads.nodes.iter().all(|it| run.cluster.is_registered(&it.name)) {
+        metadata::require_places(run, &workloads.nodes).await?;
+    }
+    Ok(())
+}
+
 /// Performs the steps that must precede the planned `jobs`, and fails the jobs that must not run.
 /// They may take long, so the safety checks follow them.
 pub(crate) fn before_task<'a>(
