@@ -143,6 +143,11 @@ impl SourceReader<'_, '_> {
             if is_manifest || entry.is_dir() {
                 is_empty = false;
                 self.read(&entry, &listed, depth + 1)?;
+            } else if is_misnamed(&entry, &name) {
+                self.add_empty(
+                    &listed,
+                    "has objects, but its name does not end in .yaml, .yml or .json",
+                );
             } else if entry.exists() {
                 self.context.warn(format!(
                     "{} is not applied: it is neither YAML nor JSON",
@@ -227,6 +232,20 @@ impl SourceReader<'_, '_> {
     }
 }
 
+/// Returns whether a manifest has lost its suffix. One with a further suffix is disabled on purpose.
+fn is_misnamed(path: &Path, name: &str) -> bool {
+    let is_small = path
+        .metadata()
+        .is_ok_and(|it| it.is_file() && it.len() <= k3sup_rs_core::limits::YAML_BYTES_MAX as u64);
+    let has_objects =
+        |text: String| parse_as_kubectl(name, &text, false).is_ok_and(|it| !it.0.is_empty());
+    let is_disabled = SUFFIXES
+        .iter()
+        .filter_map(|it| name.split_once(it))
+        .any(|it| !it.1.starts_with(char::is_alphabetic));
+    is_small && !is_disabled && std::fs::read_to_string(path).is_ok_and(has_objects)
+}
+
 fn parse_rendered(name: &str, text: &RenderedText) -> Result<Vec<Manifest>, String> {
     parse(name, &text.text, text.secret).map_err(|errors| yaml::report(&errors))
 }
@@ -265,4 +284,23 @@ fn is_main_file(path: &Path, names: &[&str]) -> bool {
     // The patches beside an emptied kustomization must not be applied as manifests.
     root.get("metadata").is_none() && (root.is_null() || root.as_map().is_some())
         || version.starts_with("kustomize.config.k8s.io/")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_with_objects_and_a_damaged_suffix_is_misnamed() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "apiVersion: v1\nkind: Service\nmetadata: {name: web}\n").unwrap();
+        for name in ["web.yam", "web", "web.yamll"] {
+            assert!(is_misnamed(file.path(), name), "{name}");
+        }
+        for name in ["web.yaml.off", "web.yaml~"] {
+            assert!(!is_misnamed(file.path(), name), "{name}");
+        }
+        std::fs::write(&file, "# Applications\n\nSee web.yaml.\n").unwrap();
+        assert!(!is_misnamed(file.path(), "readme.md"));
+    }
 }
