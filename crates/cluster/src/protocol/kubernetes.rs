@@ -307,6 +307,8 @@ pub struct NodeEffect {
     pub evicted: BTreeSet<String>,
     /// The workloads whose pods end, and can run on no other node.
     pub stranded: BTreeSet<String>,
+    /// The workloads whose pods keep running until the kubelet restarts, and then have no node.
+    pub unselected: BTreeSet<String>,
 }
 
 /// One object of the inventory's manifests.

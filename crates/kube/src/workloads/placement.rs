@@ -41,6 +41,13 @@ fn predict(
         effect.previous = node_metadata::reverting(&old, new);
         let local =
             pods.iter().filter(|it| it.spec.node_name == old.metadata.name && it.is_ready());
+        // A kubelet checks the selectors of its pods again when it starts.
+        let unselected = local.clone().filter(|pod| {
+            selects(pod, &old)
+                && !selects(pod, new)
+                && !edited.iter().any(|node| fits(pod, node, volumes))
+        });
+        effect.unselected.extend(unselected.filter_map(name_of));
         for pod in local.filter(|pod| stays(pod, &old) && !stays(pod, new)) {
             let has_place = edited.iter().any(|node| fits(pod, node, volumes));
             match name_of(pod) {
@@ -100,6 +107,21 @@ mod tests {
 
     use super::*;
     use crate::objects::samples::{parse, pod};
+
+    #[test]
+    fn a_label_that_a_pod_selects_must_remain_on_some_node() {
+        let nodes = [("a", "ssd"), ("b", "hdd")].map(|(name, disk)| {
+            json!({ "metadata": { "name": name, "labels": { "disk": disk } }, "spec": {} })
+        });
+        let mut pods = [pod("db-1", "a", Some("Set"))];
+        pods[0].spec.node_selector = parse(json!({ "disk": "ssd" }));
+        for (other, expected) in [("hdd", 1), ("ssd", 0)] {
+            let desired = [("a", "nvme"), ("b", other)].map(|(name, disk)| {
+                parse(json!({ "name": name, "labels": { "disk": disk }, "taints": [] }))
+            });
+            assert_eq!(predict(&nodes, &desired, &pods, &[])[0].unselected.len(), expected);
+        }
+    }
 
     #[test]
     fn an_evicted_pod_needs_a_node_that_it_tolerates_and_that_has_its_volumes() {

@@ -221,6 +221,9 @@ pub(crate) async fn after_plays(
     match run.context.participation {
         Some(Participation::Owner(envelope, _)) => {
             let workloads = std::mem::take(&mut envelope.state.lock().workloads);
+            if plays.is_ok() {
+                plays = crate::transaction::after_plays(run).await;
+            }
             if plays.is_ok() && run.changed {
                 let is_complete = run.hosts.iter().all(|host| !host.is_out);
                 plays = crate::transaction::compare(run, &workloads, is_complete).await;

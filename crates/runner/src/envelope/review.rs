@@ -51,9 +51,12 @@ pub(super) async fn review(
         run.context.sinks.lock().report.plan(&plan);
     }
     stop_at_slips(run, envelope, &find_slips(run, &difference, losses), &previous)?;
-    if plan.objects.values().flatten().any(|object| object.starts_with("Node ")) {
-        crate::transaction::check_metadata(run).await?;
+    let (nodes, others): (Vec<_>, Vec<_>) =
+        plan.objects.values().flatten().partition(|object| object.starts_with("Node "));
+    if !nodes.is_empty() {
+        crate::transaction::check_metadata(run, !others.is_empty()).await?;
     }
+    run.transactions.judges_last = !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
     warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;
     let mut state = envelope.state.lock();
     (state.inputs, state.plan) = (Some(current), plan);

@@ -18,13 +18,27 @@ async fn effects(run: &mut Run<'_>, desired: &[NodeMetadata]) -> Result<Vec<Node
     }
 }
 
-/// Refuses labels and taints that end pods which no node could run afterwards.
+/// Refuses labels and taints that end pods which no node could run afterwards. Pods that would
+/// end only with the next restart cause a warning if the run `may_replace_pods`.
 pub(super) async fn require_places(
     run: &mut Run<'_>,
     desired: &[NodeMetadata],
+    may_replace_pods: bool,
 ) -> Result<(), Failure> {
     let effects = effects(run, desired).await.unwrap_or_default();
-    let stranded: BTreeSet<String> = effects.into_iter().flat_map(|it| it.stranded).collect();
+    let mut stranded: BTreeSet<String> =
+        effects.iter().flat_map(|it| it.stranded.clone()).collect();
+    let unselected: BTreeSet<String> = effects.into_iter().flat_map(|it| it.unselected).collect();
+    for name in &unselected - &stranded {
+        if !may_replace_pods {
+            stranded.insert(format!("{name} (when its node next restarts)"));
+        } else if let Some(host) = run.hosts.first_mut() {
+            let warning = format!(
+                "no node will have the labels that the current pods of {name} select; they end when their node restarts"
+            );
+            host.warn_once(&run.context, &warning);
+        }
+    }
     // A real run would have added these nodes by now.
     let lacks_nodes =
         run.context.options.check && desired.iter().any(|it| !run.cluster.is_registered(&it.name));

@@ -57,6 +57,9 @@ pub(crate) struct Transactions {
     moved: BTreeSet<String>,
     /// The hosts whose new files are committed.
     committed: Vec<usize>,
+    /// Whether the run disrupts no node, and its objects may repair the harm of an earlier run. That
+    /// harm is then judged after the last play.
+    pub(crate) judges_last: bool,
 }
 
 struct Transaction {
@@ -181,10 +184,10 @@ pub(crate) fn resume(run: &mut Run<'_>) {
 
 /// Refuses labels and taints that leave pods no node, before the run changes anything. If it adds
 /// nodes, the decision waits until they exist.
-pub(crate) async fn check_metadata(run: &mut Run<'_>) -> Result<(), Failure> {
+pub(crate) async fn check_metadata(run: &mut Run<'_>, edits_objects: bool) -> Result<(), Failure> {
     let Some(workloads) = run.cluster.workloads.clone() else { return Ok(()) };
     if applies(run) && workloads.nodes.iter().all(|it| run.cluster.is_registered(&it.name)) {
-        metadata::require_places(run, &workloads.nodes).await?;
+        metadata::require_places(run, &workloads.nodes, edits_objects).await?;
     }
     Ok(())
 }
@@ -200,7 +203,7 @@ pub(crate) fn before_task<'a>(
         let metadata =
             jobs.first().and_then(planned_metadata).filter(|_| run.cluster.has_working_api());
         if let Some(desired) = metadata {
-            metadata::require_places(run, desired).await?;
+            metadata::require_places(run, desired, true).await?;
         }
         if run.context.options.check {
             return Ok(());
@@ -293,11 +296,20 @@ fn reject(run: &mut Run<'_>, job: &mut Job, harm: &str) {
     }
 }
 
+/// Verifies the nodes that were left for the end of the run.
+pub(crate) async fn after_plays(run: &mut Run<'_>) -> Result<(), Failure> {
+    if std::mem::take(&mut run.transactions.judges_last) { after_wave(run).await } else { Ok(()) }
+}
+
 /// Verifies the nodes that a wave has disrupted and that have no previous files to return to.
 pub(crate) async fn after_wave(run: &mut Run<'_>) -> Result<(), Failure> {
     let (mut due, mut relabelled) = (Vec::new(), Vec::new());
     run.transactions.open.retain(|_, it| it.is_stored);
     for (index, transaction) in &mut run.transactions.open {
+        let is_inherited = !transaction.has_begun && transaction.record.metadata.is_none();
+        if is_inherited && run.transactions.judges_last {
+            continue;
+        }
         due.extend(std::mem::take(&mut transaction.is_due).then_some(*index));
         relabelled.extend(transaction.record.metadata.is_some().then_some(*index));
     }

@@ -99,6 +99,21 @@ fn harm_that_outlasts_a_rollback_still_stops_the_next_run() {
 }
 
 #[test]
+fn earlier_harm_does_not_block_the_edit_that_repairs_it() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2", "s3"]);
+    project.write("host_vars/s3.yaml", TAINT);
+    assert!(project.succeeds());
+    project.fill("s1");
+    project.fill("s2");
+    project.write(SITE, SETTING);
+    assert!(!project.succeeds() && project.has_warning("the rollback has not repaired this"));
+    project.write(SITE, "{}");
+    project.write("host_vars/s3.yaml", "node_taints: []");
+    assert!(project.succeeds());
+    project.assert_unharmed("without the taint");
+}
+
+#[test]
 #[ignore = "slow: run `cargo xtask test`"]
 fn the_run_after_a_killed_one_commits_or_undoes() {
     for (distribution, edit) in CASES {
