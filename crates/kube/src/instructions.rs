@@ -61,6 +61,10 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
         ApiAction::ProbePods { nodes, timeout_ms } => {
             return Ok(ApiAnswer::PodProbes(pod_probe::probe(client, nodes, timeout_ms).await));
         }
+        ApiAction::ProbeDeployment { timeout_ms } => {
+            let timeout = Duration::from_millis(timeout_ms);
+            return Ok(ApiAnswer::Flag(crate::deployment_probe::probe(client, timeout).await));
+        }
         ApiAction::StartMaintenance(request) => maintenance::start(client, &request).await?,
         ApiAction::FinishMaintenance { node, uncordon, timeout_ms } => {
             maintenance::finish(client, &node, uncordon, timeout_ms.map(Duration::from_millis))

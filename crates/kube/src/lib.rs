@@ -8,6 +8,7 @@
 
 mod client;
 pub mod credentials;
+mod deployment_probe;
 pub mod discovery;
 mod health;
 mod instructions;

@@ -97,7 +97,7 @@ async fn probe_node(client: &Client, target: &str, timeout: Duration) -> PodProb
 
 /// Returns the probe: a pod that needs no scheduler, tolerates every taint, preempts nothing and
 /// meets the `restricted` Pod Security Standard.
-fn manifest(name: &str, target: &str, timeout: Duration) -> Json {
+pub(crate) fn manifest(name: &str, target: &str, timeout: Duration) -> Json {
     json!({
         "apiVersion": "v1",
         "kind": "Pod",

@@ -7,7 +7,7 @@ use crate::pods::IMAGE;
 use crate::support::kubernetes::VERSION;
 
 /// Each edit is a variable, or entries of `config` in braces.
-const HARMFUL: [&str; 12] = [
+const HARMFUL: [&str; 14] = [
     "node_taints: ['CriticalAddonsOnly=true:NoExecute']",
     "dedicated_control_plane: true",
     "{kubelet-arg: [max-pods=1]}",
@@ -20,6 +20,8 @@ const HARMFUL: [&str; 12] = [
     "{kubelet-arg: [pod-max-pids=1]}",
     "{kubelet-arg: [system-reserved=cpu=1000]}",
     "kubelet_config: {cgroupDriver: systemd}",
+    "{kube-proxy-arg: [conntrack-max-per-core=0, nodeport-addresses=10.78.0.0/24]}",
+    "{kube-controller-manager-arg: [controllers=bootstrapsigner]}",
 ];
 
 const HARMLESS: [&str; 12] = [
@@ -41,7 +43,13 @@ const HARMLESS: [&str; 12] = [
 pub fn up_with(cluster: &mut Cluster, edit: &str, options: &[&str]) -> (Option<i32>, String) {
     let original = cluster.fleet.common.clone();
     cluster.fleet.common = if let Some(entries) = edit.strip_prefix('{') {
-        original.replace(" config: {", &format!(" config: {{{}, ", entries.trim_end_matches('}')))
+        let line = original.lines().find_map(|it| it.trim().strip_prefix("config: ")).unwrap();
+        let mut config: serde_json::Map<_, _> = serde_json::from_str(line).unwrap();
+        config.remove(entries.split(':').next().unwrap());
+        original.replace(
+            line,
+            &format!("{}, {entries}", json!(config).to_string().trim_end_matches('}')),
+        )
     } else {
         let name = edit.split(':').next().unwrap();
         let others = original.split_inclusive('\n').filter(|line| !line.trim().starts_with(name));
@@ -103,6 +111,7 @@ fn soak_edits_are_judged_by_the_application() {
     cluster.ok("up", &[]);
     cluster.wait_for_replicas("web", "3");
     cluster.kubectl(&format!("create deployment crashing --image={IMAGE} -- /busybox sleep 5"));
+    cluster.kubectl("expose deployment web --name=public --type=NodePort --port=8080");
     let containers =
         "get pods -l app=web --field-selector spec.nodeName!=server1 -o jsonpath={..containerID}";
     let before = cluster.kubectl(containers);

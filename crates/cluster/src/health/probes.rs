@@ -48,6 +48,8 @@ pub enum HealthProbe {
     },
     /// This DNS server answers for a name outside the cluster, if the host's own name server does.
     Upstream(SocketAddr),
+    /// Like [`Self::Connect`], with one short attempt, for a port that may well be closed.
+    ConnectOnce(SocketAddr),
 }
 
 /// The result of a [`HealthProbe`].

@@ -27,6 +27,9 @@ pub struct WorkloadState {
     /// The Node and the address of each pod that has its own, by the pod's UID.
     #[serde(default)]
     pub addresses: BTreeMap<String, (String, String)>,
+    /// The TCP ports of a Service, with their target ports. Node ports have the address 0.0.0.0.
+    #[serde(default)]
+    pub ports: BTreeMap<std::net::SocketAddr, String>,
     /// Whether one of its containers has crashed recently.
     pub has_crashed: bool,
     /// The most significant reason that it lacks a ready pod.

@@ -184,6 +184,12 @@ pub enum ApiAction {
         /// The workloads, as `Kind namespace/name`.
         workloads: BTreeSet<String>,
     },
+    /// Creates a Deployment, waits until its pod reaches the scheduler, and deletes it:
+    /// [`ApiAnswer::Flag`].
+    ProbeDeployment {
+        /// The timeout, in milliseconds.
+        timeout_ms: u64,
+    },
 }
 
 impl ApiAction {

@@ -118,7 +118,7 @@ fn named<'a>(objects: &'a [Json], name: &str) -> Option<&'a Json> {
     objects.iter().find(|object| qualified_name(object) == name)
 }
 
-fn address(ip: &str, port: &Json) -> Option<SocketAddr> {
+pub(crate) fn address(ip: &str, port: &Json) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip.parse().ok()?, port.as_u64()?.try_into().ok()?))
 }
 

@@ -56,6 +56,12 @@ async fn run(client: &Client, probe: HealthProbe) -> HealthProbeResult {
         let result = kubelet_dns(client, node, *service, domain, *api).await;
         return result.unwrap_or_else(|| Inconclusive("its settings cannot be tested".to_owned()));
     }
+    if let HealthProbe::ConnectOnce(address) = probe {
+        return match timeout(TIMEOUT / 8, TcpStream::connect(address)).await {
+            Ok(Ok(_)) => Passed,
+            _ => Inconclusive("one attempt has failed".to_owned()),
+        };
+    }
     if matches!(probe, HealthProbe::Upstream(_)) && !host_resolves_outside_names().await {
         return Inconclusive("the host resolves no outside names either".to_owned());
     }

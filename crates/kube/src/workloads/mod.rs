@@ -10,7 +10,7 @@ use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
 use crate::Client;
-use crate::health::{array, list, qualified_name, selected_pods, text};
+use crate::health::{address, array, list, qualified_name, selected_pods, text};
 use crate::objects::{Node, Pod};
 
 /// The kinds whose objects are listed, with the field that has the desired number of pods. Other
@@ -58,6 +58,7 @@ pub(crate) async fn read_with(
     let needs_events = pods.iter().any(|pod| pod.status.phase == "Pending");
     let events = if needs_events { list(client, WARNINGS).await? } else { Vec::new() };
     let mut all = with_pods(controllers, pods, nodes, &events);
+    all.retain(|it| it.name != crate::deployment_probe::WORKLOAD);
     all.extend(services.iter().filter_map(|service| service_state(service, pods)));
     Ok(all)
 }
@@ -116,6 +117,17 @@ fn service_state(service: &Json, pods: &[Pod]) -> Option<WorkloadState> {
     state
         .ready_on
         .extend(pods.iter().filter(|it| it.is_ready()).map(|it| it.spec.node_name.clone()));
+    for port in array(service, "/spec/ports").iter().filter(|it| text(it, "/protocol") == "TCP") {
+        let target = port.get("targetPort").map(Json::to_string).unwrap_or_default();
+        for (ip, field, policy) in [
+            (text(service, "/spec/clusterIP"), "port", "/spec/internalTrafficPolicy"),
+            ("0.0.0.0", "nodePort", "/spec/externalTrafficPolicy"),
+        ] {
+            // With this policy, a port closes on a node whenever the pods move.
+            let number = port.get(field).filter(|_| text(service, policy) != "Local");
+            state.ports.extend(number.and_then(|it| Some((address(ip, it)?, target.clone()))));
+        }
+    }
     Some(state)
 }
 

@@ -95,8 +95,7 @@ pub(super) async fn start(
     };
     write(run, changes(run, envelope, &observation, false)).await;
     if is_serving && envelope.spec.identity != IdentityPolicy::Erases {
-        // The command may be the repair of the API.
-        let workloads = crate::transaction::workloads(run).await.unwrap_or_default();
+        let workloads = crate::transaction::baseline(run).await;
         envelope.state.lock().workloads = workloads;
     }
     if needs_snapshot && is_serving {

@@ -67,7 +67,10 @@ pub(crate) async fn change_with_progress(
         _ => None,
     };
     let is_drain = matches!(action, Some(ApiAction::StartMaintenance(it)) if it.drain.is_some());
-    if awaited.is_none() && !is_drain && !matches!(action, Some(ApiAction::ProbePods { .. })) {
+    if awaited.is_none()
+        && !is_drain
+        && !matches!(action, Some(ApiAction::ProbePods { .. } | ApiAction::ProbeDeployment { .. }))
+    {
         return host.change(context, user, changes).await;
     }
     let login = host.fleet.clone();

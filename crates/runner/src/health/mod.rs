@@ -55,7 +55,7 @@ impl NodeLocation {
     }
 
     /// Returns the read for `query`. An agent has no API, and its probes need none.
-    fn kubernetes_read(&self, query: ApiQuery) -> Read {
+    pub(crate) fn kubernetes_read(&self, query: ApiQuery) -> Read {
         let api = self.kubernetes.as_ref().and_then(|node| node.api.clone());
         let api = api.unwrap_or(KubernetesApi { kubeconfig: String::new(), k3s: None });
         Read::Kubernetes { api, query }

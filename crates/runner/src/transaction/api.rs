@@ -12,7 +12,7 @@ use crate::hosts::reconnect::ChangeOutcome;
 const NO_SERVER: &str = "no API server responds";
 
 /// Returns the indices of the servers that were ready when they were last observed.
-fn servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
+pub(super) fn servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
     let hosts = run.hosts.iter().enumerate().filter(|(_, host)| host.lost_reason.is_none());
     let ready = hosts.filter(|(_, host)| {
         run.cluster.is_ready(host.name()) || run.cluster.view(host).is_some_and(|view| view.ready)
@@ -60,7 +60,7 @@ pub(super) async fn perform(run: &mut Run<'_>, action: ApiAction) -> Result<ApiA
     Err(reason)
 }
 
-pub(crate) async fn workloads(run: &mut Run<'_>) -> Result<Vec<WorkloadState>, String> {
+pub(super) async fn workloads(run: &mut Run<'_>) -> Result<Vec<WorkloadState>, String> {
     match ask(run, ApiQuery::Workloads).await? {
         ApiAnswer::Workloads(workloads) => Ok(workloads),
         _ => Err("the host sent an unexpected reply".to_owned()),

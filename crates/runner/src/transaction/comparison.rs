@@ -5,9 +5,9 @@ use std::time::Duration;
 use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::driver::POLL_INTERVAL;
+use super::driver::{POLL_INTERVAL, probes_pods};
 use super::planner::{REFUSAL_TIME, lacks_pods};
-use super::{api, keeps_changes};
+use super::{api, keeps_changes, ports};
 use crate::Run;
 use crate::waiter::Waiter;
 
@@ -39,7 +39,8 @@ impl Losses {
             };
             let is_edited = new.generation != old.generation;
             let has_cause = new.cause() != WorkloadCause::Starting;
-            losses.has_edits |= is_edited;
+            losses.has_edits |= is_edited
+                || old.ports.iter().any(|(port, target)| new.ports.get(port) != Some(target));
             if new.kind() == "Service" {
                 losses
                     .others
@@ -55,6 +56,25 @@ impl Losses {
     }
 }
 
+/// Returns the server from which the ports of Services are tested.
+fn client(run: &Run<'_>) -> Option<usize> {
+    api::servers(run).into_iter().map(|it| it.0).find(|index| probes_pods(run, *index))
+}
+
+/// Returns the workloads, and the Services with those of their ports that are open.
+pub(crate) async fn baseline(run: &mut Run<'_>) -> Vec<WorkloadState> {
+    // The command may be the repair of the API.
+    let mut workloads = api::workloads(run).await.unwrap_or_default();
+    let open = match client(run) {
+        Some(index) => ports::open(run, index, ports::of(&workloads, None)).await,
+        None => ports::Ports::new(),
+    };
+    for workload in &mut workloads {
+        workload.ports.retain(|address, _| open.contains_key(address));
+    }
+    workloads
+}
+
 /// Names what served `before` and does not serve now.
 ///
 /// # Errors
@@ -68,9 +88,9 @@ pub(crate) async fn compare(
         return Ok(());
     }
     let mut waiter = Waiter::new("the applications", TIMEOUT, POLL_INTERVAL);
-    let Losses { mut failed, starting, others, .. } = loop {
-        let losses = match api::workloads(run).await {
-            Ok(after) => Losses::between(before, &after),
+    let (Losses { mut failed, starting, mut others, .. }, after) = loop {
+        let (losses, after) = match api::workloads(run).await {
+            Ok(after) => (Losses::between(before, &after), after),
             Err(reason) if waiter.retry(&run.context, &reason).await? => continue,
             Err(reason) => {
                 run.context.warn(format!("the applications were not checked: {reason}"));
@@ -82,9 +102,14 @@ pub(crate) async fn compare(
             (losses.has_edits && waiter.elapsed() < SETTLING_TIME).then_some("a rollout begins");
         match losses.starting.first().or(failed).map(String::as_str).or(settling) {
             Some(reason) if waiter.retry(&run.context, reason).await? => {}
-            _ => break losses,
+            _ => break (losses, after),
         }
     };
+    if let Some(index) = client(run) {
+        others.extend(
+            ports::closed(run, index, &ports::of(before, None), ports::of(&after, None)).await,
+        );
+    }
     let fatal =
         if is_strict && !keeps_changes(run) { std::mem::take(&mut failed) } else { Vec::new() };
     for loss in [failed, starting, others].concat() {

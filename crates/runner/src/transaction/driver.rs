@@ -9,10 +9,12 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::planner::{self, Policy, RECOVERY_TIME, Step, Verification};
+use super::ports::{self, Ports};
 use super::record::{self, Record};
 use super::{Transaction, api, keeps_changes};
 use crate::Run;
 use crate::health::observe_health;
+use crate::hosts::host::HostRun;
 use crate::phases::repair::previous_files::put_private;
 use crate::waiter::Waiter;
 
@@ -69,7 +71,7 @@ async fn observe(run: &mut Run<'_>) -> ClusterHealth {
     health
 }
 
-fn probes_pods(run: &Run<'_>, index: usize) -> bool {
+pub(super) fn probes_pods(run: &Run<'_>, index: usize) -> bool {
     let host = run.hosts.get(index).filter(|host| host.lab_root().is_empty());
     host.is_some_and(|host| run.cluster.has_kubelet(host.name()))
         && setting(run, index, "1 if k3sup_setting('pod_check') | bool else 0") != Some(0)
@@ -81,6 +83,16 @@ async fn probe(run: &mut Run<'_>, node: &str, timeout: Duration) -> PodProbe {
         Ok(ApiAnswer::PodProbes(mut probes)) if !probes.is_empty() => probes.remove(0).1,
         other => PodProbe::Failed(other.err().unwrap_or_default()),
     }
+}
+
+async fn replaces_pods(run: &mut Run<'_>) -> bool {
+    let action = ApiAction::ProbeDeployment { timeout_ms: PROBE_TIMEOUT.as_secs() * 1000 };
+    matches!(api::perform(run, action).await, Ok(ApiAnswer::Flag(true)))
+}
+
+fn ports_of(node: &str, health: &ClusterHealth) -> Ports {
+    let address = health.node(node).and_then(|it| it.address.parse().ok());
+    ports::of(health.workloads.as_deref().unwrap_or_default(), address)
 }
 
 /// Observes what works before a node is changed. The baseline of an earlier run stays while the
@@ -105,12 +117,17 @@ pub(super) async fn begin(run: &mut Run<'_>, index: usize, changes_files: bool) 
         Some(it) => {
             (record.starts_pods, record.cordons, record.metadata) =
                 (it.starts_pods, it.cordons, it.metadata);
+            (record.replaces_pods, record.ports) = (it.replaces_pods, it.ports);
         }
         None => {}
     }
     let is_ready = health.node(&record.node).is_some_and(|node| node.problem.is_none());
     if changes_files && is_ready && !record.starts_pods && probes_pods(run, index) {
         record.starts_pods = probe(run, &record.node, PROBE_TIMEOUT).await == PodProbe::Started;
+        record.ports.extend(ports::open(run, index, ports_of(&record.node, &health)).await);
+        if run.hosts.get(index).is_some_and(HostRun::is_server) {
+            record.replaces_pods |= replaces_pods(run).await;
+        }
     }
     run.transactions
         .open
@@ -149,15 +166,17 @@ pub(super) async fn verify(
 ) -> Result<Verdict, Failure> {
     let case = |index: &usize| {
         let mut record = run.transactions.open.get(index)?.record.clone();
-        record.starts_pods &= subject != Subject::Eviction && probes_pods(run, *index);
-        Some((record, policy(run, *index, subject)))
+        if subject == Subject::Eviction || !probes_pods(run, *index) {
+            (record.starts_pods, record.replaces_pods, record.ports) = Default::default();
+        }
+        Some((record, policy(run, *index, subject), *index))
     };
-    let mut cases: Vec<(Record, Policy)> = hosts.iter().filter_map(case).collect();
+    let mut cases: Vec<(Record, Policy, usize)> = hosts.iter().filter_map(case).collect();
     let Some(timeout) = cases.iter().map(|it| it.1.workload_timeout).max() else {
         return Ok(Ok(()));
     };
     if subject != Subject::Eviction {
-        for (record, _) in cases.iter().filter(|it| it.0.cordons) {
+        for (record, ..) in cases.iter().filter(|it| it.0.cordons) {
             let node = record.node.clone();
             let action =
                 ApiAction::FinishMaintenance { node, uncordon: false, timeout_ms: Some(0) };
@@ -166,19 +185,32 @@ pub(super) async fn verify(
             }
         }
     }
-    let has_pods = cases.iter().any(|it| !it.0.workloads.is_empty());
-    let mut verification = Verification::new(subject.settling_time() * u32::from(has_pods));
+    let serves = cases.iter().any(|it| !it.0.workloads.is_empty() || !it.0.ports.is_empty());
+    let settling_time = subject.settling_time() * u32::from(serves);
+    let mut verification = Verification::new(settling_time);
     let names = run.host_names(hosts).join(", ");
     let mut waiter = Waiter::new(&names, timeout.max(RECOVERY_TIME), POLL_INTERVAL);
     loop {
         let mut harms = Vec::new();
-        for (record, policy) in cases.iter_mut().filter(|it| it.0.starts_pods) {
+        for (record, policy, _) in cases.iter_mut().filter(|it| it.0.starts_pods) {
             let result = probe(run, &record.node, PROBE_TIMEOUT + waiter.elapsed() / 4).await;
             record.starts_pods = result != PodProbe::Started;
             harms.extend(policy.probe_harm(&record.node, &result));
         }
-        let health = observe(run).await;
-        harms.extend(cases.iter().flat_map(|(record, policy)| policy.harms(record, &health)));
+        for (record, policy, _) in cases.iter_mut().filter(|it| it.0.replaces_pods) {
+            record.replaces_pods = !replaces_pods(run).await;
+            harms.extend(record.replaces_pods.then(|| policy.deployment_harm()));
+        }
+        let (health, now) = (observe(run).await, waiter.elapsed());
+        harms.extend(cases.iter().flat_map(|(record, policy, _)| policy.harms(record, &health)));
+        // The applications get no more connections than the verdict needs.
+        if harms.is_empty() && now >= settling_time {
+            for (record, policy, index) in &cases {
+                let expected = ports_of(&record.node, &health);
+                let closed = ports::closed(run, *index, &record.ports, expected).await;
+                harms.extend(closed.into_iter().map(|it| policy.port_harm(it)));
+            }
+        }
         // A drained node may restart its daemons, and with --keep-changes the pods are awaited.
         if subject == Subject::Settings && !keeps_changes(run) && !timeout.is_zero() {
             let undrained = cases.iter().filter(|it| !it.0.cordons);
@@ -187,7 +219,7 @@ pub(super) async fn verify(
         let messages: BTreeSet<&str> = harms.iter().map(|it| it.message.as_str()).collect();
         let message = run.context.masker.mask(&Vec::from_iter(messages).join("; "));
         let reason = if harms.is_empty() { "its pods may still end" } else { &message };
-        if verification.next(&harms, waiter.elapsed()) == Step::Wait
+        if verification.next(&harms, now) == Step::Wait
             && waiter.retry(&run.context, reason).await?
         {
             continue;

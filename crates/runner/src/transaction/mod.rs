@@ -18,6 +18,7 @@ mod comparison;
 mod driver;
 mod metadata;
 mod planner;
+mod ports;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -25,8 +26,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-pub(crate) use api::workloads;
-pub(crate) use comparison::compare;
+pub(crate) use comparison::{baseline, compare};
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::plan::QuorumHazard;
 use k3sup_rs_ansible::playbook::program::TaskStep;

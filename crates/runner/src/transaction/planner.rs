@@ -76,6 +76,18 @@ impl Policy {
         harms
     }
 
+    /// Judges a port of a Service that was open before.
+    pub(super) fn port_harm(self, message: String) -> Harm {
+        self.harm(message, RECOVERY_TIME, Some(FAULT_TIME))
+    }
+
+    /// Judges a test Deployment without a pod. The controllers first have to elect a leader.
+    pub(super) fn deployment_harm(self) -> Harm {
+        let message =
+            "lost pods are not replaced: no pod of a test Deployment reaches the scheduler";
+        self.harm(message.to_owned(), RECOVERY_TIME, Some(2 * FAULT_TIME))
+    }
+
     /// Judges the test pod of a node on which one started before.
     pub(super) fn probe_harm(self, node: &str, probe: &PodProbe) -> Option<Harm> {
         let (reason, early_end) = match probe {

@@ -6,6 +6,8 @@ use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{NodeMetadata, Read};
 use serde::{Deserialize, Serialize};
 
+use super::ports::Ports;
+
 const FORMAT: u32 = 1;
 const BYTES_MAX: u64 = 8 * 1024 * 1024;
 
@@ -24,6 +26,12 @@ pub(super) struct Record {
     pub(super) workloads: Vec<WorkloadState>,
     /// Whether a test pod has started on the node.
     pub(super) starts_pods: bool,
+    /// Whether the control plane has given a test Deployment its pod.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) replaces_pods: bool,
+    /// The ports of Services that have accepted a connection from the node.
+    #[serde(default, skip_serializing_if = "Ports::is_empty")]
+    pub(super) ports: Ports,
     /// Whether the transaction may have cordoned the node.
     pub(super) cordons: bool,
     /// The previous labels and taints, if the transaction changes them.
@@ -68,6 +76,8 @@ impl Record {
             warnings: component_warnings(health, host),
             workloads,
             starts_pods: false,
+            replaces_pods: false,
+            ports: Ports::new(),
             cordons: false,
             metadata: None,
         }
@@ -77,12 +87,13 @@ impl Record {
         serde_json::from_slice(bytes).ok().filter(|record: &Self| record.format == FORMAT)
     }
 
-    /// Leaves out the pods' addresses, which a reboot may change before the next run.
+    /// Leaves out the pods' addresses, which a reboot may change before the next run, and the
+    /// field that only Services use.
     pub(super) fn encode(&self) -> String {
         let mut record = serde_json::json!(self);
         let workloads = record.get_mut("workloads").and_then(|it| it.as_array_mut());
         for workload in workloads.into_iter().flatten().filter_map(|it| it.as_object_mut()) {
-            workload.retain(|field, _| field != "addresses");
+            workload.retain(|field, _| field != "addresses" && field != "ports");
         }
         record.to_string()
     }

@@ -1,0 +1,75 @@
+//! Tests the ports of Services as a client would: ready pods say nothing about the way to them.
+//!
+//! A test opens a TCP connection and sends nothing, like a `tcpSocket` probe.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use k3sup_rs_cluster::health::{HealthProbe, HealthProbeResult, WorkloadState};
+use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, ReadResult};
+
+use crate::Run;
+
+/// The names of Services, by the addresses at which they serve.
+pub(super) type Ports = BTreeMap<SocketAddr, String>;
+
+/// The number of ports that a host tests in parallel, which bounds the cost on a large cluster.
+const PORTS_MAX: usize = 128;
+
+/// Returns the ports of the Services that have a ready pod, including those at the address of `node`.
+pub(super) fn of(workloads: &[WorkloadState], node: Option<IpAddr>) -> Ports {
+    let mut ports = Ports::new();
+    for service in workloads.iter().filter(|it| !it.ready_on.is_empty()) {
+        for address in service.ports.keys() {
+            let ip = if address.ip().is_unspecified() { node } else { Some(address.ip()) };
+            ports.extend(ip.map(|ip| ((ip, address.port()).into(), service.name.clone())));
+        }
+    }
+    ports
+}
+
+/// Returns those of `ports` that accept a connection from the host at `index` at once.
+pub(super) async fn open(run: &mut Run<'_>, index: usize, ports: Ports) -> Ports {
+    let results = probe(run, index, &ports, HealthProbe::ConnectOnce).await;
+    ports
+        .into_iter()
+        .zip(results)
+        .filter(|it| it.1 == HealthProbeResult::Passed)
+        .map(|it| it.0)
+        .collect()
+}
+
+/// Describes the ports that were open `before`, should be open `now`, and are not.
+pub(super) async fn closed(
+    run: &mut Run<'_>,
+    index: usize,
+    before: &Ports,
+    mut now: Ports,
+) -> Vec<String> {
+    now.retain(|address, name| before.get(address) == Some(name));
+    let results = probe(run, index, &now, HealthProbe::Connect).await;
+    let describe = |((address, name), result)| {
+        let HealthProbeResult::Failed(reason) = result else { return None };
+        Some(format!("{name} accepts no connection at {address} ({reason})"))
+    };
+    now.into_iter().zip(results).filter_map(describe).collect()
+}
+
+async fn probe(
+    run: &mut Run<'_>,
+    index: usize,
+    ports: &Ports,
+    kind: fn(SocketAddr) -> HealthProbe,
+) -> Vec<HealthProbeResult> {
+    let Some(host) = run.hosts.get_mut(index).filter(|_| !ports.is_empty()) else {
+        return Vec::new();
+    };
+    let Some(location) = run.cluster.locations.get(host.name()) else { return Vec::new() };
+    let probes = ports.keys().copied().take(PORTS_MAX).map(kind).collect();
+    let (user, read) =
+        (host.observing_user(), location.kubernetes_read(ApiQuery::HealthProbes(probes)));
+    match host.read_uncached(&run.context, user.as_deref(), read).await {
+        Ok(Ok(ReadResult::Kubernetes(ApiAnswer::HealthProbes(results)))) => results,
+        _ => Vec::new(),
+    }
+}
