@@ -37,6 +37,8 @@ fn options_that_would_be_ignored_are_refused() {
         ("remove s1 --tags x", "--skip-tags are not supported"),
         ("recover --skip-tags x", "--skip-tags are not supported"),
         ("up --check --tags x", "no task of site.yml has the tag `x`"),
+        ("reset --check --skip-tags x", "--skip-tags: no task of"),
+        ("up --check --skip-tags servers", "to select hosts, use --limit"),
         ("exec --tags x -- true", "has the tag `x`"),
         ("etcd-snapshot ls -d data -s none --s3-folder x", "--s3-folder requires --s3-bucket"),
     ] {

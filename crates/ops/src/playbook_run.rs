@@ -275,9 +275,9 @@ fn validate(
     start: &PlaybookStart<'_>,
 ) -> Result<Vec<String>, Failure> {
     let hosts = fleet(inventory, Secret::default());
-    let warnings = inspect_run(library, name, &hosts, &runner_options(start))?;
+    let mut warnings = inspect_run(library, name, &hosts, &runner_options(start))?;
     if start.purpose != Purpose::Own || start.is_ad_hoc {
-        require_known_tags(library, name, &hosts, start)?;
+        warnings.extend(require_known_tags(library, name, &hosts, start)?);
     }
     if start.purpose == Purpose::Up {
         require_servers(inventory)?;
@@ -308,24 +308,35 @@ fn runner_options(start: &PlaybookStart<'_>) -> Options {
     }
 }
 
-/// Refuses a tag that no task has, with which a command would do nothing and report success.
+/// Refuses a tag that no task has, with which a command would do nothing and report success, or
+/// act on hosts that it was meant to spare. Returns warnings about other such tags.
 fn require_known_tags(
     library: &Library,
     playbook: &str,
     hosts: &Fleet,
     start: &PlaybookStart<'_>,
-) -> Result<(), Failure> {
+) -> Result<Vec<String>, Failure> {
     let is_own_name = |tag: &&String| !matches!(tag.as_str(), "all" | "tagged" | "untagged");
-    for tag in start.options.tags.iter().filter(is_own_name) {
-        let options = Options { tags: vec![tag.clone()], ..Options::default() };
-        let plays = list(library, playbook, hosts, &options)?;
-        if !plays.iter().flat_map(|play| &play.tasks).any(|task| task.tags.contains(tag)) {
-            let message = format!("--tags: no task of {playbook} has the tag `{tag}`");
-            return Err(Failure::new(ExitCode::BadInput, message)
-                .hint("omit --tags; to select hosts, use --limit"));
+    let mut warnings = Vec::new();
+    for (flag, tags) in [("--tags", &start.options.tags), ("--skip-tags", &start.options.skip_tags)]
+    {
+        for tag in tags.iter().filter(is_own_name) {
+            let options = Options { tags: vec![tag.clone()], ..Options::default() };
+            let plays = list(library, playbook, hosts, &options)?;
+            if plays.iter().flat_map(|play| &play.tasks).any(|task| task.tags.contains(tag)) {
+                continue;
+            }
+            let message = format!("{flag}: no task of {playbook} has the tag `{tag}`");
+            let names_hosts =
+                hosts.groups.contains_key(tag) || hosts.hosts.iter().any(|it| it.name == *tag);
+            if flag == "--tags" || names_hosts || matches!(start.purpose, Purpose::Reset { .. }) {
+                return Err(Failure::new(ExitCode::BadInput, message)
+                    .hint(format!("omit {flag}; to select hosts, use --limit")));
+            }
+            warnings.push(message);
         }
     }
-    Ok(())
+    Ok(warnings)
 }
 
 /// Refuses an inventory without servers, whose agents would wait forever.
