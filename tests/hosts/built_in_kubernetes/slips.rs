@@ -24,6 +24,11 @@ pub fn configure(cluster: &mut Cluster) {
 }
 
 pub fn are_refused(cluster: &mut Cluster) {
+    let extra = "{apiVersion: v1, kind: ConfigMap, metadata: {name: extra}}";
+    std::fs::write(cluster.file("extra.yaml"), extra).unwrap();
+    let (code, output) = cluster.run("up", &["-e", "{manifests: [extra.yaml]}"]);
+    assert!(code == Some(6) && output.contains("replaces the whole value"), "{output}");
+
     let environment = std::mem::take(&mut cluster.fleet.environment);
     assert_refused(cluster, "DB_PASSWORD");
     cluster.fleet.environment = environment;

@@ -171,8 +171,14 @@ impl SlipSearch<'_> {
             && current.inputs.iter().any(|it| it.is_defined_like(old))
             && !settings().any(|it| it.is_defined_like(old) || it.name == old.name);
         let new = settings().find(|it| is_shadowed && !it.hosts.is_disjoint(&old.hosts))?;
-        // An override on the command line is deliberate.
-        new.file.as_ref()?;
+        // An override on the command line is deliberate, unless it has only new items of a list.
+        let is_new_item = |it: &Input| {
+            it.name.starts_with(&format!("{variable}["))
+                && self.difference.previous.inputs.iter().all(|old| old.name != it.name)
+        };
+        if new.file.is_none() && !settings().all(is_new_item) {
+            return None;
+        }
         let evidence = format!(
             "this `{variable}` replaces the whole value that sets `{}` at {}",
             old.name, old.position
