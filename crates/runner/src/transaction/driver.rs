@@ -61,7 +61,9 @@ fn policy(run: &Run<'_>, index: usize, subject: Subject) -> Policy {
     Policy {
         workload_timeout: seconds.map_or(RECOVERY_TIME, Duration::from_secs),
         is_reversible: matches!(subject, Subject::Settings | Subject::Eviction)
-            || keeps_changes(run),
+            || keeps_changes(run)
+            // The cause may be on an earlier node, and the user should not wait to correct it.
+            || (subject == Subject::Rollback && !run.transactions.committed.is_empty()),
     }
 }
 
