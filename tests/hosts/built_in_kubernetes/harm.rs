@@ -74,6 +74,8 @@ pub fn taints_are_refused_or_undone(cluster: &mut Cluster) {
 }
 
 pub fn a_setting_that_breaks_dns_is_undone(cluster: &mut Cluster) {
+    let (code, output) = up_with(cluster, "{cluster-domain: prod.local}", &[]);
+    assert!(code == Some(6) && output.contains("they have the domain cluster.local"), "{output}");
     let (code, output) = up_with(cluster, HARMFUL[3], &[]);
     assert!(code == Some(2) && output.contains("It was rolled back"), "{output}");
     assert!(output.contains("its new pods resolve no Service"), "{output}");

@@ -56,6 +56,9 @@ pub(super) async fn review(
     if !nodes.is_empty() {
         crate::transaction::check_metadata(run, !others.is_empty()).await?;
     }
+    if playbook.is_some() && plan.settings.iter().any(|it| it.name == "config.cluster-domain") {
+        crate::transaction::check_domain(run).await?;
+    }
     run.transactions.judges_last = !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
     warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;
     let mut state = envelope.state.lock();

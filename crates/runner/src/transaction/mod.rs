@@ -15,6 +15,7 @@
 
 mod api;
 mod comparison;
+mod domain;
 mod driver;
 mod metadata;
 mod planner;
@@ -27,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 pub(crate) use comparison::{baseline, compare};
+pub(crate) use domain::check_domain;
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::plan::QuorumHazard;
 use k3sup_rs_ansible::playbook::program::TaskStep;
