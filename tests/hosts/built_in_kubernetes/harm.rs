@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::cluster::{Cluster, HOSTS};
+use super::cluster::{Cluster, HOSTS, WEB, application};
 use crate::pods::IMAGE;
 use crate::support::kubernetes::VERSION;
 
@@ -82,6 +82,23 @@ pub fn a_setting_that_breaks_dns_is_undone(cluster: &mut Cluster) {
     assert!(!cluster.kubectl("get --raw /api/v1/nodes/server1/proxy/configz").contains("0.99"));
     // Only the pod check of the restart is left to do.
     assert!(!cluster.ok("up", &[]).contains("Restart"));
+}
+
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test --soak`"]
+fn soak_a_successor_that_does_not_start_fails_the_run() {
+    let mut cluster = Cluster::boot(VERSION, &HOSTS[..1]);
+    cluster.ok("up", &[]);
+    cluster.wait_for_replicas("web", "1");
+    let mut objects = application("web", WEB, 1);
+    let deployment = &mut objects["items"][0];
+    deployment["metadata"]["name"] = json!("web-v2");
+    let container = &mut deployment["spec"]["template"]["spec"]["containers"][0];
+    container["image"] = json!("k3sup.test/missing:1");
+    container["imagePullPolicy"] = json!("Never");
+    std::fs::write(cluster.file("web.yaml"), objects.to_string()).unwrap();
+    let (code, output) = cluster.run("up", &[]);
+    assert!(code == Some(2) && output.contains("Service default/web has no ready pod"), "{output}");
 }
 
 pub fn doctor_names_a_workload_without_a_node(cluster: &mut Cluster) {

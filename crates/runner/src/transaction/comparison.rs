@@ -35,6 +35,7 @@ impl Losses {
         for old in before.iter().filter(|it| !it.ready_on.is_empty()) {
             let Some(new) = after.iter().find(|it| it.name == old.name) else {
                 losses.others.push(format!("{} is gone", old.name));
+                losses.has_edits = true;
                 continue;
             };
             let is_edited = new.generation != old.generation;
@@ -42,6 +43,11 @@ impl Losses {
             losses.has_edits |= is_edited
                 || old.ports.iter().any(|(port, target)| new.ports.get(port) != Some(target));
             if new.kind() == "Service" {
+                if let Some(successor) = unready_successor(new, before, after) {
+                    let is_starting = successor.cause() == WorkloadCause::Starting;
+                    if is_starting { &mut losses.starting } else { &mut losses.failed }
+                        .push(format!("{new}, and the new {successor}"));
+                }
                 losses
                     .others
                     .extend((new.desired == 0).then(|| format!("{} selects no pod", new.name)));
@@ -54,6 +60,21 @@ impl Losses {
         }
         losses
     }
+}
+
+/// Returns a new workload beside `service`, if both have pods and no ready one. It has no earlier
+/// state of its own to compare with.
+fn unready_successor<'a>(
+    service: &WorkloadState,
+    before: &[WorkloadState],
+    after: &'a [WorkloadState],
+) -> Option<&'a WorkloadState> {
+    let is_down = |it: &WorkloadState| it.desired > 0 && it.ready_on.is_empty();
+    let namespace = service.name.split([' ', '/']).nth(1).filter(|_| is_down(service))?;
+    after.iter().filter(|it| it.kind() != "Service" && is_down(it)).find(|it| {
+        it.name.split([' ', '/']).nth(1) == Some(namespace)
+            && before.iter().all(|old| old.name != it.name)
+    })
 }
 
 /// Returns the server from which the ports of Services are tested.

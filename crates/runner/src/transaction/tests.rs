@@ -78,6 +78,18 @@ fn only_a_new_sandbox_of_the_same_pod_on_the_node_is_a_restart() {
 }
 
 #[test]
+fn a_service_whose_new_workload_fails_has_stopped_serving() {
+    let service = |ready: &[&str]| web(&json!({ "name": "Service shop/web", "ready_on": ready }));
+    let new = web(
+        &json!({ "name": "Deployment shop/v2", "ready_on": [], "problem": ["application", "no image"] }),
+    );
+    for (ready, count) in [(&[][..], 1), (&["a"], 0)] {
+        let after = [service(ready), new.clone()].concat();
+        assert_eq!(Losses::between(&service(&["a"]), &after).failed.len(), count);
+    }
+}
+
+#[test]
 fn earlier_crashes_excuse_only_further_crashes() {
     for (has_crashed, cause, count) in
         [(true, "application", 0), (true, "cluster", 1), (false, "application", 1)]
