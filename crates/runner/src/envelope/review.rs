@@ -50,7 +50,12 @@ pub(super) async fn review(
     if !plan.is_empty() {
         run.context.sinks.lock().report.plan(&plan);
     }
-    stop_at_slips(run, envelope, &find_slips(run, &difference, losses), &previous)?;
+    stop_at_slips(
+        run,
+        envelope,
+        &find_slips(run, &difference, losses, plan.is_destructive),
+        &previous,
+    )?;
     let (nodes, others): (Vec<_>, Vec<_>) =
         plan.objects.values().flatten().partition(|object| object.starts_with("Node "));
     if !nodes.is_empty() {
@@ -87,8 +92,12 @@ pub(super) async fn find_cause(
         (history, key) = Observation::of(run).history();
     }
     let Some((previous, key)) = history.applied.zip(key) else { return failure };
-    let slips =
-        find_slips(run, &Difference::new(&previous, &capture(run, envelope, &key)), Vec::new());
+    let slips = find_slips(
+        run,
+        &Difference::new(&previous, &capture(run, envelope, &key)),
+        Vec::new(),
+        false,
+    );
     if slips.is_empty() {
         return failure;
     }
@@ -144,6 +153,7 @@ fn find_slips(
     run: &Run<'_>,
     difference: &Difference<'_>,
     unrecorded_losses: Vec<String>,
+    is_destructive: bool,
 ) -> BTreeSet<Slip> {
     let is_used_by_project = &|name: &str| project::reads_variable(&run.fleet.directory, name);
     SlipSearch {
@@ -151,6 +161,7 @@ fn find_slips(
         distribution: run.fleet.distribution,
         is_used_by_project,
         unrecorded_losses,
+        is_destructive,
     }
     .find()
 }

@@ -38,6 +38,8 @@ pub(in crate::envelope) struct SlipSearch<'a> {
     pub(in crate::envelope) is_used_by_project: &'a dyn Fn(&str) -> bool,
     /// What the run would take from a cluster that has no record to compare with.
     pub(in crate::envelope) unrecorded_losses: Vec<String>,
+    /// Whether applying the earlier inventory would not undo the run.
+    pub(in crate::envelope) is_destructive: bool,
 }
 
 impl SlipSearch<'_> {
@@ -171,12 +173,12 @@ impl SlipSearch<'_> {
             && current.inputs.iter().any(|it| it.is_defined_like(old))
             && !settings().any(|it| it.is_defined_like(old) || it.name == old.name);
         let new = settings().find(|it| is_shadowed && !it.hosts.is_disjoint(&old.hosts))?;
-        // An override on the command line is deliberate, unless it has only new items of a list.
+        // An override on the command line is deliberate, unless it only adds items and yet deletes.
         let is_new_item = |it: &Input| {
             it.name.starts_with(&format!("{variable}["))
                 && self.difference.previous.inputs.iter().all(|old| old.name != it.name)
         };
-        if new.file.is_none() && !settings().all(is_new_item) {
+        if new.file.is_none() && !(self.is_destructive && settings().all(is_new_item)) {
             return None;
         }
         let evidence = format!(
