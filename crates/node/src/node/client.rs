@@ -27,6 +27,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a stage of a rotation, for which the server consults all others.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The time in which a new leader is elected and has heard from its voters.
+const ELECTION_TIME: Duration = Duration::from_secs(10);
+
 /// The interval at which readiness is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -146,7 +149,22 @@ pub async fn remove_member(
     member_id: &str,
 ) -> Result<(), ClientError> {
     let body = serde_json::json!({ "member_id": member_id });
-    post(data_dir, supervisor, "/v1-k3sup/member-remove", &body).await
+    retry_while_unavailable(|| post(data_dir, supervisor, "/v1-k3sup/member-remove", &body)).await
+}
+
+/// Repeats an idempotent `request` that the store refuses for now. Like etcd, a new leader calls the
+/// cluster unhealthy until its voters have responded, and removing the leader elects a new one.
+async fn retry_while_unavailable<F: Future<Output = Result<(), ClientError>>>(
+    request: impl Fn() -> F,
+) -> Result<(), ClientError> {
+    let deadline = Instant::now() + ELECTION_TIME;
+    loop {
+        match request().await {
+            Err(ClientError::Refused { status: 503, .. }) if Instant::now() < deadline => {}
+            other => return other,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Transfers leadership to another voter if the local server is the leader. A server version
@@ -329,5 +347,22 @@ impl LocalNodeClient {
 
     fn http_error(&self, source: HttpError) -> ClientError {
         ClientError::Http { supervisor: self.supervisor.clone(), source }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_temporary_refusal_is_retried() {
+        let statuses = std::cell::RefCell::new([503, 503, 400].into_iter());
+        let request = || {
+            let status = statuses.borrow_mut().next().unwrap();
+            let (supervisor, message) = Default::default();
+            std::future::ready(Err(ClientError::Refused { supervisor, status, message }))
+        };
+        let result = retry_while_unavailable(request).await;
+        assert!(matches!(result, Err(ClientError::Refused { status: 400, .. })));
     }
 }
