@@ -20,6 +20,7 @@ mod examples;
 pub mod exec;
 mod help;
 pub mod host;
+mod interrupts;
 pub mod inventory;
 mod k3s;
 pub mod k3sup;

@@ -5,10 +5,10 @@
 
 use std::io::IsTerminal;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use futures::future::BoxFuture;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
 use k3sup_rs_runner::event::{ChangePlan, Event, EventSink, Status};
@@ -90,7 +90,7 @@ impl Observer for Terminal {
     }
 
     fn watch_interrupts(&self, interrupted: Arc<AtomicBool>) -> BoxFuture<'static, ()> {
-        Box::pin(handle_interrupts(interrupted))
+        Box::pin(super::interrupts::defer_to(interrupted))
     }
 
     fn confirm(&self, question: &str) -> Result<(), Failure> {
@@ -151,20 +151,5 @@ impl<S: EventSink> EventSink for ResultFilter<S> {
 
     fn ask(&mut self, question: &str, echo: bool) -> Option<String> {
         self.sink.ask(question, echo)
-    }
-}
-
-/// Handles Ctrl-C and SIGTERM. The first signal lets the current step finish and starts no new one.
-/// The second exits the process.
-async fn handle_interrupts(interrupted: Arc<AtomicBool>) {
-    loop {
-        k3sup_rs_node::node::host::stop_signal().await;
-        if interrupted.swap(true, Ordering::Relaxed) {
-            std::process::exit(i32::from(ExitCode::Interrupted as u8));
-        }
-        output::error(
-            "interrupted: finishing the current step and starting no more; interrupt \
-                 again to quit now",
-        );
     }
 }
