@@ -86,7 +86,7 @@ pub fn a_setting_that_breaks_dns_is_undone(cluster: &mut Cluster) {
 
 #[test]
 #[ignore = "needs Kubernetes and root: run `cargo xtask test --soak`"]
-fn soak_a_successor_that_does_not_start_fails_the_run() {
+fn soak_a_workload_stays_until_its_successor_starts() {
     let mut cluster = Cluster::boot(VERSION, &HOSTS[..1]);
     cluster.ok("up", &[]);
     cluster.wait_for_replicas("web", "1");
@@ -97,8 +97,9 @@ fn soak_a_successor_that_does_not_start_fails_the_run() {
     container["image"] = json!("k3sup.test/missing:1");
     container["imagePullPolicy"] = json!("Never");
     std::fs::write(cluster.file("web.yaml"), objects.to_string()).unwrap();
-    let (code, output) = cluster.run("up", &[]);
-    assert!(code == Some(2) && output.contains("Service default/web has no ready pod"), "{output}");
+    let output = cluster.ok("up", &[]);
+    assert!(output.contains("is not pruned: the new Deployment default/web-v2"), "{output}");
+    assert!(cluster.is_serving("server1", WEB));
 }
 
 pub fn doctor_names_a_workload_without_a_node(cluster: &mut Cluster) {

@@ -62,6 +62,7 @@ pub(crate) async fn apply(
         releases.check_ready(warnings).await?;
         releases.postpone_until_ready(&mut stale);
     }
+    Box::pin(super::successors::wait(client, &desired, &mut stale, timeout)).await?;
     for object in stale.iter().rev() {
         if object.is_deleted() {
             // A Job would orphan its pods by default.

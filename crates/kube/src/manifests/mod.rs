@@ -17,6 +17,7 @@ mod references;
 mod releases;
 mod resolving;
 mod services;
+mod successors;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,0 +1,69 @@
+//! Keeps a workload that has left the inventory until the one that takes over its Service is ready.
+
+use std::time::{Duration, Instant};
+
+use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
+use k3sup_rs_cluster::protocol::ApiError;
+use serde_json::Value as Json;
+
+use super::pruning::{StaleObject, postpone_deletions};
+use super::{Desired, text};
+use crate::client::{POLL_INTERVAL, retry};
+use crate::{Client, workloads};
+
+/// The time that a successor gets despite a known cause.
+const FAILURE_TIME: Duration = Duration::from_secs(30);
+
+const POD_LABELS: &str = "/spec/template/metadata/labels";
+
+/// Waits up to `timeout` for the successors of the `stale` workloads. Unless they become ready,
+/// nothing is deleted.
+pub(super) async fn wait(
+    client: &Client,
+    desired: &[Desired<'_>],
+    stale: &mut [StaleObject],
+    timeout: Duration,
+) -> Result<(), ApiError> {
+    let mut pairs = Vec::new();
+    for old in stale.iter().filter(|it| it.is_deleted() && it.live.pointer(POD_LABELS).is_some()) {
+        let path =
+            format!("/api/v1/namespaces/{}/services", text(&old.live, "/metadata/namespace"));
+        let mut services = retry(|| client.list::<Json>(&path)).await?;
+        services.retain(|service| selects(service, &old.live));
+        let successors = desired.iter().filter(|new| {
+            new.name.namespace == old.name.namespace
+                && services.iter().any(|it| selects(it, &new.object))
+        });
+        pairs.extend(successors.map(|new| (old.name.to_string(), new.name.to_string())));
+    }
+    if pairs.is_empty() {
+        return Ok(());
+    }
+    let started_at = Instant::now();
+    while let Some(new) = unready(&pairs, &retry(|| workloads::read(client)).await?) {
+        let patience = if new.cause() == WorkloadCause::Starting { timeout } else { FAILURE_TIME };
+        if started_at.elapsed() >= patience {
+            let advice =
+                "if it needs the place of the old pods, delete their workload with kubectl";
+            postpone_deletions(stale, &format!("the new {new}; {advice}"));
+            break;
+        }
+        tokio::time::sleep(2 * POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn selects(service: &Json, workload: &Json) -> bool {
+    let selector = service.pointer("/spec/selector").and_then(Json::as_object);
+    selector.zip(workload.pointer(POD_LABELS)).is_some_and(|(selector, labels)| {
+        selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+    })
+}
+
+/// Returns a successor of a workload that still serves, while none of its successors does.
+fn unready<'a>(pairs: &[(String, String)], all: &'a [WorkloadState]) -> Option<&'a WorkloadState> {
+    let find = |name: &str| all.iter().find(|it| it.name == name);
+    let serves = |name: &str| find(name).is_some_and(|it| !it.ready_on.is_empty());
+    let is_replaced = |old: &str| pairs.iter().any(|it| it.0 == old && serves(&it.1));
+    pairs.iter().filter(|(old, _)| serves(old) && !is_replaced(old)).find_map(|(_, new)| find(new))
+}
