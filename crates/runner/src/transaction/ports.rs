@@ -68,8 +68,10 @@ async fn probe(
     let probes = ports.keys().copied().take(PORTS_MAX).map(kind).collect();
     let (user, read) =
         (host.observing_user(), location.kubernetes_read(ApiQuery::HealthProbes(probes)));
-    match host.read_uncached(&run.context, user.as_deref(), read).await {
-        Ok(Ok(ReadResult::Kubernetes(ApiAnswer::HealthProbes(results)))) => results,
-        _ => Vec::new(),
+    let reply = host.read_uncached(&run.context, user.as_deref(), read).await;
+    if let Ok(Ok(ReadResult::Kubernetes(ApiAnswer::HealthProbes(results)))) = reply {
+        return results;
     }
+    host.warn_once(&run.context, "the ports of the Services could not be tested from here");
+    Vec::new()
 }
