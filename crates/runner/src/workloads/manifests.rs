@@ -143,7 +143,7 @@ impl SourceReader<'_, '_> {
             if is_manifest || entry.is_dir() {
                 is_empty = false;
                 self.read(&entry, &listed, depth + 1)?;
-            } else if is_misnamed(&entry, &name) {
+            } else if is_misnamed(self.vars, &entry, &name) {
                 self.add_empty(
                     &listed,
                     "has objects, but its name does not end in .yaml, .yml or .json",
@@ -233,17 +233,15 @@ impl SourceReader<'_, '_> {
 }
 
 /// Returns whether a manifest has lost its suffix. One with a further suffix is disabled on purpose.
-fn is_misnamed(path: &Path, name: &str) -> bool {
-    let is_small = path
-        .metadata()
-        .is_ok_and(|it| it.is_file() && it.len() <= k3sup_rs_core::limits::YAML_BYTES_MAX as u64);
-    let has_objects =
-        |text: String| parse_as_kubectl(name, &text, false).is_ok_and(|it| !it.0.is_empty());
+fn is_misnamed(vars: &Vars, path: &Path, name: &str) -> bool {
+    let has_objects = |file: RenderedText| {
+        parse_as_kubectl(name, &file.text, false).is_ok_and(|it| !it.0.is_empty())
+    };
     let is_disabled = SUFFIXES
         .iter()
         .filter_map(|it| name.split_once(it))
         .any(|it| !it.1.starts_with(char::is_alphabetic));
-    is_small && !is_disabled && std::fs::read_to_string(path).is_ok_and(has_objects)
+    !is_disabled && sources::read(vars, path).is_ok_and(has_objects)
 }
 
 fn parse_rendered(name: &str, text: &RenderedText) -> Result<Vec<Manifest>, String> {
