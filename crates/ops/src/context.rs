@@ -7,6 +7,7 @@ use k3sup_rs_ansible::inventory::{Inventory, ValidationLevel};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::envelope::Envelope;
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
+use k3sup_rs_runner::waiter::WaitContext;
 use k3sup_rs_runner::{Library, PlayDefaults, SharedSearchPaths};
 use parking_lot::Mutex;
 
@@ -123,6 +124,17 @@ pub struct Context {
     login: Arc<Mutex<Option<LoginOptions>>>,
     /// The envelope of the operation in progress.
     pub(crate) envelope: Option<Arc<Envelope>>,
+}
+
+impl WaitContext for Context {
+    fn report_wait(&self, subject: &str, reason: &str) {
+        self.warning(&format!("  {subject}: still waiting: {reason}"));
+    }
+
+    /// Outside a playbook, an operation is interrupted by dropping its future.
+    fn should_stop(&self) -> bool {
+        false
+    }
 }
 
 impl Context {

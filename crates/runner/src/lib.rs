@@ -46,7 +46,8 @@ mod tests;
 pub mod token;
 mod transaction;
 mod variables;
-mod waiter;
+#[doc(hidden)]
+pub mod waiter;
 mod workloads;
 
 use std::cell::{Cell, RefCell};

@@ -8,8 +8,27 @@ use crate::context::RunContext;
 use crate::execution::progress::WaitProgress;
 use crate::execution::wait::pause;
 
+/// The command on whose behalf a [`Waiter`] waits.
+pub trait WaitContext {
+    /// Tells the user that `subject` is still awaited because of `reason`.
+    fn report_wait(&self, subject: &str, reason: &str);
+
+    /// Returns whether the user has asked the command to stop.
+    fn should_stop(&self) -> bool;
+}
+
+impl WaitContext for RunContext<'_> {
+    fn report_wait(&self, subject: &str, reason: &str) {
+        self.sinks.lock().report.waiting(subject, &self.masker.mask(reason));
+    }
+
+    fn should_stop(&self) -> bool {
+        self.is_interrupted()
+    }
+}
+
 /// One wait for a condition that its caller polls.
-pub(crate) struct Waiter {
+pub struct Waiter {
     subject: String,
     timeout: Duration,
     interval: Duration,
@@ -21,13 +40,14 @@ pub(crate) struct Waiter {
 
 impl Waiter {
     /// Starts a wait for `subject`, which is usually a host.
-    pub(crate) fn new(subject: &str, timeout: Duration, interval: Duration) -> Self {
+    pub fn new(subject: &str, timeout: Duration, interval: Duration) -> Self {
         let (subject, started_at) = (subject.to_owned(), Instant::now());
         let (skipped, progress) = (Duration::ZERO, WaitProgress::start());
         Self { subject, timeout, interval, started_at, skipped, progress }
     }
 
-    pub(crate) fn elapsed(&self) -> Duration {
+    /// Returns the time since the start of the wait.
+    pub fn elapsed(&self) -> Duration {
         self.started_at.elapsed() + self.skipped
     }
 
@@ -35,9 +55,9 @@ impl Waiter {
     ///
     /// # Errors
     /// Fails if the user interrupts the run.
-    pub(crate) async fn retry(
+    pub async fn retry(
         &mut self,
-        context: &RunContext<'_>,
+        context: &impl WaitContext,
         reason: &str,
     ) -> Result<bool, Failure> {
         let delay = self.interval.min(self.timeout.saturating_sub(self.elapsed()));
@@ -50,9 +70,9 @@ impl Waiter {
         } else {
             pause(context, delay).await;
         }
-        if context.is_interrupted() {
-            let message = format!("interrupted while waiting for {}: {reason}", self.subject);
-            return Err(Failure::new(ExitCode::Interrupted, context.masker.mask(&message))
+        if context.should_stop() {
+            let message = format!("interrupted while waiting for {}", self.subject);
+            return Err(Failure::new(ExitCode::Interrupted, message)
                 .hint("run the same command again to complete the remaining steps"));
         }
         Ok(true)

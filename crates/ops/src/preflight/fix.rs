@@ -1,7 +1,7 @@
 //! Implements `k3sup-rs preflight --fix`: enables the memory cgroup, which the Raspberry Pi kernel
 //! disables by default. This requires a kernel command-line parameter and a reboot.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
@@ -10,6 +10,7 @@ use k3sup_rs_cluster::checks::{ClusterFacts, Finding};
 use k3sup_rs_cluster::protocol::{CommandSpec, FileContent};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_runner::waiter::Waiter;
 use k3sup_rs_ssh::RemoteError;
 
 use crate::client::{ClientError, ClientResult, ErrorCause, HostClient, put_file};
@@ -69,7 +70,8 @@ async fn enable_on_all(
     is_idle: impl Fn(&Host) -> bool,
 ) -> Result<bool, Failure> {
     let mut journal = StepJournal::start(context, "preflight --fix", inventory)?;
-    let fixes = hosts.iter().map(|host| enable_memory_cgroup(connector, host, is_idle(host)));
+    let fixes =
+        hosts.iter().map(|host| enable_memory_cgroup(context, connector, host, is_idle(host)));
     let outcome = join_all(fixes).await;
     let mut errors = Vec::new();
     for (host, outcome) in hosts.iter().zip(outcome) {
@@ -89,6 +91,7 @@ async fn enable_on_all(
 
 /// Enables the memory cgroup on one host. Returns a description of the change.
 async fn enable_memory_cgroup(
+    context: &Context,
     connector: &InventoryConnector,
     host: &Host,
     may_reboot: bool,
@@ -116,9 +119,8 @@ async fn enable_memory_cgroup(
     let previous_boot = boot_identity(&mut client).await?;
     restart(&mut client).await?;
     drop(client);
-    let deadline = Instant::now() + REBOOT_TIMEOUT;
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+    let mut waiter = Waiter::new(&host.name, REBOOT_TIMEOUT, POLL_INTERVAL);
+    while waiter.retry(context, "it has not rebooted").await? {
         if let Ok(mut client) = HostClient::connect(connector, host).await
             && boot_identity(&mut client)
                 .await
@@ -126,14 +128,11 @@ async fn enable_memory_cgroup(
         {
             return Ok(format!("rebooted with the memory cgroup enabled in {path}"));
         }
-        if Instant::now() > deadline {
-            let minutes = REBOOT_TIMEOUT.as_secs() / 60;
-            return Err(failed(format!(
-                "the host is not back {minutes} minutes after its reboot; \
-                     {path}.before-k3sup has the old kernel command line"
-            )));
-        }
     }
+    let minutes = REBOOT_TIMEOUT.as_secs() / 60;
+    Err(failed(format!(
+        "the host is not back {minutes} minutes after its reboot; {path}.before-k3sup has the old kernel command line"
+    )))
 }
 
 /// Returns the path, mode and contents of the file with the kernel command line.

@@ -2,7 +2,7 @@
 //! the snapshot knew, and waits for the agents.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Host;
@@ -12,6 +12,7 @@ use k3sup_rs_cluster::restore::RestoreIntent;
 use k3sup_rs_cluster::view::NodeView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_runner::waiter::Waiter;
 
 use super::job::RestoreJob;
 use super::server::RestoreServer;
@@ -82,12 +83,11 @@ async fn verify_members(
     servers: &mut RestoreServers<'_>,
 ) -> Result<Option<String>, Failure> {
     let is_best_effort = job.distribution.descriptor().store_hash_is_best_effort;
-    let started_at = Instant::now();
+    let mut waiter = Waiter::new("the members", COMPARISON_TIMEOUT, COMPARISON_INTERVAL);
     loop {
         let comparison = compare(job, servers).await;
         let is_settled = matches!(comparison, Ok(None | Some(StoreComparison::Equal(_))));
-        if is_best_effort && !is_settled && started_at.elapsed() < COMPARISON_TIMEOUT {
-            tokio::time::sleep(COMPARISON_INTERVAL).await;
+        if is_best_effort && !is_settled && waiter.retry(job.context, "their data differs").await? {
             continue;
         }
         return match comparison {
@@ -159,16 +159,16 @@ async fn await_agents(
     servers: &mut RestoreServers<'_>,
 ) -> Result<Vec<String>, Failure> {
     let is_agent = |node: &NodeView| job.inventory.agents().any(|host| host.name == node.name);
-    let started_at = Instant::now();
+    let mut waiter = Waiter::new("the agents", AGENTS_TIMEOUT, NODES_INTERVAL);
     loop {
         let Some(server) = servers.find_serving() else { return Ok(Vec::new()) };
         let nodes = server.view.iter().flat_map(|view| &view.nodes);
         let not_ready = nodes.filter(|node| is_agent(node) && !node.ready);
         let not_ready: Vec<String> = not_ready.map(|node| node.name.clone()).collect();
-        if not_ready.is_empty() || started_at.elapsed() > AGENTS_TIMEOUT {
+        let reason = format!("not ready: {}", not_ready.join(", "));
+        if not_ready.is_empty() || !waiter.retry(job.context, &reason).await? {
             return Ok(not_ready);
         }
-        tokio::time::sleep(NODES_INTERVAL).await;
         servers.observe(None).await?;
     }
 }
@@ -211,7 +211,8 @@ async fn remove_stale_nodes(
     let expected: Vec<InventoryNode> = job.inventory.hosts.iter().map(expected_node).collect();
     let mut first_heartbeats: BTreeMap<String, u64> = BTreeMap::new();
     let mut removed = Vec::new();
-    let started_at = Instant::now();
+    let mut waiter =
+        Waiter::new("the nodes outside the inventory", STALE_NODES_TIMEOUT, NODES_INTERVAL);
     loop {
         servers.observe(None).await?;
         let Some(server) = servers.find_serving() else { return Ok(removed) };
@@ -230,10 +231,9 @@ async fn remove_stale_nodes(
                 has_undecided_nodes = true;
             }
         }
-        if !has_undecided_nodes || started_at.elapsed() > STALE_NODES_TIMEOUT {
+        if !has_undecided_nodes || !waiter.retry(job.context, "no heartbeat yet").await? {
             return Ok(removed);
         }
-        tokio::time::sleep(NODES_INTERVAL).await;
     }
 }
 

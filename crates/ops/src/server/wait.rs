@@ -3,11 +3,12 @@
 //! K3s exits when it loses its leader election, for example while etcd elects a new leader, and its
 //! service starts it again.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_runner::waiter::Waiter;
 use k3sup_rs_runner::{Requirement, require_nodes};
 
 use super::{ActiveServer, ServerSession};
@@ -31,33 +32,30 @@ pub(crate) async fn wait_for_active<'a>(
     inventory: &'a Inventory,
     connector: &InventoryConnector,
 ) -> Result<ActiveServer<'a>, Failure> {
-    let mut deadline = None;
-    loop {
-        let failure = match super::find_active(inventory, connector).await {
-            Ok(server) => return Ok(server),
-            Err(failure) => failure,
-        };
-        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            return Err(failure);
-        }
-        if deadline.is_none() {
-            let checks =
-                inventory.servers().map(|host| running_service(inventory, connector, host));
-            let running: Vec<&str> =
-                futures::future::join_all(checks).await.into_iter().flatten().collect();
-            if running.is_empty() {
-                return Err(failure);
-            }
-            refuse_outage(inventory, connector).await?;
-            context.warning(&format!(
-                "no server answers yet; waiting up to {} s for {}, which may be restarting",
-                RESTART_TIMEOUT.as_secs(),
-                running.join(", ")
-            ));
-            deadline = Some(Instant::now() + RESTART_TIMEOUT);
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+    let mut failure = match super::find_active(inventory, connector).await {
+        Ok(server) => return Ok(server),
+        Err(failure) => failure,
+    };
+    let checks = inventory.servers().map(|host| running_service(inventory, connector, host));
+    let running: Vec<&str> =
+        futures::future::join_all(checks).await.into_iter().flatten().collect();
+    if running.is_empty() {
+        return Err(failure);
     }
+    refuse_outage(inventory, connector).await?;
+    let running = running.join(", ");
+    context.warning(&format!(
+        "no server answers yet; waiting up to {} s for {running}, which may be restarting",
+        RESTART_TIMEOUT.as_secs(),
+    ));
+    let mut waiter = Waiter::new(&running, RESTART_TIMEOUT, RETRY_INTERVAL);
+    while waiter.retry(context, "no node answers").await? {
+        match super::find_active(inventory, connector).await {
+            Ok(server) => return Ok(server),
+            Err(latest) => failure = latest,
+        }
+    }
+    Err(failure)
 }
 
 /// Fails if the servers are down for a reason that waiting does not remove.

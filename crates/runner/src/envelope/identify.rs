@@ -174,7 +174,7 @@ pub(super) async fn admit(run: &mut Run<'_>, envelope: &Envelope) -> Result<Vec<
         if !compare(&observation.evidence(run)).verdicts.iter().any(may_change) {
             break;
         }
-        pause(&run.context, SAMPLE_INTERVAL).await;
+        pause(&*run.context, SAMPLE_INTERVAL).await;
         observe(run, Depth::Nodes).await;
         observation = Observation::of(run);
     }

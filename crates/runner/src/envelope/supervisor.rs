@@ -159,7 +159,7 @@ async fn verify(run: &mut Run<'_>, were_ready: &[String]) -> Result<(), Failure>
         if lost.is_empty() {
             return Ok(());
         }
-        if !waiter.retry(&run.context, &format!("not ready: {}", lost.join(", "))).await? {
+        if !waiter.retry(&*run.context, &format!("not ready: {}", lost.join(", "))).await? {
             let message = format!(
                 "all steps are done, but these servers are no longer ready: {}",
                 lost.join(", ")

@@ -12,6 +12,7 @@ use crate::context::RunContext;
 use crate::hosts::fleet::FleetHost;
 use crate::hosts::host::HostRun;
 use crate::hosts::reconnect::ChangeOutcome;
+use crate::waiter::WaitContext;
 
 /// The time before the first report, and the least time between two.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -30,10 +31,10 @@ impl WaitProgress {
         Self { reported_at: Instant::now(), reason: String::new() }
     }
 
-    pub(crate) fn report(&mut self, context: &RunContext<'_>, host: &str, reason: &str) {
+    pub(crate) fn report(&mut self, context: &impl WaitContext, host: &str, reason: &str) {
         if self.reported_at.elapsed() >= INTERVAL && self.reason != reason {
             *self = Self { reason: reason.to_owned(), ..Self::start() };
-            context.sinks.lock().report.waiting(host, &context.masker.mask(reason));
+            context.report_wait(host, reason);
         }
     }
 }

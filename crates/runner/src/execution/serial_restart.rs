@@ -41,7 +41,7 @@ pub(crate) async fn execute_serially(
             check_safety(run, &single_job).await?.filter(|findings| !findings.is_empty())
         {
             let reason = dangers.first().map_or("", |it| &it.message);
-            if !may_recover || !waiter.retry(&run.context, reason).await? {
+            if !may_recover || !waiter.retry(&*run.context, reason).await? {
                 return run.refuse(&dangers);
             }
         }

@@ -12,6 +12,7 @@ use super::progress::WaitProgress;
 use super::readiness::NodeWait;
 use crate::context::RunContext;
 use crate::hosts::host::HostRun;
+use crate::waiter::WaitContext;
 
 /// The interval at which a pause checks for an interruption.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -157,9 +158,9 @@ async fn observe(
 }
 
 /// Sleeps for `duration`, returning early if the run is interrupted.
-pub(crate) async fn pause(context: &RunContext<'_>, duration: Duration) {
+pub(crate) async fn pause(context: &impl WaitContext, duration: Duration) {
     let started_at = Instant::now();
-    while !context.is_interrupted() && started_at.elapsed() < duration {
+    while !context.should_stop() && started_at.elapsed() < duration {
         tokio::time::sleep(
             INTERRUPT_POLL_INTERVAL.min(duration.saturating_sub(started_at.elapsed())),
         )

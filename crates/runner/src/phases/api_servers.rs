@@ -50,7 +50,7 @@ pub(super) async fn check_api_remains(
             return Some(finding);
         }
         attempts += 1;
-        pause(&run.context, POLL_INTERVAL).await;
+        pause(&*run.context, POLL_INTERVAL).await;
     }
 }
 

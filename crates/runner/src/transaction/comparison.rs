@@ -112,7 +112,7 @@ pub(crate) async fn compare(
     let (Losses { mut failed, starting, mut others, .. }, after) = loop {
         let (losses, after) = match api::workloads(run).await {
             Ok(after) => (Losses::between(before, &after), after),
-            Err(reason) if waiter.retry(&run.context, &reason).await? => continue,
+            Err(reason) if waiter.retry(&*run.context, &reason).await? => continue,
             Err(reason) => {
                 run.context.warn(format!("the applications were not checked: {reason}"));
                 return Ok(());
@@ -122,7 +122,7 @@ pub(crate) async fn compare(
         let settling =
             (losses.has_edits && waiter.elapsed() < SETTLING_TIME).then_some("a rollout begins");
         match losses.starting.first().or(failed).map(String::as_str).or(settling) {
-            Some(reason) if waiter.retry(&run.context, reason).await? => {}
+            Some(reason) if waiter.retry(&*run.context, reason).await? => {}
             _ => break (losses, after),
         }
     };

@@ -222,7 +222,7 @@ pub(super) async fn verify(
         let message = run.context.masker.mask(&Vec::from_iter(messages).join("; "));
         let reason = if harms.is_empty() { "its pods may still end" } else { &message };
         if verification.next(&harms, now) == Step::Wait
-            && waiter.retry(&run.context, reason).await?
+            && waiter.retry(&*run.context, reason).await?
         {
             continue;
         }
@@ -251,7 +251,7 @@ pub(super) async fn move_pods(
     loop {
         let all = match api::workloads(run).await {
             Ok(all) => all,
-            Err(reason) if waiter.retry(&run.context, &reason).await? => continue,
+            Err(reason) if waiter.retry(&*run.context, &reason).await? => continue,
             Err(reason) => return Ok(Err(reason)),
         };
         let remaining =
@@ -266,7 +266,7 @@ pub(super) async fn move_pods(
             count if count < fewest => {
                 (waiter, fewest) = (Waiter::new(&node, RECOVERY_TIME, POLL_INTERVAL), count);
             }
-            _ if waiter.retry(&run.context, &reason).await? => {}
+            _ if waiter.retry(&*run.context, &reason).await? => {}
             _ => return Ok(Err(reason)),
         }
         run.changed = true;

@@ -2,12 +2,13 @@
 //!
 //! A client of the API also reaches the supervisor, since both have the same port.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::{Client, credentials, escape};
 use k3sup_rs_node::node::supervisor::kubernetes_keys::KubernetesKeysStatus;
+use k3sup_rs_runner::waiter::Waiter;
 use serde_json::{Value as Json, json};
 
 use crate::playbook_run::PlaybookRun;
@@ -112,7 +113,7 @@ pub(super) async fn finish(context: &Context) -> Result<(), Failure> {
         return Ok(());
     }
     context.progress("Waiting for DNS to resolve a new Service")?;
-    match resolves_new_service(&client).await {
+    match resolves_new_service(context, &client).await {
         Ok(true) => context.progress("DNS resolves a new Service."),
         Ok(false) => {
             let message =
@@ -134,22 +135,23 @@ async fn has_running_pod(client: &Client, labels: &str) -> Result<bool, ApiError
 }
 
 /// Creates a Service, looks it up from a server, and deletes it with those of interrupted runs.
-async fn resolves_new_service(client: &Client) -> Result<bool, ApiError> {
+async fn resolves_new_service(context: &Context, client: &Client) -> Result<bool, ApiError> {
     let service = json!({
         "metadata": { "generateName": "k3sup-rs-dns-test-", "labels": { DNS_TEST_LABEL: "true" } },
         "spec": { "ports": [{ "port": 80 }] },
     });
     let service = client.write(ApiVerb::Create, SERVICES, &service).await?;
     let name = service.pointer("/metadata/name").and_then(Json::as_str).unwrap_or_default();
-    let result = wait_for_name(client, name).await;
+    let result = wait_for_name(context, client, name).await;
     client.delete(&format!("{SERVICES}?labelSelector={}", escape(DNS_TEST_LABEL))).await?;
     result
 }
 
-async fn wait_for_name(client: &Client, name: &str) -> Result<bool, ApiError> {
+async fn wait_for_name(context: &Context, client: &Client, name: &str) -> Result<bool, ApiError> {
     let path = format!("/v1-k3sup/dns?service={}.kube-system", escape(name));
-    let (deadline, mut results) = (Instant::now() + DNS_TIMEOUT, Vec::new());
-    while Instant::now() < deadline {
+    let mut waiter = Waiter::new("DNS", DNS_TIMEOUT, Duration::from_millis(250));
+    let mut results = Vec::new();
+    while waiter.retry(context, "it does not resolve a new Service").await.unwrap_or(false) {
         results.push(client.get::<Option<bool>>(&path).await?);
         if results.ends_with(&[Some(true); DNS_LOOKUPS]) {
             return Ok(true);
@@ -158,7 +160,6 @@ async fn wait_for_name(client: &Client, name: &str) -> Result<bool, ApiError> {
         if results == [None; DNS_LOOKUPS] {
             return Err(ApiError::other("it does not respond to the server"));
         }
-        tokio::time::sleep(Duration::from_millis(250)).await;
     }
     Ok(false)
 }

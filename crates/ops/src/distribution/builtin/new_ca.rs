@@ -2,12 +2,13 @@
 //!
 //! A snapshot does not contain the CAs, but it does contain the copy that pods read at their start.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::token::ca_hash;
 use k3sup_rs_kube::Client;
+use k3sup_rs_runner::waiter::Waiter;
 use serde_json::{Value as Json, json};
 
 use crate::kubernetes;
@@ -38,7 +39,7 @@ pub(super) async fn announce(
         .unwrap_or_default();
     let ca = String::from_utf8_lossy(&ca);
     let client = kubernetes::connect(&outcome.inventory, &outcome.reach).await?;
-    let restart = match wait_for_publication(&client, &ca).await {
+    let restart = match wait_for_publication(job.context, &client, &ca).await {
         Ok(list) if is_from_snapshot(&list) => return Ok(()),
         Ok(_) => restart_dns(&client, &ca).await,
         Err(error) => Err(error),
@@ -54,18 +55,24 @@ pub(super) async fn announce(
 }
 
 /// Waits until new pods trust `ca`, and returns a list with the `ConfigMap` from which they read it.
-async fn wait_for_publication(client: &Client, ca: &str) -> Result<Json, ApiError> {
-    let deadline = Instant::now() + PUBLICATION_TIMEOUT;
-    while Instant::now() < deadline {
+async fn wait_for_publication(
+    context: &crate::Context,
+    client: &Client,
+    ca: &str,
+) -> Result<Json, ApiError> {
+    let mut waiter = Waiter::new("CoreDNS", PUBLICATION_TIMEOUT, Duration::from_millis(500));
+    loop {
         if let Ok(list) = client.get::<Json>(PUBLISHED_CA).await
             && let Some(Json::String(published)) = list.pointer("/items/0/data/ca.crt")
             && published.contains(ca.trim())
         {
             return Ok(list);
         }
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        let reason = "the controller manager has not published the new CA";
+        if !waiter.retry(context, reason).await.unwrap_or(false) {
+            return Err(ApiError::other(reason));
+        }
     }
-    Err(ApiError::other("the controller manager has not published the new CA"))
 }
 
 /// Returns whether the only item of `list` is unchanged since the restore.

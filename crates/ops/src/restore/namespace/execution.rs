@@ -6,6 +6,7 @@ use k3sup_rs_backup::namespace::{Action, Plan, Step, apply, finish, missing_volu
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::Client;
 use k3sup_rs_kube::discovery::Discovery;
+use k3sup_rs_runner::waiter::Waiter;
 
 use super::list_problems;
 use crate::operation::Operation;
@@ -85,10 +86,13 @@ impl<'a> Execution<'a> {
 
     /// Waits until the claims among `steps` have the volumes that the plan names.
     async fn wait_for_volumes(&mut self, client: &Client, steps: &[Step]) -> Result<(), Failure> {
-        let deadline = Instant::now() + BINDING_TIMEOUT;
+        let mut waiter = Waiter::new(self.namespace, BINDING_TIMEOUT, POLL_INTERVAL);
         for step in steps {
             while let Some(missing) = missing_volume(client, step).await.transpose() {
-                if Instant::now() > deadline {
+                if !waiter
+                    .retry(self.operation.context, &format!("{} is not bound", step.object))
+                    .await?
+                {
                     let reason = missing.map_or_else(
                         |error| error.message,
                         |volume| {
@@ -99,7 +103,6 @@ impl<'a> Execution<'a> {
                     break;
                 }
                 self.renew_lock().await?;
-                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())

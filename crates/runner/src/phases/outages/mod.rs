@@ -112,7 +112,7 @@ async fn refuse_outages(run: &mut Run<'_>, requirement: Requirement) -> Result<(
             None if !run.hosts.iter().any(|host| may_be_crashing(&run.cluster, host)) => break,
             refusal => was_refused = refusal.is_some(),
         }
-        pause(&run.context, SAMPLE_INTERVAL).await;
+        pause(&*run.context, SAMPLE_INTERVAL).await;
     }
     Ok(())
 }
