@@ -135,7 +135,8 @@
 
     # A stopped node is started here. A node that was already running with an older binary or configuration is restarted
     # by the handlers.
-    - name: Start the service
+    - &start_service
+      name: Start the service
       service:
         name: "{{ layout.service }}"
         state: started
@@ -154,12 +155,13 @@
             fail_on_crash: true
           register: k3sup_start
         # The runner allows this only once everything that worked before works again.
-        - name: Verify and commit the new files
+        - &commit
+          name: Verify and commit the new files
           file:
             path: "{{ layout.data_dir }}/k3sup-previous"
             state: absent
           changed_when: false
-      always:
+      always: &roll_back
         - name: Roll back after a failure
           import_tasks: start-finish.yml
     # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
@@ -215,13 +217,7 @@
       when: k3sup_repair is defined and k3sup_repaired is not defined and not ansible_check_mode
     - name: Configure the agent
       import_tasks: configure-agent.yml
-    # A stopped node is started here. A node that was already running with an older binary or configuration is restarted
-    # by the handlers.
-    - name: Start the service
-      service:
-        name: "{{ layout.service }}"
-        state: started
-      register: started
+    - *start_service
     - name: Run the node with its new files
       block:
         - name: Restart if something changed
@@ -235,15 +231,8 @@
             timeout: "{{ k3sup_timeout('ready') }}"
             fail_on_crash: true
           register: k3sup_start
-        # The runner allows this only once everything that worked before works again.
-        - name: Verify and commit the new files
-          file:
-            path: "{{ layout.data_dir }}/k3sup-previous"
-            state: absent
-          changed_when: false
-      always:
-        - name: Roll back after a failure
-          import_tasks: start-finish.yml
+        - *commit
+      always: *roll_back
   handlers: *restart_handlers
 
 - name: Apply the labels, taints and manifests

@@ -222,12 +222,13 @@
             fail_on_crash: true
           register: k3sup_start
         # The runner allows this only once everything that worked before works again.
-        - name: Verify and commit the new files
+        - &commit
+          name: Verify and commit the new files
           file:
             path: "{{ layout.data_dir }}/k3sup-previous"
             state: absent
           changed_when: false
-      always:
+      always: &roll_back
         - name: Roll back after a failure
           import_tasks: start-finish.yml
     # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
@@ -263,14 +264,16 @@
       retries: "{{ (k3sup_setting('reencrypt_timeout') | int) // 2 }}"
       delay: 2
       when: k3sup_bootstrap.action == 'none' and not ansible_check_mode
-    - name: Schedule a pod check after the restart
+    - &schedule_pod_check
+      name: Schedule a pod check after the restart
       listen: restart the node
       copy:
         content: ""
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
       when: k3sup_node.ready and k3sup_setting('pod_check') | bool and not run.past_fence
-    - name: Prepare the node for the restart
+    - &prepare_node
+      name: Prepare the node for the restart
       listen: restart the node
       include_tasks: maintenance-start.yml
       vars: {maintenance_drains: "{{ k3sup_new_release is defined }}"}
@@ -282,14 +285,16 @@
         state: restarted
         timeout: "{{ k3sup_timeout('start') }}"
       register: k3sup_start
-    - name: Wait until the node is ready again
+    - &wait_for_node
+      name: Wait until the node is ready again
       listen: restart the node
       ready:
         timeout: "{{ k3sup_timeout('ready') }}"
         fail_on_crash: true
       register: k3sup_start
       when: k3sup_node.ready or k3sup_repaired is defined
-    - name: Return the node to service
+    - &return_node
+      name: Return the node to service
       listen: restart the node
       include_tasks: maintenance-finish.yml
       when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
@@ -337,28 +342,11 @@
             timeout: "{{ k3sup_timeout('ready') }}"
             fail_on_crash: true
           register: k3sup_start
-        # The runner allows this only once everything that worked before works again.
-        - name: Verify and commit the new files
-          file:
-            path: "{{ layout.data_dir }}/k3sup-previous"
-            state: absent
-          changed_when: false
-      always:
-        - name: Roll back after a failure
-          import_tasks: start-finish.yml
+        - *commit
+      always: *roll_back
   handlers:
-    - name: Schedule a pod check after the restart
-      listen: restart the node
-      copy:
-        content: ""
-        dest: "{{ layout.data_dir }}/k3sup-pod-check"
-        mode: "0600"
-      when: k3sup_node.ready and k3sup_setting('pod_check') | bool and not run.past_fence
-    - name: Prepare the node for the restart
-      listen: restart the node
-      include_tasks: maintenance-start.yml
-      vars: {maintenance_drains: "{{ k3sup_new_release is defined }}"}
-      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+    - *schedule_pod_check
+    - *prepare_node
     - name: Restart
       listen: restart the node
       service:
@@ -366,17 +354,8 @@
         state: restarted
         timeout: "{{ k3sup_timeout('join_agent') }}"
       register: k3sup_start
-    - name: Wait until the node is ready again
-      listen: restart the node
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
-        fail_on_crash: true
-      register: k3sup_start
-      when: k3sup_node.ready or k3sup_repaired is defined
-    - name: Return the node to service
-      listen: restart the node
-      include_tasks: maintenance-finish.yml
-      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+    - *wait_for_node
+    - *return_node
 
 - name: Apply the labels, taints and manifests
   hosts: servers:agents
