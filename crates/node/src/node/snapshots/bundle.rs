@@ -23,6 +23,11 @@ use sha2::{Digest as _, Sha256};
 pub use crate::compat::node_snapshots_bundle::*;
 use crate::node::wire::WireSecret;
 
+/// The work factors of scrypt, as in age's reference implementation. The crate would derive both from
+/// the current speed of the CPU, and a slow reader would refuse the bundle of a fast writer.
+const WORK_FACTOR: u8 = 18;
+const WORK_FACTOR_MAX: u8 = 22;
+
 /// First bytes of a bundle's content.
 const MAGIC: [u8; 8] = *b"k3supBDL";
 
@@ -165,7 +170,11 @@ fn write_encrypted(
 fn encryptor(key: &BundleCryptoKey) -> Result<Encryptor, BundleError> {
     match key {
         BundleCryptoKey::Passphrase(text) => {
-            Ok(Encryptor::with_user_passphrase(SecretString::from(text.expose().to_owned())))
+            let mut recipient =
+                scrypt::Recipient::new(SecretString::from(text.expose().to_owned()));
+            recipient.set_work_factor(WORK_FACTOR);
+            Encryptor::with_recipients(std::iter::once(&recipient as &dyn age::Recipient))
+                .map_err(|error| BundleError::Sealed(error.to_string()))
         }
         BundleCryptoKey::Keys(keys) => {
             let recipients = keys.iter().map(|key| {
@@ -211,7 +220,8 @@ fn decrypt<R: io::BufRead>(
     let to_bundle_error = |error: age::DecryptError| BundleError::Sealed(error.to_string());
     match (key, decryptor.is_scrypt()) {
         (BundleCryptoKey::Passphrase(text), true) => {
-            let identity = scrypt::Identity::new(SecretString::from(text.expose().to_owned()));
+            let mut identity = scrypt::Identity::new(SecretString::from(text.expose().to_owned()));
+            identity.set_max_work_factor(WORK_FACTOR_MAX);
             decryptor
                 .decrypt(std::iter::once(&identity as &dyn age::Identity))
                 .map_err(to_bundle_error)
