@@ -20,6 +20,7 @@ mod examples;
 pub mod exec;
 mod help;
 pub mod host;
+mod host_task;
 mod interrupts;
 pub mod inventory;
 mod k3s;
@@ -208,6 +209,9 @@ pub enum Command {
 enum ExtraCommand {
     /// Print the logs of the nodes and load balancers, merged by time
     Logs(logs::Args),
+    /// Run a task on a host
+    #[command(subcommand, hide = true)]
+    HostTask(host_task::Command),
 }
 
 impl ExtraCommand {
@@ -219,6 +223,7 @@ impl ExtraCommand {
     fn run(self) -> Result<(), Failure> {
         match self {
             Self::Logs(args) => block_on(logs::run(args)),
+            Self::HostTask(command) => block_on(host_task::run(command)),
         }
     }
 }

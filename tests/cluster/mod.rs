@@ -12,6 +12,7 @@ mod members;
 pub(crate) mod outages;
 mod restore;
 mod rotation;
+mod s3_settings;
 mod safeguards;
 mod snapshots;
 mod snapshots_s3;

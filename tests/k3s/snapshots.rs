@@ -66,12 +66,12 @@ fn removing_a_local_snapshot_leaves_its_copy_in_s3() {
     let lab = lab(1, k3s::VERSION, &with_s3(&s3.endpoint, ""));
     lab.up(&[]);
     let (name, warnings) = save(&lab, &[]);
-    assert_eq!((s3.objects(), warnings.as_str()), (vec![name.clone()], "[]"));
+    assert_eq!((s3.snapshots(), warnings.as_str()), (vec![name.clone()], "[]"));
     // K3s reports success even if it cannot delete the file.
     std::fs::write(lab.host_dir("server1").join("fake-k3s-keeps-snapshots"), "").unwrap();
     lab.operate_ok(&["snapshot", "rm", &name, "--from", "server1"]);
     assert!(!is_local(&lab, "server1", &name));
-    assert_eq!(s3.objects(), [name]);
+    assert_eq!(s3.snapshots(), [name]);
 }
 
 #[test]
@@ -84,9 +84,9 @@ fn saving_prunes_nothing_in_s3_not_even_before_a_restore() {
     fill(&s3, "on-demand", 9);
     fill(&s3, "before-restore", 9);
     let (name, _) = save(&lab, &[]);
-    assert_eq!(s3.objects().len(), 19);
+    assert_eq!(s3.snapshots().len(), 19);
     lab.operate_ok(&["restore", "--snapshot", &name]);
-    assert_eq!(s3.objects().len(), 20, "{:?}", s3.objects());
+    assert_eq!(s3.snapshots().len(), 20, "{:?}", s3.snapshots());
 }
 
 #[test]
@@ -103,8 +103,8 @@ fn saving_prunes_nothing_when_the_s3_settings_are_in_a_secret() {
     assert_eq!(cluster["secrets"]["k3s-s3"]["data"]["etcd-s3-retention"], "OA==", "8 in base64");
     fill(&s3, "on-demand", 9);
     let (name, warnings) = save(&lab, &[]);
-    assert_eq!((s3.objects().len(), warnings.as_str()), (10, "[]"));
-    assert!(s3.objects().contains(&name));
+    assert_eq!((s3.snapshots().len(), warnings.as_str()), (10, "[]"));
+    assert!(s3.snapshots().contains(&name));
 }
 
 #[test]
@@ -148,10 +148,10 @@ fn k3s_1_21_gets_only_the_flags_and_settings_that_it_has() {
     lab.up(&[]);
     assert!(!drop_in(&lab).contains("retention"), "{}", drop_in(&lab));
     let (name, warnings) = save(&lab, &[]);
-    assert_eq!((s3.objects(), warnings.as_str()), (vec![name.clone()], "[]"));
+    assert_eq!((s3.snapshots(), warnings.as_str()), (vec![name.clone()], "[]"));
     let removed = lab.operate(&["snapshot", "rm", &name, "--from", "server1"]);
     assert!(removed.status.success() && !is_local(&lab, "server1", &name), "{}", shown(&removed));
-    assert_eq!(s3.objects(), [name]);
+    assert_eq!(s3.snapshots(), [name]);
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn temporary_credentials_upload_a_snapshot() {
     lab.up(&[]);
     let (name, warnings) = save(&lab, &[]);
     assert_eq!(warnings, "[]");
-    assert!(s3.objects().contains(&name) && is_local(&lab, "server1", &name));
+    assert!(s3.snapshots().contains(&name) && is_local(&lab, "server1", &name));
 }
 
 #[test]

@@ -30,6 +30,8 @@ pub struct Quirks {
     pub stuck: bool,
     /// Objects can be listed, but not downloaded.
     pub unreadable: bool,
+    /// Rejects all requests with this method.
+    pub denied: Option<&'static str>,
 }
 
 /// A running mock server. It lives until the test process exits.
@@ -78,6 +80,11 @@ impl MockS3 {
     /// Returns the names of all objects.
     pub fn objects(&self) -> Vec<String> {
         self.state.lock().unwrap().objects.keys().cloned().collect()
+    }
+
+    /// Returns the names of the objects that are no metadata.
+    pub fn snapshots(&self) -> Vec<String> {
+        self.objects().into_iter().filter(|it| !it.contains(".metadata")).collect()
     }
 
     /// Returns the number of multipart uploads that were neither completed nor aborted.
@@ -169,6 +176,9 @@ fn refusal(request: &Request, quirks: Quirks) -> Option<Response> {
         return Some(error(400, "InvalidArgument", "Invalid argument."));
     }
     if quirks.unreadable && request.method == "GET" && !request.query.contains_key("list-type") {
+        return Some(error(403, "AccessDenied", "Access Denied"));
+    }
+    if quirks.denied == Some(&request.method) {
         return Some(error(403, "AccessDenied", "Access Denied"));
     }
     if request.method != "PUT" {

@@ -6,6 +6,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
 
 use crate::playbook_run::{PlaybookRun, Purpose};
+use crate::snapshot::s3_checks;
 use crate::token::TokenStore;
 use crate::{Context, distribution};
 
@@ -31,7 +32,10 @@ pub enum ClientCredentials {
 
 /// Brings the cluster up and stores the credentials for its clients.
 pub async fn up(context: &Context) -> Result<UpOutcome, Failure> {
-    let outcome = PlaybookRun::new(PLAYBOOK, Purpose::Up).run_to_success(context).await?;
+    let inventory = context.inventory()?;
+    Box::pin(s3_checks::before_up(context, &inventory)).await?;
+    let outcome =
+        PlaybookRun::new(PLAYBOOK, Purpose::Up).on(inventory).run_to_success(context).await?;
     let credentials = if context.options.check {
         None
     } else {

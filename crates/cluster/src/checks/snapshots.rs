@@ -31,8 +31,7 @@ fn check_server(cluster: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Fi
     let confirmed_status = ServerSnapshotStatus { s3_error: None, ..status.clone() };
     let mut findings: Vec<Finding> =
         confirmed_status.warnings().into_iter().map(to_failure).collect();
-    if let Some(reason) = &status.s3_error {
-        let message = format!("the snapshots in S3 cannot be listed: {reason}");
+    if let Some(message) = status.s3_warning() {
         let finding = Finding::warning(Check::Snapshots, value.clone(), message);
         findings.push(
             finding

@@ -25,11 +25,36 @@ pub struct ServerSnapshotStatus {
     pub problem: Option<String>,
     /// The reason that an expected snapshot is missing from S3.
     pub not_in_s3: Option<String>,
-    /// The reason that the S3 contents are unknown.
+    /// The reason that the S3 contents are unknown, or that expired ones stay there.
     pub s3_error: Option<String>,
 }
 
+/// The start of an `s3_error` about the retention. The type is exhaustive, so it has no field of its own.
+const RETENTION_FAILURE: &str = "expired snapshots stay in S3";
+
 impl ServerSnapshotStatus {
+    /// Records the result of deleting expired snapshots in S3.
+    #[doc(hidden)]
+    pub fn set_retention_failure(&mut self, reason: Option<&str>) {
+        let advice = "if the bucket forbids deletion on purpose, set `snapshot.s3.retention: 0`";
+        self.s3_error = reason.map(|reason| format!("{RETENTION_FAILURE}: {reason}; {advice}"));
+    }
+
+    /// Returns whether `s3_error` is about that deletion.
+    #[doc(hidden)]
+    pub fn has_retention_failure(&self) -> bool {
+        self.s3_error.as_ref().is_some_and(|it| it.starts_with(RETENTION_FAILURE))
+    }
+
+    pub(crate) fn s3_warning(&self) -> Option<String> {
+        let prefix = if self.has_retention_failure() {
+            ""
+        } else {
+            "the snapshots in S3 cannot be listed: "
+        };
+        self.s3_error.as_ref().map(|reason| format!("{prefix}{reason}"))
+    }
+
     /// Returns the warnings for the user, one line each.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -47,9 +72,7 @@ impl ServerSnapshotStatus {
         if let Some(problem) = self.problem.as_ref().filter(|_| self.problem != self.not_in_s3) {
             warnings.push(format!("{}: the last snapshot failed: {problem}", self.node));
         }
-        if let Some(reason) = &self.s3_error {
-            warnings.push(format!("{}: the snapshots in S3 cannot be listed: {reason}", self.node));
-        }
+        warnings.extend(self.s3_warning().map(|it| format!("{}: {it}", self.node)));
         warnings
     }
 }

@@ -18,6 +18,7 @@ mod logs;
 mod new_snapshot;
 mod node;
 mod system;
+mod tasks;
 #[cfg(test)]
 mod tests;
 

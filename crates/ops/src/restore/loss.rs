@@ -58,7 +58,14 @@ async fn compare_with_cluster(
     let view = snapshot.view.clone();
     let file = match &snapshot.local {
         Some(path) => SnapshotFile::local(path.clone(), view, snapshot.bundled_token.clone()),
-        None => reader.download(&StoredSnapshot { place: server.to_owned(), view }).await?,
+        None => {
+            reader
+                .download(&StoredSnapshot {
+                    place: crate::snapshot::stores::place_of(server),
+                    view,
+                })
+                .await?
+        }
     };
     let before = reader.open(&file)?.contents;
     let (_, now) = reader.read_live(before.keyring()).await?;

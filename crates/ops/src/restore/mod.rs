@@ -36,6 +36,8 @@ use servers::RestoreServers;
 use crate::context::Context;
 use crate::journal::now_unix_s;
 use crate::operation::OperationSpec;
+use crate::snapshot::lineage::Lineage;
+use crate::snapshot::s3_checks;
 
 /// Replaces the cluster's state by a snapshot. Continues an unfinished restore of the same snapshot.
 pub async fn restore(
@@ -56,11 +58,19 @@ async fn restore_snapshot(
     if let Some(intent) = find_unfinished_intent(&states, &now) {
         return resume_if_same_snapshot(job, servers, intent, &request.snapshot).await;
     }
-    let (snapshot, first) = source::choose(job, &mut servers, request).await?;
+    let lineage = Lineage::of(states.iter().filter_map(|host| host.disk.as_ref()));
+    let (snapshot, first) = source::choose(job, &mut servers, request, &lineage).await?;
     let mut notes = check::run_checks(job, &mut servers, &states, &first, Some(&snapshot)).await?;
     notes.extend(addresses::check(&addresses::plan(job, &mut servers).await?)?);
     let intent = job.new_intent(FenceOperation::Restore, first, &states, &now)?;
     notes.insert(0, snapshot.describe());
+    if lineage.is_foreign(&snapshot.view) {
+        job.context
+            .warning("warning: the snapshot is of another cluster than the one on these servers");
+    }
+    if states.iter().all(|host| host.disk.is_none()) {
+        notes.extend(s3_checks::before_restore(&job.inventory, &job.snapshots).await?);
+    }
     let views = || servers.connected.iter().filter_map(|server| server.view.as_ref());
     if job.context.options.check && views().any(|view| view.leader_id.is_some()) {
         notes.extend(loss::describe(job, &snapshot, &intent.first).await);

@@ -21,7 +21,7 @@ use crate::distribution::Distribution;
 use crate::server::ServerSession;
 
 /// The cluster ID of data whose identity is damaged. It equals no real one, so the data is set aside.
-pub(super) const UNKNOWN_CLUSTER: &str = "unknown";
+pub(crate) const UNKNOWN_CLUSTER: &str = "unknown";
 
 /// A reachable server.
 pub(crate) struct RestoreServer {

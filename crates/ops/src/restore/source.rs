@@ -15,6 +15,7 @@ use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
 use crate::snapshot::KeySource;
+use crate::snapshot::lineage::Lineage;
 use crate::snapshot::reader::describe_time;
 use crate::snapshot::stores::parse_s3_path;
 use crate::units;
@@ -61,6 +62,7 @@ pub(super) async fn choose(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
     request: &RestoreRequest,
+    lineage: &Lineage,
 ) -> Result<(SelectedSnapshot, String), Failure> {
     let RestoreRequest { snapshot: requested_name, first_server, key, .. } = request;
     let preferred_server = first_server.as_deref();
@@ -91,7 +93,9 @@ pub(super) async fn choose(
     }
     let bucket = job.snapshots.s3.as_ref().map(Bucket::open).transpose();
     let bucket = bucket.map_err(|error| bad_input(chain(&error)))?;
-    match find_snapshot(job, servers, bucket.as_ref(), requested_name, preferred_server).await? {
+    match find_snapshot(job, servers, bucket.as_ref(), requested_name, preferred_server, lineage)
+        .await?
+    {
         SnapshotLocation::InS3(name) => {
             let bucket = bucket.ok_or_else(|| bad_input("S3 is not configured"))?;
             download_from_s3(job, requested_name, &bucket, &name)
@@ -224,6 +228,7 @@ async fn find_snapshot(
     bucket: Option<&Bucket>,
     requested_name: &str,
     preferred_server: Option<&str>,
+    lineage: &Lineage,
 ) -> Result<SnapshotLocation, Failure> {
     let is_match = |view: &SnapshotView| match requested_name {
         "latest" => view.problem.is_none() && !is_safety_snapshot(&view.name),
@@ -245,7 +250,7 @@ async fn find_snapshot(
             candidates.push((view.clone(), location));
         }
     }
-    let mut s3_error_note = String::new();
+    let mut s3_note = String::new();
     match bucket.map(Bucket::list) {
         None => {}
         Some(list) => match list.await {
@@ -257,10 +262,20 @@ async fn find_snapshot(
             ),
             // An S3 failure is not fatal if a server has the snapshot.
             Err(error) => {
-                s3_error_note = format!(" (cannot list S3: {})", chain(&error));
+                s3_note = format!(" (cannot list S3: {})", chain(&error));
                 job.context.warning(&format!("warning: cannot list S3: {}", chain(&error)));
             }
         },
+    }
+    let is_foreign = |(view, location): &mut (SnapshotView, SnapshotLocation)| {
+        requested_name == "latest"
+            && matches!(location, SnapshotLocation::InS3(_))
+            && lineage.is_foreign(view)
+    };
+    if let Some((other, _)) =
+        candidates.extract_if(.., is_foreign).max_by_key(|it| it.0.created_unix_s)
+    {
+        s3_note = format!(" (S3 has {} of another cluster; name it to restore it)", other.name);
     }
     let views: Vec<SnapshotView> = candidates.iter().map(|(view, _)| view.clone()).collect();
     let now = std::time::SystemTime::now();
@@ -268,14 +283,28 @@ async fn find_snapshot(
     let newest = candidates.into_iter().max_by_key(|(view, location)| {
         (view.created_unix_s, matches!(location, SnapshotLocation::OnServer(..)))
     });
+    if let Some((newest, _)) = &newest
+        && let Some(other) = lineage.alternative(newest, &views)
+    {
+        let message = format!(
+            "S3 has snapshots of several clusters: the newest are {} of {}, and {} of {}",
+            newest.name, newest.cluster_id, other.name, other.cluster_id
+        );
+        if views.iter().any(|it| {
+            it.cluster_id == newest.cluster_id && it.created_unix_s < other.created_unix_s
+        }) {
+            return Err(bad_input(message)
+                .hint("both ran at the same time, so name the snapshot instead of `latest`"));
+        }
+        job.context
+            .warning(&format!("warning: {message}. If the first was a drill, name the second"));
+    }
     newest.map(|(_, candidates)| candidates).ok_or_else(|| {
         let searched_locations = if bucket.is_some() {
             "it is not a local file, on any server, or in S3"
         } else {
             "it is not a local file or on any server"
         };
-        bad_input(format!(
-            "there is no snapshot {requested_name}: {searched_locations}{s3_error_note}"
-        ))
+        bad_input(format!("there is no snapshot {requested_name}: {searched_locations}{s3_note}"))
     })
 }

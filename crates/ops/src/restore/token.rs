@@ -73,7 +73,12 @@ pub(super) async fn for_snapshot(
         }
         None => "the token is not the one that the cluster had when the snapshot was taken",
     };
+    let file = cluster_state::token_file(&job.inventory.cluster_name)?;
     Err(Failure::new(ExitCode::BadInput, message)
+        .hint(format!(
+            "a token that `up` has generated is in {}; put your copy of that file there",
+            file.display()
+        ))
         .hint(
             "a snapshot from before a token rotation needs the token of that time: pass it as \
              `-e token=…` or `-e @FILE`",

@@ -49,7 +49,7 @@ pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSn
     // Prompt for the passphrase before any slow work starts.
     let key = request.key.as_ref().map(|key| key.read(context, true)).transpose()?;
     let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
-    let snapshots = stores.list().await;
+    let snapshots = stores.candidates(&request.name).await;
     let selected =
         select_snapshot(&snapshots, &request.name, request.from.as_deref(), &stores.problems)?;
     // No lock is needed, because nothing changes on any host.

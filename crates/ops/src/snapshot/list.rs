@@ -224,7 +224,9 @@ async fn verify_snapshot(
             return None;
         }
     }
-    if let (None, Ok(server)) = (&verified.view.problem, stores.server(&snapshot.place)) {
+    if let (None, Ok(server)) = (&verified.view.problem, stores.server(&snapshot.place))
+        && snapshot.place != S3
+    {
         server.store_metadata(&verified.view).await;
     }
     Some(verified)

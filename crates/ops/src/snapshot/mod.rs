@@ -7,12 +7,16 @@ mod error;
 mod event;
 mod fetch;
 mod keys;
+pub(crate) mod lineage;
 mod list;
 mod live;
 mod push;
 pub(crate) mod reader;
 mod rehearsal;
 mod remove;
+pub(crate) mod s3_checks;
+#[doc(hidden)]
+pub mod s3_probe;
 pub(crate) mod safety;
 mod save;
 mod settings;

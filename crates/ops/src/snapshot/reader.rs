@@ -222,16 +222,16 @@ impl<'a> SnapshotReader<'a> {
             return Err(bad_input(format!("there is no file {name}, and no inventory"))
                 .hint("to read a snapshot of a cluster by its name, pass -i INVENTORY"));
         }
-        let stored = self.list().await?;
+        let stored = self.list(name).await?;
         self.download(&fetch::select_snapshot(&stored, name, self.access.from.as_deref(), &[])?)
             .await
     }
 
-    /// Returns the cluster's snapshots, oldest first, and warns of locations that cannot be listed.
-    pub(crate) async fn list(&mut self) -> Result<Vec<StoredSnapshot>, Failure> {
+    /// Returns the candidates for `name`, oldest first, and warns of locations that cannot be listed.
+    pub(crate) async fn list(&mut self, name: &str) -> Result<Vec<StoredSnapshot>, Failure> {
         let (context, from) = (self.context, self.access.from.clone());
         let stores = self.stores().await?;
-        let mut stored = stores.list().await;
+        let mut stored = stores.candidates(name).await;
         stored.retain(|it| from.as_ref().is_none_or(|from| *from == it.place));
         for problem in stores.problems.drain(..) {
             context.warning(&format!("warning: cannot list all snapshots: {}", problem.message));

@@ -3,11 +3,11 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::Change;
-use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotView, expired_snapshots};
+use k3sup_rs_cluster::snapshots::{SnapshotView, expired_snapshots};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::error::SnapshotError;
-use super::stores::{S3, SnapshotStores, StoredSnapshot};
+use super::stores::{S3, SnapshotStores, StoredSnapshot, place_of};
 use super::{SnapshotEvent, SnapshotList, settings};
 use crate::context::Context;
 use crate::failures;
@@ -98,42 +98,22 @@ pub(super) async fn expired(
     base: &str,
     keep: impl Fn(&str) -> usize,
 ) -> Vec<StoredSnapshot> {
-    let own_clusters = own_clusters(stores).await;
-    // An etcd snapshot does not record its cluster.
-    let may_be_own = |view: &&SnapshotView| {
-        view.format == SnapshotFormat::Etcd
-            || view.cluster_id.is_empty()
-            || own_clusters.contains(&view.cluster_id)
-    };
+    let lineage = stores.lineage().await;
+    let may_be_own = |view: &&SnapshotView| lineage.may_expire(view);
     let mut selected = Vec::new();
     let servers: Vec<&str> = inventory.servers().map(|host| host.name.as_str()).collect();
-    for location in servers.iter().copied().chain([S3]) {
+    for location in servers.iter().copied().map(place_of).chain([S3.to_owned()]) {
         let in_location: Vec<&StoredSnapshot> =
             listed.iter().filter(|snapshot| snapshot.place == location).collect();
         for node in &servers {
             let views = in_location.iter().map(|snapshot| &snapshot.view).filter(may_be_own);
-            let expired_names = expired_snapshots(views, base, node, keep(location), now_unix_s());
+            let expired_names = expired_snapshots(views, base, node, keep(&location), now_unix_s());
             let snapshot =
                 in_location.iter().filter(|snapshot| expired_names.contains(&snapshot.view.name));
             selected.extend(snapshot.map(|snapshot| (*snapshot).clone()));
         }
     }
     selected
-}
-
-/// Returns the IDs that the cluster has now and had before its restores.
-async fn own_clusters(stores: &mut SnapshotStores) -> Vec<String> {
-    let mut ids = Vec::new();
-    for server in &mut stores.servers {
-        match server.client.disk(&server.location).await {
-            Ok(Some(disk)) => {
-                ids.extend(disk.supersedes.into_iter().chain([disk.cluster_id]));
-            }
-            Ok(None) => {}
-            Err(error) => stores.problems.push(error.into()),
-        }
-    }
-    ids
 }
 
 async fn confirm_and_remove(

@@ -96,7 +96,7 @@ async fn save_on_servers(
                 problems.extend(warning.map(|text| {
                     Failure::new(ExitCode::HostFailed, format!("{}: {text}", server.name))
                 }));
-                saved.push(StoredSnapshot { place: server.name.clone(), view });
+                saved.push(StoredSnapshot { place: super::stores::place_of(&server.name), view });
             }
             Err(problem) => problems.push(failures::prefixed(&server.name, problem)),
         }

@@ -16,6 +16,7 @@ use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::SnapshotSettings;
 use super::error::SnapshotError;
+use super::lineage::Lineage;
 use crate::client::{ClientResult, HostClient, put_private_file};
 use crate::distribution::{self, Distribution};
 use crate::failures;
@@ -25,6 +26,11 @@ use crate::step_journal::StepJournal;
 
 /// The name of S3 in [`StoredSnapshot::place`] and wherever a server can be named.
 pub const S3: &str = "s3";
+
+/// Returns the place of the snapshots on `server`, which must differ from that of the bucket.
+pub(crate) fn place_of(server: &str) -> String {
+    if server == S3 { format!("server:{server}") } else { server.to_owned() }
+}
 
 /// A connected server.
 pub(super) struct SnapshotServer {
@@ -101,7 +107,7 @@ impl SnapshotStores {
         let mut snapshot_list = Vec::new();
         let listed = join_all(self.servers.iter_mut().map(SnapshotServer::list)).await;
         for (server, listed) in self.servers.iter().zip(listed) {
-            let location = server.name.clone();
+            let location = place_of(&server.name);
             match listed {
                 Ok(views) => {
                     snapshot_list.extend(
@@ -127,6 +133,31 @@ impl SnapshotStores {
             (snapshot_list.view.created_unix_s, snapshot_list.view.name.clone())
         });
         snapshot_list
+    }
+
+    /// Like [`Self::list`], for finding the snapshot `name`. For `latest`, it leaves out those of other
+    /// clusters in S3, unless there are no others.
+    pub(super) async fn candidates(&mut self, name: &str) -> Vec<StoredSnapshot> {
+        let mut all = self.list().await;
+        if name == "latest" && self.bucket.is_some() {
+            let lineage = self.lineage().await;
+            let is_own = |it: &StoredSnapshot| it.place != S3 || !lineage.is_foreign(&it.view);
+            if all.iter().any(is_own) {
+                all.retain(is_own);
+            }
+        }
+        all
+    }
+
+    pub(super) async fn lineage(&mut self) -> Lineage {
+        let mut disks = Vec::new();
+        for server in &mut self.servers {
+            match server.client.disk(&server.location).await {
+                Ok(disk) => disks.extend(disk),
+                Err(error) => self.problems.push(error.into()),
+            }
+        }
+        Lineage::of(&disks)
     }
 
     /// Begins `operation` with `question`, and runs `action` with a journal.
@@ -163,7 +194,7 @@ impl SnapshotStores {
     pub(super) fn server(&mut self, name: &str) -> Result<&mut SnapshotServer, SnapshotError> {
         self.servers
             .iter_mut()
-            .find(|server| server.name == name)
+            .find(|server| server.name == name || place_of(&server.name) == name)
             .ok_or(SnapshotError::NotConnected)
     }
 

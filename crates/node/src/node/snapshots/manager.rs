@@ -4,7 +4,6 @@
 //! state is read incrementally. A file gets its final name only after it is durable and has been
 //! read back, and a later S3 failure never affects it.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -97,12 +96,10 @@ pub struct SnapshotManager {
     state: Arc<State>,
     pub(super) config: SnapshotConfig,
     pub(super) dir: PathBuf,
-    metadata: PathBuf,
+    pub(super) metadata: PathBuf,
     started_at: Instant,
     busy: Mutex<()>,
     pub(super) snapshot_status: Lock<ServerSnapshotStatus>,
-    /// The names of the snapshots that still have to be uploaded to S3.
-    pub(super) pending_uploads: Lock<BTreeSet<String>>,
     failures: std::sync::atomic::AtomicU64,
 }
 
@@ -131,7 +128,6 @@ impl SnapshotManager {
             started_at: Instant::now(),
             busy: Mutex::new(()),
             snapshot_status: Lock::new(snapshot_status),
-            pending_uploads: Lock::default(),
             failures: std::sync::atomic::AtomicU64::new(0),
         };
         let newest = manager.list_local(&manager.dir).unwrap_or_default().into_iter();
@@ -350,7 +346,8 @@ impl SnapshotManager {
     }
 
     fn remove_local(&self, path: &Path) -> io::Result<()> {
-        for path in [path.to_owned(), self.metadata.join(path.file_name().unwrap_or_default())] {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        for path in [path.to_owned(), self.metadata.join(&*name), self.upload_marker(&name)] {
             remove_file(&path)?;
         }
         sync_dir(parent(path))
@@ -367,12 +364,14 @@ impl SnapshotManager {
         let base = options.base.as_deref().unwrap_or(&self.config.name);
         let (snapshots, mut problems) = self.list(options).await?;
         let mut outcome = SnapshotOutcome::default();
-        // A cluster that is rebuilt after a loss has the same names and bucket as the lost one.
-        let mut own_clusters = crate::node::reset::superseded_clusters(&self.state);
-        own_clusters.push(self.cluster);
+        // A rebuilt cluster has the same names and bucket as the lost one. So has a restored copy, whose
+        // ancestor may still be running.
+        let ancestors = crate::node::reset::superseded_clusters(&self.state);
         let is_own = |view: &&SnapshotView| {
-            ClusterId::from_str_radix(&view.cluster_id, 16)
-                .is_ok_and(|id| own_clusters.contains(&id))
+            ClusterId::from_str_radix(&view.cluster_id, 16).is_ok_and(|id| {
+                id == self.cluster
+                    || (ancestors.contains(&id) && view.location.starts_with("file://"))
+            })
         };
         let s3 = options.s3.clone().unwrap_or_else(|| self.config.s3.clone());
         let locations = [
@@ -407,6 +406,10 @@ impl SnapshotManager {
         let pruned = self.prune(None, &options).await?;
         for problem in &pruned.problems {
             tracing::warn!("snapshot retention: {problem}");
+        }
+        if saved.problems.is_empty() {
+            let problem = pruned.problems.iter().find(|it| it.starts_with("S3"));
+            self.snapshot_status.lock().set_retention_failure(problem.map(String::as_str));
         }
         Ok(())
     }

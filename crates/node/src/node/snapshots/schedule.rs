@@ -36,12 +36,18 @@ pub(crate) fn is_overdue(schedule: &Schedule, since_unix_s: u64, now_unix_s: u64
     next(schedule, since_unix_s).is_some_and(|due| due + GRACE_SECONDS < now_unix_s)
 }
 
-/// Takes scheduled snapshots until the future is dropped. Returns immediately if there is no
-/// schedule.
+/// Takes scheduled snapshots, and retries failed uploads, until the future is dropped.
 pub(crate) async fn run_schedule(manager: Arc<SnapshotManager>, consensus: Arc<dyn Consensus>) {
-    let Some(schedule) = manager.config().schedule.clone() else { return };
     // Upload any snapshots that the server did not upload before it stopped.
     manager.retry_uploads().await;
+    let Some(schedule) = manager.config().schedule.clone() else {
+        loop {
+            tokio::time::sleep(UPLOAD_RETRY_DELAY).await;
+            if manager.has_pending_uploads() {
+                manager.retry_uploads().await;
+            }
+        }
+    };
     let mut next_retry = Instant::now() + UPLOAD_RETRY_DELAY;
     loop {
         let Some(mut due) = next(&schedule, unix_now()) else {

@@ -1,7 +1,7 @@
 //! Uploads snapshots to S3. A failed upload is retried until it succeeds, and is reported in the
 //! meantime.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
 use k3sup_rs_core::error::chain;
@@ -18,6 +18,12 @@ impl SnapshotManager {
         view: &SnapshotView,
         is_configured_bucket: bool,
     ) -> Result<SnapshotView, String> {
+        if is_configured_bucket
+            && let Err(error) =
+                k3sup_rs_core::fs::write_atomic(&self.upload_marker(&view.name), b"")
+        {
+            tracing::warn!("cannot record the pending upload of {}: {error}", view.name);
+        }
         let upload = async {
             let bucket = bucket?;
             send(&bucket, view).await?;
@@ -38,7 +44,6 @@ impl SnapshotManager {
                 );
                 if is_configured_bucket {
                     self.count_failure();
-                    self.pending_uploads.lock().insert(view.name.clone());
                     self.snapshot_status.lock().not_in_s3 = Some(problem.clone());
                 } else {
                     self.record_failure(problem.clone());
@@ -48,9 +53,16 @@ impl SnapshotManager {
         }
     }
 
-    /// Returns whether an expected snapshot is missing from S3.
+    /// Returns the file that exists until the snapshot `name` is in S3. It outlasts the restart that
+    /// corrected keys need.
+    pub(super) fn upload_marker(&self, name: &str) -> PathBuf {
+        self.metadata.join(format!("{name}.upload"))
+    }
+
+    /// Returns whether an expected snapshot is missing from S3, or that is unknown.
     pub(crate) fn has_pending_uploads(&self) -> bool {
-        self.snapshot_status.lock().not_in_s3.is_some()
+        let status = self.snapshot_status.lock();
+        status.not_in_s3.is_some() || status.s3_error.is_some()
     }
 
     /// Uploads the snapshots that S3 lacks: this server's newest scheduled ones, up to the S3
@@ -73,10 +85,14 @@ impl SnapshotManager {
                 .is_some_and(|name| name.is_of(&self.config.name, &self.node))
         });
         let mut expected: Vec<&SnapshotView> = scheduled.take(keep).collect();
-        let pending = self.pending_uploads.lock().clone();
-        expected.extend(local.iter().filter(|view| pending.contains(&view.name)));
+        expected.extend(local.iter().filter(|view| self.upload_marker(&view.name).exists()));
         if expected.is_empty() {
             self.snapshot_status.lock().not_in_s3 = None;
+            // Wrong keys would otherwise go unnoticed until the first snapshot.
+            if !config.access_key.is_empty() {
+                let error = async { Bucket::open(config)?.names().await }.await.err();
+                self.snapshot_status.lock().s3_error = error.map(|it| chain(&it));
+            }
             return Ok(());
         }
         let bucket = Bucket::open(config)?;
@@ -88,13 +104,17 @@ impl SnapshotManager {
             }
             self.record_upload(view);
         }
-        self.pending_uploads.lock().clear();
         self.snapshot_status.lock().not_in_s3 = None;
         Ok(())
     }
 
     fn record_upload(&self, view: &SnapshotView) {
+        // A marker that stays only causes another look at the bucket.
+        let _ = std::fs::remove_file(self.upload_marker(&view.name));
         let mut status = self.snapshot_status.lock();
+        if !status.has_retention_failure() {
+            status.s3_error = None;
+        }
         status.uploaded_unix_s = status.uploaded_unix_s.max(Some(view.created_unix_s));
     }
 }

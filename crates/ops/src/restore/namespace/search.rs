@@ -40,7 +40,7 @@ async fn find_newest(
     reader: &mut SnapshotReader<'_>,
     scope: &Scope,
 ) -> Result<SearchResult, Failure> {
-    let mut candidates = reader.list().await?;
+    let mut candidates = reader.list("latest").await?;
     candidates.retain(|it| !is_safety_snapshot(&it.view.name));
     candidates.sort_by_key(|it| (it.view.created_unix_s, it.place != S3, it.view.revision));
     let (mut notes, mut seen) = (Vec::new(), BTreeSet::new());

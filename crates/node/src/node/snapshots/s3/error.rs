@@ -65,11 +65,17 @@ impl S3Error {
         );
         let is_missing = matches!(error, object_store::Error::NotFound { .. });
         if is_denied || mentions(&["403 Forbidden", "401 Unauthorized"]) {
-            Self::Denied { place: location, reason }
+            Self::Denied { place: location, reason: summary_of_xml(&reason).unwrap_or(reason) }
         } else if is_missing || mentions(&["<Code>NoSuchBucket</Code>"]) {
             Self::Missing { what: subject.to_owned(), place: location }
         } else {
             Self::Failed { action, place: location, reason }
         }
     }
+}
+
+/// Returns the code and the message of the error document in `text`.
+fn summary_of_xml(text: &str) -> Option<String> {
+    let element = |tag: &str| text.split_once(tag)?.1.split('<').next();
+    Some(format!("{} ({})", element("<Message>")?, element("<Code>")?))
 }

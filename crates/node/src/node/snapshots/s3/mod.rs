@@ -98,7 +98,7 @@ impl Bucket {
         let store = builder.build().map_err(|error| S3Error::Settings(error.to_string()))?;
         Ok(Self {
             store: Arc::new(store),
-            folder: config.folder.trim_matches('/').to_owned(),
+            folder: clean_folder(&config.folder),
             name: config.bucket.clone(),
             timeout: config.timeout,
             metadata_service_url: (!has_keys).then(|| metadata_url.to_owned()),
@@ -300,6 +300,31 @@ impl Bucket {
         self.with_timeout("remove the snapshot", operation).await
     }
 
+    /// Returns the small object `name` among the metadata, if it exists.
+    #[doc(hidden)]
+    pub async fn read_marker(&self, name: &str) -> Result<Option<String>, S3Error> {
+        let key = self.key(&format!("{METADATA}/{name}"));
+        let operation = async {
+            match async { self.store.get(&key).await?.bytes().await }.await {
+                Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                Err(error) => Err(self.bucket_error("read", &error)),
+            }
+        };
+        self.with_timeout("deliver an object", operation).await
+    }
+
+    /// Stores such an object. [`Self::remove`] deletes it.
+    #[doc(hidden)]
+    pub async fn write_marker(&self, name: &str, text: &str) -> Result<(), S3Error> {
+        let key = self.key(&format!("{METADATA}/{name}"));
+        let operation = async {
+            let result = self.store.put(&key, text.to_owned().into()).await;
+            result.map(drop).map_err(|error| self.bucket_error("store", &error))
+        };
+        self.with_timeout("store an object", operation).await
+    }
+
     async fn with_timeout<T>(
         &self,
         action: &'static str,
@@ -335,6 +360,22 @@ impl Bucket {
     }
 }
 
+/// Resolves `.` and `..` as K3s does. Earlier releases stored them as `%2E`, and that spelling still
+/// leads to their snapshots, because the client encodes the dots again.
+fn clean_folder(folder: &str) -> String {
+    let mut parts = Vec::new();
+    for part in folder.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            "%2E" => parts.push("."),
+            "%2E%2E" => parts.push(".."),
+            _ => parts.push(part),
+        }
+    }
+    parts.join("/")
+}
+
 /// Reads the next part of a file, and returns it along with the file.
 async fn read_part(mut file: File) -> io::Result<(Bytes, File)> {
     let read = tokio::task::spawn_blocking(move || {
@@ -351,6 +392,12 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn dots_in_a_folder_are_resolved_and_the_former_place_stays_reachable() {
+        let stored = |folder| Path::from(clean_folder(folder)).to_string();
+        assert_eq!(["./dot", "/a/../dot/.", "%2E/dot"].map(stored), ["dot", "dot", "%2E/dot"]);
+    }
 
     #[tokio::test]
     async fn metadata_service_bypasses_the_proxy() {

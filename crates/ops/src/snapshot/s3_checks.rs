@@ -1,0 +1,157 @@
+//! The checks of `snapshot.s3` in `up`, `restore` and `doctor`.
+
+use std::sync::Arc;
+
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::pki::files;
+use k3sup_rs_node::node::config::S3Config;
+use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_ssh::Progress;
+use serde_json::json;
+
+use super::lineage::Lineage;
+use super::s3_probe::{self, OWNER, S3Probe, S3ProbeResult};
+use super::{SnapshotSettings, settings};
+use crate::server::ServerSession;
+use crate::{Context, cluster_state};
+
+/// The file on the control node with a digest of the last settings that have passed.
+const TESTED: &str = "s3-tested";
+
+/// Without keys in the inventory, only the node's own environment or role knows the credentials.
+fn with_keys(settings: &SnapshotSettings) -> Option<&S3Config> {
+    settings.s3.as_ref().filter(|it| !it.access_key.is_empty())
+}
+
+/// Runs `probe` on the first server that can, and leaves out the snapshots of other clusters.
+async fn run_on_a_server(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+    probe: &S3Probe,
+) -> Option<S3ProbeResult> {
+    for host in inventory.servers() {
+        let Ok(mut server) = ServerSession::open(inventory, connector, host).await else {
+            continue;
+        };
+        let Ok(mut result) = server.client.task::<S3ProbeResult>("s3", &json!(probe), false).await
+        else {
+            continue;
+        };
+        let lineage = Lineage::of(&server.client.disk(&server.location).await.unwrap_or_default());
+        result.snapshots.retain(|it| !lineage.is_foreign(it));
+        result.failure = result.failure.map(|reason| format!("{}: {reason}", host.name));
+        return Some(result);
+    }
+    None
+}
+
+/// Lists the bucket, if the inventory has its keys and a server is reachable.
+pub(crate) async fn list(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+) -> Option<S3ProbeResult> {
+    let probe =
+        S3Probe { config: with_keys(&settings(inventory).ok()?)?.clone(), ..S3Probe::default() };
+    run_on_a_server(inventory, connector, &probe).await
+}
+
+/// Tests settings that this control node has not seen working, and refuses those that S3 rejects.
+pub(crate) async fn before_up(context: &Context, inventory: &Inventory) -> Result<(), Failure> {
+    let (options, cluster) = (&context.options, &inventory.cluster_name);
+    // The run reports invalid settings.
+    let Some(settings) =
+        settings(inventory).ok().filter(|it| it.s3.is_some() && !options.preflight.skip)
+    else {
+        return Ok(());
+    };
+    let digest = hex::encode(Sha256::digest(json!(settings.s3).to_string().as_bytes()));
+    let record = cluster_state::directory(cluster)?.join(TESTED);
+    if std::fs::read_to_string(&record).is_ok_and(|it| it == digest) {
+        return Ok(());
+    }
+    if inventory.token.is_none() {
+        let file = cluster_state::token_file(cluster)?;
+        context.warning(&format!(
+            "note: the snapshots in S3 cannot be restored without the token; keep a copy of {}",
+            file.display()
+        ));
+    }
+    if let Some(config) = with_keys(&settings) {
+        if !test(context, inventory, config).await? {
+            return Ok(());
+        }
+    } else {
+        context.warning("note: `snapshot.s3` has no keys to test; run `k3sup-rs snapshot save` to test the servers' own");
+    }
+    if options.check {
+        return Ok(());
+    }
+    cluster_state::private_directory(cluster)?;
+    files::write_private(&record, digest.as_bytes())
+        .map_err(|error| cluster_state::io_failure(&record, &error))
+}
+
+/// Returns whether `config` has passed.
+async fn test(
+    context: &Context,
+    inventory: &Inventory,
+    config: &S3Config,
+) -> Result<bool, Failure> {
+    let (options, observer) = (&context.options, context.clone());
+    let on_progress = move |host: &str, progress| {
+        if let Progress::Warning(message) = progress {
+            observer.warning(&format!("warning: {host}: {message}"));
+        }
+    };
+    let connector =
+        InventoryConnector::new(inventory, &context.login()?, true, Arc::new(on_progress));
+    let probe = S3Probe {
+        config: config.clone(),
+        writes: !options.check,
+        owner: (inventory.distribution == Distribution::K3s)
+            .then(|| inventory.cluster_name.clone()),
+        former_owner: options.from_cluster.clone(),
+    };
+    let connector = connector.with_binaries(options.bin_dir.as_deref());
+    let Some(result) = run_on_a_server(inventory, &connector, &probe).await else {
+        return Ok(false);
+    };
+    let failure = result.failure.map(|reason| format!("`snapshot.s3` does not work on {reason}"));
+    if let Some(message) =
+        failure.as_ref().filter(|_| result.is_rejected && !options.preflight.force)
+    {
+        return Err(Failure::new(ExitCode::BadInput, message)
+            .hint("nothing was changed; correct the keys or the bucket, or add --force"));
+    }
+    for warning in failure.iter().chain(&result.warnings) {
+        context.warning(&format!("warning: {warning}"));
+    }
+    Ok(failure.is_none())
+}
+
+/// Returns a note for a restore onto empty hosts, which may be a drill beside the running cluster.
+pub(crate) async fn before_restore(
+    inventory: &Inventory,
+    settings: &SnapshotSettings,
+) -> Result<Option<String>, Failure> {
+    let Some(S3Config { bucket, folder, .. }) = &settings.s3 else { return Ok(None) };
+    let is_k3s = inventory.distribution == Distribution::K3s;
+    let advice = format!(
+        "set another `snapshot.s3.folder`, and pass --snapshot s3://{bucket}/{folder}/NAME"
+    );
+    if let Some(config) = with_keys(settings).filter(|_| is_k3s)
+        && let Ok(Some(owner)) = async { s3_probe::open(config)?.read_marker(OWNER).await }.await
+        && owner != inventory.cluster_name
+    {
+        return Err(Failure::new(ExitCode::Refused, s3_probe::shared_folder(&owner))
+            .hint(advice)
+            .hint("nothing was stopped or changed"));
+    }
+    let pruned = if is_k3s { "ALL" } else { "its own" };
+    Ok(Some(format!(
+        "the restored cluster will write to s3://{bucket}/{folder}, and prune {pruned} snapshots there; for a drill, {advice}"
+    )))
+}

@@ -1,0 +1,85 @@
+//! Tests S3 settings on a server, which may reach an endpoint that the control node does not.
+
+use std::time::Duration;
+
+use k3sup_rs_cluster::snapshots::SnapshotView;
+use k3sup_rs_core::error::chain;
+use k3sup_rs_node::node::config::S3Config;
+use k3sup_rs_node::node::snapshots::s3::{Bucket, S3Error};
+use serde::{Deserialize, Serialize};
+
+/// The object that names the K3s cluster which uses a folder.
+pub(super) const OWNER: &str = "k3sup-rs-cluster";
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A test of S3 settings.
+#[derive(Default, Serialize, Deserialize)]
+pub struct S3Probe {
+    pub(super) config: S3Config,
+    /// Also writes, reads and deletes an object.
+    pub(super) writes: bool,
+    /// The cluster to record as the folder's owner, unless it has one other than `former_owner`.
+    pub(super) owner: Option<String>,
+    pub(super) former_owner: Option<String>,
+}
+
+/// The result of an [`S3Probe`].
+#[derive(Default, Serialize, Deserialize)]
+pub struct S3ProbeResult {
+    pub(crate) snapshots: Vec<SnapshotView>,
+    pub(crate) failure: Option<String>,
+    /// Whether the service has rejected the settings. Otherwise a failure may be temporary.
+    pub(crate) is_rejected: bool,
+    pub(super) warnings: Vec<String>,
+}
+
+pub(super) fn open(config: &S3Config) -> Result<Bucket, S3Error> {
+    Bucket::open(&S3Config { timeout: config.timeout.min(TIMEOUT), ..config.clone() })
+}
+
+impl S3Probe {
+    /// Runs the test on this machine.
+    pub async fn run(&self) -> S3ProbeResult {
+        let mut result = S3ProbeResult::default();
+        if let Err(error) = self.fill(&mut result).await {
+            result.is_rejected = matches!(error, S3Error::Denied { .. } | S3Error::Missing { .. });
+            result.failure = Some(chain(&error));
+        }
+        result
+    }
+
+    async fn fill(&self, result: &mut S3ProbeResult) -> Result<(), S3Error> {
+        let bucket = open(&self.config)?;
+        result.snapshots = bucket.list().await?;
+        if !self.writes {
+            return Ok(());
+        }
+        let name = format!("k3sup-rs-test-{}", crate::journal::new_run_id().0);
+        bucket.write_marker(&name, &name).await?;
+        // Keys that can only upload are a choice, so these two are warnings.
+        if !bucket.read_marker(&name).await.is_ok_and(|it| it.as_ref() == Some(&name)) {
+            result.warnings.push(
+                "S3 does not return what was written, so a restore needs other keys".to_owned(),
+            );
+        }
+        if let (Err(error), 1..) = (bucket.remove(&name).await, self.config.retention) {
+            result.warnings.push(format!("expired snapshots will stay in S3: {error}; if that is intended, set `snapshot.s3.retention: 0`"));
+        }
+        let Some(cluster) = &self.owner else { return Ok(()) };
+        match bucket.read_marker(OWNER).await {
+            Ok(owner) if owner.is_none() || owner == self.former_owner => {
+                bucket.write_marker(OWNER, cluster).await?;
+            }
+            Ok(Some(owner)) if owner != *cluster => result.warnings.push(shared_folder(&owner)),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn shared_folder(owner: &str) -> String {
+    format!(
+        "cluster {owner} uses the same `snapshot.s3.folder`, and K3s's retention would delete its snapshots"
+    )
+}
