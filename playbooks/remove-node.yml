@@ -5,6 +5,8 @@
     name: "{{ layout.service }}"
     state: stopped
     enabled: false
+- name: End the volume backups
+  import_tasks: volumes/uninstall.yml
 - name: Check whether the node has run pods
   stat:
     path: "{{ layout.bin_dir }}/k3sup-killall.sh"

@@ -4,6 +4,7 @@
 # Variables, in addition to those of site.yml:
 #   leaving_node   the node's name in the cluster
 #   leaving_host   its inventory host, or a pattern that matches nothing if it has none
+#   k3sup_kept_paths   the directories of its volumes
 
 - import_playbook: plays/leave-cluster.yml
 

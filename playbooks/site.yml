@@ -63,6 +63,8 @@
       import_tasks: kubernetes-install.yml
       when: kubernetes_source is defined
 
+- import_playbook: plays/restore-volumes.yml
+
 - import_playbook: plays/addresses.yml
 
 - name: Repair the token files
@@ -265,3 +267,5 @@
         - name: Check that pods can start
           import_tasks: pod-check.yml
           when: k3sup_setting('pod_check') | bool
+
+- import_playbook: plays/volume-backups.yml

@@ -58,4 +58,6 @@ pub static SHARED: &[(&str, &str)] = embed![
     "virtual-ip/keepalived.conf.j2",
     "virtual-ip/vip.openrc.j2",
     "virtual-ip/vip.service.j2",
+    "volumes.openrc.j2",
+    "volumes.service.j2",
 ];

@@ -49,6 +49,8 @@
         mode: "0600"
       when: layout.token_file in (k3sup_stale_token_files | default({})).get(inventory_hostname, []) and not run.past_fence
 
+- import_playbook: plays/restore-volumes.yml
+
 - import_playbook: plays/addresses.yml
 
 - name: Check the password files
@@ -373,3 +375,5 @@
     - name: Check that pods can start
       import_tasks: pod-check.yml
       when: k3sup_setting('pod_check') | bool and not run.past_fence and not ansible_check_mode and workload_servers | length > 0
+
+- import_playbook: plays/volume-backups.yml

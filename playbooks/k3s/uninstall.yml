@@ -5,6 +5,8 @@
     name: "{{ layout.service }}"
     state: stopped
     enabled: false
+- name: End the volume backups
+  import_tasks: volumes/uninstall.yml
 - name: Look for the killall and uninstall scripts
   stat:
     path: "{{ layout.bin_dir }}/{{ item }}"

@@ -6,7 +6,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use super::output::{self, Format};
 use super::preflight::json;
 use super::target::Target;
-use crate::ops::preflight::doctor;
+use crate::ops::preflight::{TOTAL_LOSS, doctor};
 use crate::report;
 use crate::report::style::Style;
 
@@ -51,6 +51,9 @@ pub async fn run(args: Args) -> Result<(), Failure> {
             }
             let style = Style { colour: output::supports_colour(&std::io::stdout()) };
             output::line(&report::checks::diagnosis(&findings, style))?;
+            if let Some(summary) = findings.iter().find(|it| it.value == TOTAL_LOSS) {
+                output::line(&summary.message)?;
+            }
         }
     }
     if findings.iter().all(|finding| finding.severity < Severity::Bad) {

@@ -17,8 +17,8 @@ const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Cluster lifecycle",
         &[
-            "up", "status", "snapshot", "restore", "recover", "upgrade", "replace", "remove",
-            "reset", "adopt",
+            "up", "status", "snapshot", "volume", "restore", "recover", "upgrade", "replace",
+            "remove", "reset", "adopt",
         ],
     ),
     ("Diagnostics", &["preflight", "doctor", "logs", "verify", "nodes", "report", "runs"]),

@@ -1,6 +1,9 @@
 //! `k3sup-rs host-task`: the tasks that operations and services run on a host.
 
+use std::path::PathBuf;
+
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_volumes::{Config, Request, Restoration};
 use serde::de::DeserializeOwned;
 
 use super::output;
@@ -10,12 +13,50 @@ use crate::ops::snapshot::s3_probe::S3Probe;
 pub(super) enum Command {
     /// Test the S3 settings on standard input
     S3,
+    /// Respond to the request about volumes on standard input
+    Volumes,
+    /// The same for the restore in a playbook, with a response for people
+    RestoreVolumes,
+    /// Test a configuration of volume backups, and create its repository
+    OpenRepository {
+        /// The configuration
+        file: PathBuf,
+    },
+    /// Back up the volumes on their schedule
+    BackUpVolumes {
+        /// The configuration
+        file: PathBuf,
+    },
 }
 
 pub(super) async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::S3 => output::json(&input::<S3Probe>()?.run().await),
+        Command::Volumes => output::json(&respond().await?),
+        Command::RestoreVolumes => {
+            let hint = "to start the node without the files, add -e volume_restore=false";
+            let response = respond().await.map_err(|failure| failure.hint(hint))?;
+            let all: Vec<Restoration> =
+                serde_json::from_value(response).map_err(|it| failure(it.to_string()))?;
+            all.iter().try_for_each(|it| output::line(&it.to_string()))
+        }
+        Command::OpenRepository { file } => {
+            k3sup_rs_volumes::open(&Config::read(&file).map_err(failure)?).await.map_err(failure)
+        }
+        Command::BackUpVolumes { file } => {
+            k3sup_rs_node::node::host::init_logging(false, None)?;
+            k3sup_rs_volumes::serve(&file).await.map_err(failure)
+        }
     }
+}
+
+async fn respond() -> Result<serde_json::Value, Failure> {
+    let (config, request): (Config, Request) = input()?;
+    request.handle(&config).await.map_err(failure)
+}
+
+fn failure(reason: String) -> Failure {
+    Failure::new(ExitCode::Error, reason)
 }
 
 fn input<T: DeserializeOwned>() -> Result<T, Failure> {

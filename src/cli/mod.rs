@@ -59,6 +59,7 @@ pub mod upgrade;
 mod vault;
 pub mod verify;
 pub mod version;
+mod volume;
 
 use std::path::Path;
 
@@ -209,6 +210,9 @@ pub enum Command {
 enum ExtraCommand {
     /// Print the logs of the nodes and load balancers, merged by time
     Logs(logs::Args),
+    /// List, back up and restore the files of local volumes
+    #[command(subcommand)]
+    Volume(volume::Command),
     /// Run a task on a host
     #[command(subcommand, hide = true)]
     HostTask(host_task::Command),
@@ -223,6 +227,7 @@ impl ExtraCommand {
     fn run(self) -> Result<(), Failure> {
         match self {
             Self::Logs(args) => block_on(logs::run(args)),
+            Self::Volume(command) => block_on(volume::run(command)),
             Self::HostTask(command) => block_on(host_task::run(command)),
         }
     }

@@ -4,6 +4,7 @@ mod applications;
 mod contents;
 mod namespace;
 mod shop;
+mod volumes;
 
 use std::process::Output;
 

@@ -11,6 +11,7 @@ fn arguments(command: &str) -> &'static str {
         "remove" | "replace" => "agent1",
         "restore" => "--snapshot latest",
         "secrets-encrypt enable" | "secrets-encrypt rotate-keys" => "-e kubernetes_version=v1.34.3",
+        "volume restore" => "shop/data",
         "reboot" => "--all",
         "snapshot push" => "copy --as copy-server1-1700000000",
         "snapshot prune" => "--name manual --keep 1",

@@ -24,6 +24,7 @@ mod k3s_backup;
 mod k3s_faults;
 mod k3s_lifecycle;
 mod k3s_membership;
+mod k3s_volumes;
 mod k3s_workloads;
 mod lifecycle;
 mod machines;

@@ -144,6 +144,7 @@ pub mod units;
 pub mod up;
 pub mod upgrade;
 pub mod verify;
+pub mod volume;
 
 pub use context::{Context, Preflight, RunOptions};
 pub use observer::{Observer, Silent};

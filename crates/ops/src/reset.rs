@@ -1,13 +1,14 @@
 //! Removes nodes and all their data from hosts.
 
 use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
 
 use crate::Context;
 use crate::operation::{OperationRequest, OperationSpec};
 use crate::playbook_run::{PlaybookRun, Purpose};
+use crate::volume::leaving::{self, Fate};
+use crate::volume::placement;
 
 /// Asks for confirmation, then returns the hosts to the state they had before `up`. The playbook's
 /// `whole` flag says that all nodes are reset, so no cluster remains.
@@ -21,14 +22,18 @@ pub async fn reset(context: &Context) -> Result<(), Failure> {
     let question =
         format!("Stop the nodes of cluster {cluster} on {targets} and remove ALL THEIR DATA?");
     // Resetting all nodes ends the cluster on purpose, so there is no quorum to protect.
-    let whole = context.options.limit.as_deref().is_none_or(|limit| {
-        let selected_hosts = inventory.select(limit).unwrap_or_default();
-        let is_node = |host: &&Host| matches!(host.role, Some(Role::Server | Role::Agent));
-        inventory.hosts.iter().filter(is_node).all(|node| selected_hosts.contains(&node.name))
-    });
+    let selected =
+        context.options.limit.as_deref().map(|it| inventory.select(it).unwrap_or_default());
+    let is_selected = |node: &&Host| selected.as_ref().is_none_or(|it| it.contains(&node.name));
+    let whole = placement::hosts(&inventory).all(|node| is_selected(&node));
     let request = OperationRequest::new(context, OperationSpec::RESET, &inventory);
     request
         .run(async |operation| {
+            let nodes: Vec<_> = placement::hosts(&inventory)
+                .filter(is_selected)
+                .map(|it| it.name.as_str())
+                .collect();
+            Box::pin(leaving::announce(context, &inventory, &nodes, Fate::Erased)).await?;
             operation.begin(&question).await?;
             let playbook = |whole| PlaybookRun::new("reset.yml", Purpose::Reset { whole });
             // A clone shares its name with a member that stays, and a foreign host has another token.

@@ -90,6 +90,8 @@ pub use preview::{Preview, PreviewRequest, preview, preview_with_warnings};
 use serde_json::{Value as Json, json};
 use token::{TokenPolicy, use_token};
 use variables::hostvars_cache::{CowArc, HostVarsCache};
+#[doc(hidden)]
+pub use workloads::volumes;
 
 /// The Ansible version whose playbook semantics are implemented.
 const ANSIBLE_VERSION: &str = "2.19.0";

@@ -68,10 +68,14 @@ impl NamespaceArgs {
             return Err(Failure::new(ExitCode::WouldChange, "a run would change something"));
         }
         restore.execute().await?;
+        let files = match restore.restored_claims().join(", ").as_str() {
+            "" => "; the contents of volumes were not restored".to_owned(),
+            claims => format!(", with the files of {claims}"),
+        };
         match run.output {
             Format::Json => Ok(()),
             Format::Text if has_changes => output::line(&format!(
-                "done: the objects are back in {}; the contents of volumes were not restored",
+                "done: the objects are back in {}{files}",
                 request.scope.target()
             )),
             Format::Text => output::line("nothing to do: all objects exist"),

@@ -11,6 +11,7 @@ mod slips;
 mod total_loss;
 mod unattended;
 mod virtual_ip;
+pub mod volumes;
 
 use serde_json::{Value as Json, json};
 
@@ -52,7 +53,7 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
         virtual_ip::serves_kubectl(cluster),
         replaces_the_server(cluster),
         restores(cluster),
-        total_loss::a_bundle_alone_restores_the_cluster(cluster),
+        exhaustive(cluster, total_loss::a_bundle_alone_restores_the_cluster),
         virtual_ip::serves_kubectl(cluster),
         removal::remove_keeps_the_volumes(cluster),
         reset_ends_the_pods(cluster),
@@ -78,7 +79,7 @@ fn a_manifest_provides_the_network_with_cni_none() {
     harm::doctor_names_a_workload_without_a_node(&mut cluster);
     assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
     harm::a_setting_that_breaks_dns_is_undone(&mut cluster);
-    rotation::pods_and_dns_outlive_a_ca_rotation(&mut cluster);
+    exhaustive(&mut cluster, rotation::pods_and_dns_outlive_a_ca_rotation);
     if std::env::var_os("K3SUP_TEST_EXHAUSTIVE").is_some() {
         chaos::doctor_names_the_quick_faults_of_kubernetes(cluster.fleet);
     }
@@ -88,6 +89,13 @@ fn a_manifest_provides_the_network_with_cni_none() {
 #[ignore = "needs Kubernetes and root: run `cargo xtask test --soak`"]
 fn soak_faults_of_kubernetes_are_named_and_repaired() {
     chaos::doctor_names_all_faults_of_kubernetes();
+}
+
+/// Runs a `scenario` that takes minutes only in the soak tier.
+fn exhaustive(cluster: &mut Cluster, scenario: fn(&mut Cluster)) {
+    if std::env::var_os("K3SUP_TEST_EXHAUSTIVE").is_some() {
+        scenario(cluster);
+    }
 }
 
 fn comes_up(cluster: &mut Cluster) {

@@ -26,7 +26,7 @@ use crate::workspace::target_dir;
 type Installer = fn(&Shell) -> Result<Option<PathBuf>>;
 
 /// The tools of the full test suite.
-const TEST_TOOLS: [(&str, Installer); 14] = [
+const TEST_TOOLS: [(&str, Installer); 15] = [
     ("etcd-tools", |sh| etcd::install(sh).map(|clients| Some(clients.into()))),
     ("s3", |sh| s3_servers(sh).map(Some)),
     ("ssh-tools", |sh| ssh_tools(sh).map(|()| None)),
@@ -40,6 +40,7 @@ const TEST_TOOLS: [(&str, Installer); 14] = [
     ("kubernetes", |sh| kubernetes::install(sh).map(Some)),
     ("kubernetes-hosts", |sh| kubernetes::install_hosts(sh).map(Some)),
     ("helm", |sh| kubernetes::install_helm(sh).map(Some)),
+    ("restic", |sh| restic(sh).map(Some)),
     ("linters", |sh| {
         apt::provide(sh, &[("shellcheck", "shellcheck"), ("ruby", "ruby")]).map(|()| None)
     }),
@@ -96,6 +97,16 @@ fn s3_servers(sh: &Shell) -> Result<PathBuf> {
         }
     }
     Ok(bin.join("moto_server"))
+}
+
+/// Installs the release of restic that hosts get, and returns its path.
+fn restic(sh: &Shell) -> Result<PathBuf> {
+    let prefix = target_dir(sh, "restic")?;
+    let program = prefix.join("bin/restic");
+    if !program.exists() {
+        conda::install(sh, &prefix, &["restic=0.18.1"])?;
+    }
+    Ok(program)
 }
 
 /// Installs the real OpenSSH, sudo and doas.

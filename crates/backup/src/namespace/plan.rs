@@ -1,6 +1,6 @@
 //! Computes the steps of a restore from the snapshot's objects and the cluster's state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_kube::discovery::ObjectName;
 use serde::Serialize;
@@ -171,13 +171,22 @@ pub fn plan(
     selection
         .leave_out(RECREATED, |it| !dependents::is_needed(it, live, scope.target(), &mut notes));
     notes.dedup();
-    let Selection { candidates, volumes, claimed_volumes, left_out, problems, cluster_uid, .. } =
-        selection;
+    let Selection {
+        candidates,
+        volumes,
+        filled_volumes,
+        claimed_volumes,
+        left_out,
+        problems,
+        cluster_uid,
+        ..
+    } = selection;
     let is_foreign = cluster_uid != live.cluster_uid;
     if is_foreign {
         notes.push("the snapshot is from another cluster".to_owned());
     }
-    let mut planner = Planner { live, scope, is_foreign, volumes, steps: Vec::new(), problems };
+    let mut planner =
+        Planner { live, scope, is_foreign, volumes, filled_volumes, steps: Vec::new(), problems };
     for candidate in candidates {
         planner.add(candidate);
     }
@@ -200,6 +209,7 @@ struct Planner<'a> {
     scope: &'a Scope,
     is_foreign: bool,
     volumes: BTreeMap<String, Candidate>,
+    filled_volumes: BTreeSet<String>,
     steps: Vec<Step>,
     problems: Vec<String>,
 }
@@ -354,8 +364,13 @@ impl<'a> Planner<'a> {
     fn bind(&mut self, claim: &mut Candidate, existing: Option<&Json>) -> Option<Followup> {
         let name = json::text(&claim.object, "/spec/volumeName").to_owned();
         let (stored, live) = (self.volumes.get(&name), self.live.volume(&name));
-        let volume =
-            Volume { stored: stored.map(|it| &it.object), live, is_foreign: self.is_foreign };
+        let is_filled = self.filled_volumes.contains(&name);
+        let volume = Volume {
+            is_filled,
+            stored: stored.map(|it| &it.object),
+            live,
+            is_foreign: self.is_foreign,
+        };
         let change = match existing {
             Some(existing) => volumes::bind_existing(claim, existing, &volume, self.scope),
             None => volumes::bind(claim, &volume, self.live, self.scope),
@@ -375,6 +390,7 @@ impl<'a> Planner<'a> {
         volumes::reserve(&mut volume.object, reference);
         let action = match change {
             VolumeChange::Reserve => Action::Rebind,
+            VolumeChange::Recreate if is_filled => Action::Create,
             VolumeChange::Recreate => {
                 volume.notes.push("works only if its storage still exists".to_owned());
                 Action::Create

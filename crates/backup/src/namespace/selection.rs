@@ -44,6 +44,8 @@ pub struct Selection {
     pub(super) candidates: Vec<Candidate>,
     /// The `PersistentVolume`s of the claims among them, by name.
     pub(super) volumes: BTreeMap<String, Candidate>,
+    /// Those of them whose files the caller provides.
+    pub(super) filled_volumes: BTreeSet<String>,
     /// All volumes that had a claim, in any namespace, each with the reference to it.
     pub(super) claimed_volumes: Vec<(StoredObject, Json)>,
     /// All of Helm's records in the namespace, unless it is copied.
@@ -71,6 +73,41 @@ impl Selection {
             is_being_deleted(&it.object)
                 || json::entry(&it.object, "/metadata/labels", UNFINISHED).is_some()
         })
+    }
+
+    /// Returns the claims that had a volume, each with that volume.
+    #[doc(hidden)]
+    pub fn bound_claims(&self) -> impl Iterator<Item = (&Json, &Json)> {
+        let claims = self.candidates.iter().filter(|it| it.source.kind.is("PersistentVolumeClaim"));
+        claims.filter_map(|it| {
+            Some((
+                &it.object,
+                &self.volumes.get(json::text(&it.object, "/spec/volumeName"))?.object,
+            ))
+        })
+    }
+
+    /// Declares that the caller provides the files of the local volume `name`. Its claim gets it back, with
+    /// `suffix` added to its name and its path.
+    #[doc(hidden)]
+    pub fn fill_volume(&mut self, name: &str, suffix: &str) {
+        let Some(mut volume) = self.volumes.remove(name) else { return };
+        let claims =
+            self.candidates.iter_mut().filter(|it| it.source.kind.is("PersistentVolumeClaim"));
+        let new_name = format!("{name}{suffix}");
+        for claim in claims.filter(|it| json::text(&it.object, "/spec/volumeName") == name) {
+            json::set(&mut claim.object, "/spec", "volumeName", new_name.as_str());
+        }
+        for pointer in ["/metadata/name", "/spec/local/path", "/spec/hostPath/path"] {
+            if let Some(Json::String(text)) =
+                volume.object.pointer_mut(pointer).filter(|_| !suffix.is_empty())
+            {
+                *text = format!("{}{suffix}", text.trim_end_matches('/'));
+            }
+        }
+        volume.source.name.clone_from(&new_name);
+        self.filled_volumes.insert(new_name.clone());
+        self.volumes.insert(new_name, volume);
     }
 
     /// Returns `object` as a candidate, or records why it cannot be one.

@@ -1,7 +1,7 @@
 //! Decides which volume a restored `PersistentVolumeClaim` gets.
 //!
 //! A snapshot holds no data of volumes. The data survives only if the volume's storage does, which
-//! the reclaim policy `Retain` ensures.
+//! the reclaim policy `Retain` ensures, or if it comes from a backup.
 
 use k3sup_rs_kube::quantity;
 use serde_json::{Value as Json, json};
@@ -36,12 +36,18 @@ pub(super) struct Volume<'a> {
     pub(super) live: Option<&'a Json>,
     /// Whether the snapshot is from another cluster, which may still use the storage.
     pub(super) is_foreign: bool,
+    /// Whether its files come from a backup.
+    pub(super) is_filled: bool,
 }
 
 impl Volume<'_> {
     /// Returns the change that gives the volume to `claim`, or the reason why that is not safe.
     fn change_for(&self, claim: &Json, scope: &Scope) -> Result<VolumeChange, &'static str> {
         match (self.live, self.stored) {
+            (None, _) if self.is_filled => Ok(VolumeChange::Recreate),
+            (Some(live), _) if self.is_filled && is_available_to(live, claim) => {
+                Ok(VolumeChange::Reserve)
+            }
             _ if scope.is_copy() => Err("belongs to the original"),
             (Some(live), _) if is_being_deleted(live) => Err("is being deleted"),
             _ if self.live.iter().chain(&self.stored).any(|it| !is_available_to(it, claim)) => {
@@ -57,7 +63,9 @@ impl Volume<'_> {
     }
 
     fn describe_return(&self, name: &str) -> String {
-        if self.live.is_none_or(is_retained) {
+        if self.is_filled {
+            format!("gets the volume {name}, with its files")
+        } else if self.live.is_none_or(is_retained) {
             format!("gets its volume {name} back")
         } else {
             format!("gets its volume {name} back, whose reclaim policy may have erased the data")

@@ -20,6 +20,7 @@ pub use replace::{ReplaceOutcome, ReplaceRequest, Replacement, replace};
 
 use crate::operation::OperationSpec;
 use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
+use crate::volume::leaving::{self, Fate};
 use crate::{Context, distribution, kubernetes, server, up};
 
 /// Selects no host.
@@ -37,6 +38,8 @@ struct LeavingNode {
     impact: RemovalImpact,
     /// Whether the node's host is reachable.
     reachable: bool,
+    /// The directories of its volumes, which stay on the host.
+    volume_paths: Vec<String>,
 }
 
 fn bad_input(reason: String) -> Failure {
@@ -97,7 +100,14 @@ async fn assess(
             "warning: {name} cannot be reached, so its service and data stay on that host"
         ));
     }
-    Ok(LeavingNode { name, node: node_name, inventory, impact, reachable })
+    Ok(LeavingNode {
+        name,
+        node: node_name,
+        inventory,
+        impact,
+        reachable,
+        volume_paths: Vec::new(),
+    })
 }
 
 /// Refuses to remove the last working API server, before its node is drained.
@@ -203,6 +213,13 @@ pub(crate) fn refused(finding: &SafetyFinding) -> Failure {
 }
 
 impl LeavingNode {
+    /// Names the node's volumes, and spares them when it leaves.
+    async fn announce_volumes(&mut self, context: &Context, fate: Fate) -> Result<(), Failure> {
+        self.volume_paths =
+            Box::pin(leaving::announce(context, &self.inventory, &[&self.name], fate)).await?;
+        Ok(())
+    }
+
     /// Removes the node by running `playbook`. Returns whether anything changed, or would change in
     /// check mode.
     async fn leave(&self, context: &Context, playbook: &str) -> Result<bool, Failure> {
@@ -214,6 +231,7 @@ impl LeavingNode {
         inventory.set_extra("leaving_node", self.node.as_str());
         let host = if self.reachable { self.name.as_str() } else { NO_HOSTS };
         inventory.set_extra("leaving_host", host);
+        inventory.set_extra("k3sup_kept_paths", self.volume_paths.clone());
         let outcome =
             PlaybookRun::of(OperationSpec::REMOVE, playbook).on(inventory).run(context).await?;
         ensure_success(&outcome.summary, false)?;

@@ -3,7 +3,7 @@
 use k3sup_rs_ansible::inventory::HostMention;
 use k3sup_rs_core::error::Failure;
 
-use super::{LeavingNode, assess, converge, inventory_for, report_pending_changes};
+use super::{Fate, LeavingNode, assess, converge, inventory_for, report_pending_changes};
 use crate::Context;
 use crate::operation::{OperationRequest, OperationSpec};
 use crate::token::unfinished_rotation;
@@ -22,7 +22,8 @@ pub async fn remove(context: &Context, name: &str) -> Result<RemoveOutcome, Fail
         .about(name)
         .run(async |operation| {
             let context = operation.context;
-            let node = assess(context, inventory, name).await?;
+            let mut node = assess(context, inventory, name).await?;
+node.announce_volumes(context, Fate::Stranded).await?;
             operation.begin(&question(&node)).await?;
             let mut changed = node.leave(context, "remove.yml").await?;
             match converge(context, node.inventory.clone().without(name)).await {
@@ -50,7 +51,11 @@ fn question(node: &LeavingNode) -> String {
             )
         }
     };
-    let data = if node.reachable { " and ALL ITS DATA" } else { " (its host cannot be reached)" };
+    let data = if node.reachable {
+        " and ALL ITS DATA except volumes"
+    } else {
+        " (its host cannot be reached)"
+    };
     format!(
         "Remove {}{data} from cluster {}{quorum_note}?",
         node.describe(),

@@ -8,7 +8,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::{
-    LeavingNode, assess, bad_input, converge, install_only_on, inventory_for,
+    Fate, LeavingNode, assess, bad_input, converge, install_only_on, inventory_for,
     report_pending_changes,
 };
 use crate::operation::{Operation, OperationRequest, OperationSpec};
@@ -75,6 +75,8 @@ async fn replace_node(
     distribution::select(target.distribution)
         .check_joining_version(context, &target, &connector)
         .await?;
+    let fate = if other_host.is_some() { Fate::Stranded } else { Fate::Inherited };
+    node.announce_volumes(context, fate).await?;
     operation.begin(&question(&node, &replacement)).await?;
     let mut changed = false;
     if let Replacement::Host(_) = replacement {

@@ -1,10 +1,12 @@
 //! Checks hosts before anything is changed on them, and diagnoses running clusters.
 
+mod backups;
 mod fix;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+pub use backups::TOTAL_LOSS;
 use futures::future::OptionFuture;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{Check, ClusterFacts, Finding, Severity, refusal};
@@ -45,8 +47,11 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
     let (inventory, connector) = open(context, SurveyPurpose::Doctor)?;
     let limit = context.options.limit.as_deref();
     let has_kubernetes = kubernetes::is_enabled(&inventory);
-    // Both wait for the same unreachable hosts.
-    let (findings, workloads) = futures::join!(
+    // All wait for the same unreachable hosts.
+    let (backups, findings, workloads) = futures::join!(
+        OptionFuture::from(
+            limit.is_none().then(|| Box::pin(backups::examine(&inventory, &connector)))
+        ),
         Box::pin(run_checks(context, &inventory, limit, &connector, SurveyPurpose::Doctor)),
         OptionFuture::from(
             has_kubernetes.then(|| Box::pin(kubernetes::doctor::examine(&inventory, &connector)))
@@ -65,6 +70,7 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
         }
         findings.push(finding);
     }
+    findings.extend(backups.unwrap_or_default());
     // The servers have no record of a first `up`, or of a run of an earlier release.
     if findings.iter().all(|finding| finding.value != "interrupted") {
         findings.extend(interrupted_run(&inventory));

@@ -60,7 +60,9 @@ impl Execution<'_> {
             let result = self.prepare(servers, states, snapshot).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
         }
-        if snapshot.is_some() {
+        if let Some(snapshot) = snapshot {
+            let result = Box::pin(super::volumes::restore(job, snapshot)).await;
+            result.map_err(|failure| failure.hint("nothing was stopped"))?;
             super::safety_snapshot::take(job, servers, journal).await?;
         }
         self.run(servers, journal).await?;

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_backup::Contents;
 use k3sup_rs_backup::diff::{Change, Diff, DiffOptions, compare};
 use k3sup_rs_core::error::Failure;
 
 use super::job::RestoreJob;
 use super::source::SelectedSnapshot;
 use crate::snapshot::reader::{SnapshotFile, SnapshotReader};
+use crate::snapshot::stores::place_of;
 use crate::snapshot::{SnapshotAccess, StoredSnapshot};
 
 /// The most kinds that a note names.
@@ -53,23 +55,26 @@ async fn compare_with_cluster(
     snapshot: &SelectedSnapshot,
     server: &str,
 ) -> Result<Diff, Failure> {
+    let (mut reader, before) = open(job, snapshot, server).await?;
+    let (_, now) = reader.read_live(before.keyring()).await?;
+    Ok(compare(&before, &now, &DiffOptions::default()))
+}
+
+/// Reads the objects of `snapshot`, which is on the control node or on `server`.
+pub(super) async fn open<'a>(
+    job: &RestoreJob<'a>,
+    snapshot: &SelectedSnapshot,
+    server: &str,
+) -> Result<(SnapshotReader<'a>, Contents), Failure> {
     let mut reader = SnapshotReader::new(job.context, &SnapshotAccess::default(), &[])?
         .with_inventory(&job.inventory);
     let view = snapshot.view.clone();
     let file = match &snapshot.local {
         Some(path) => SnapshotFile::local(path.clone(), view, snapshot.bundled_token.clone()),
-        None => {
-            reader
-                .download(&StoredSnapshot {
-                    place: crate::snapshot::stores::place_of(server),
-                    view,
-                })
-                .await?
-        }
+        None => reader.download(&StoredSnapshot { place: place_of(server), view }).await?,
     };
-    let before = reader.open(&file)?.contents;
-    let (_, now) = reader.read_live(before.keyring()).await?;
-    Ok(compare(&before, &now, &DiffOptions::default()))
+    let contents = reader.open(&file)?.contents;
+    Ok((reader, contents))
 }
 
 /// Returns a text such as `3 (2 ConfigMap, 1 Secret)`.

@@ -23,6 +23,7 @@ pub(crate) mod server;
 pub(crate) mod servers;
 mod source;
 pub(crate) mod token;
+mod volumes;
 
 use job::RestoreJob;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation};
@@ -59,7 +60,7 @@ async fn restore_snapshot(
         return resume_if_same_snapshot(job, servers, intent, &request.snapshot).await;
     }
     let lineage = Lineage::of(states.iter().filter_map(|host| host.disk.as_ref()));
-    let (snapshot, first) = source::choose(job, &mut servers, request, &lineage).await?;
+    let (mut snapshot, first) = source::choose(job, &mut servers, request, &lineage).await?;
     let mut notes = check::run_checks(job, &mut servers, &states, &first, Some(&snapshot)).await?;
     notes.extend(addresses::check(&addresses::plan(job, &mut servers).await?)?);
     let intent = job.new_intent(FenceOperation::Restore, first, &states, &now)?;
@@ -71,6 +72,7 @@ async fn restore_snapshot(
     if states.iter().all(|host| host.disk.is_none()) {
         notes.extend(s3_checks::before_restore(&job.inventory, &job.snapshots).await?);
     }
+    notes.extend(Box::pin(volumes::plan(job, &mut snapshot, &intent.first)).await?);
     let views = || servers.connected.iter().filter_map(|server| server.view.as_ref());
     if job.context.options.check && views().any(|view| view.leader_id.is_some()) {
         notes.extend(loss::describe(job, &snapshot, &intent.first).await);

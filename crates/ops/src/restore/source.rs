@@ -19,6 +19,7 @@ use crate::snapshot::lineage::Lineage;
 use crate::snapshot::reader::describe_time;
 use crate::snapshot::stores::parse_s3_path;
 use crate::units;
+use crate::volume::placement::Placement;
 
 /// A snapshot that was read and verified in full.
 pub(super) struct SelectedSnapshot {
@@ -32,6 +33,8 @@ pub(super) struct SelectedSnapshot {
     pub(super) local: Option<PathBuf>,
     /// The token that came with it in a bundle.
     pub(super) bundled_token: Option<Secret>,
+    /// Its volumes, once they have been read.
+    pub(super) volumes: Placement,
     /// The temporary directory of a downloaded snapshot, which is deleted on drop.
     _scratch: Option<TempDir>,
 }
@@ -114,6 +117,7 @@ pub(super) async fn choose(
                 path,
                 local: None,
                 bundled_token: None,
+                volumes: Placement::default(),
                 _scratch: None,
             };
             validate_snapshot(job, snapshot).map(|snapshot| (snapshot, server))
@@ -192,6 +196,7 @@ fn read_local_snapshot(
             path,
             local: Some(file),
             bundled_token: None,
+            volumes: Placement::default(),
             _scratch: Some(scratch),
         },
     )

@@ -32,6 +32,7 @@ pub use push::{PushOutcome, PushRequest, push};
 pub use reader::{SnapshotAccess, SnapshotOrigin};
 pub use rehearsal::{KindCount, Rehearsal, RehearsalReport, RehearsalRequest, rehearse};
 pub use remove::{PruneRequest, RemoveOutcome, prune, remove};
+pub(crate) use save::save_as_step;
 pub use save::{SaveOutcome, SaveRequest, SaveTarget, describe_saved, save};
 pub(crate) use settings::SettingError;
 pub use settings::{SnapshotSettings, settings};

@@ -1,5 +1,6 @@
 //! Saves and verifies snapshots on servers.
 
+use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::snapshots::{SnapshotView, check_base};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
@@ -113,6 +114,23 @@ async fn save_on_servers(
         return Err(failures::combined(ExitCode::HostFailed, &summary, &problems));
     }
     Ok(SnapshotList { snapshots: saved, problems: messages })
+}
+
+/// Saves a snapshot as a step of another command, whose output it leaves alone.
+pub(crate) async fn save_as_step(context: &Context, inventory: &Inventory) -> Result<(), Failure> {
+    let mut stores =
+        SnapshotStores::open(inventory, &context.connector(inventory)?, &settings(inventory)?)
+            .await?;
+    for server in &mut stores.servers {
+        match save_and_verify(server, "on-demand").await {
+            Ok((view, warning)) => {
+                warning.inspect(|it| context.warning(&format!("warning: {}: {it}", server.name)));
+                return context.progress(&format!("snapshot {}", describe_saved(&view)));
+            }
+            Err(error) => stores.problems.push(error.into()),
+        }
+    }
+    Err(failures::combined(ExitCode::HostFailed, "no snapshot was saved", &stores.problems))
 }
 
 /// Describes a snapshot that was just saved.

@@ -26,7 +26,8 @@ pub async fn status(context: &Context) -> Result<ClusterView, Failure> {
     Ok(view)
 }
 
-/// Like [`status`], with Kubernetes' view and the causes of silent members. Only servers are contacted.
+/// Like [`status`], with Kubernetes' view and the causes of silent members. Only servers are contacted,
+/// and the nodes that back up a volume.
 pub async fn overview(context: &Context) -> Result<Overview, Failure> {
     let inventory = context.inventory()?;
     let connector = context.connector(&inventory)?;
@@ -34,7 +35,9 @@ pub async fn overview(context: &Context) -> Result<Overview, Failure> {
     let overview = Box::pin(Overview::observe(&inventory, &connector, view.clone(), &unreachable));
     let snapshots = distribution::select(inventory.distribution)
         .add_snapshot_status(&inventory, &connector, &mut view);
-    let (mut overview, ()) = tokio::join!(overview, snapshots);
+    let volumes = Box::pin(crate::volume::report::problems(&inventory, &connector));
+    let (mut overview, (), problems) = tokio::join!(overview, snapshots, volumes);
+    overview.problems.extend(problems);
     overview.view.snapshots = view.snapshots;
     Ok(overview)
 }

@@ -396,6 +396,26 @@ specifications! {
         snapshot: STORE_UNCHANGED,
         verify: STOPS_NO_NODE,
     }
+    BACK_UP_VOLUMES "volume backup" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Unneeded,
+        markers: &[],
+        settings: SettingsPolicy::Review,
+        needs: &[],
+        confirm: UNATTENDED,
+        snapshot: STORE_UNCHANGED,
+        verify: STOPS_NO_NODE,
+    }
+    RESTORE_VOLUME "volume restore" {
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Unneeded,
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        confirm: Step::Always,
+        snapshot: STORE_UNCHANGED,
+        verify: STOPS_NO_NODE,
+    }
     FIX_HOSTS "preflight --fix" {
         identity: IdentityPolicy::Exact,
         resume: Resume::Unneeded,

@@ -26,7 +26,7 @@ pub(super) fn servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
         .collect()
 }
 
-pub(super) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer, String> {
+pub(crate) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer, String> {
     let mut reason = NO_SERVER.to_owned();
     for (index, api) in servers(run) {
         let Some(host) = run.hosts.get_mut(index) else { continue };

@@ -13,7 +13,7 @@
 //! Whatever is still unverified at the end of a wave is verified then. `planner` makes the decisions,
 //! and `driver` carries them out.
 
-mod api;
+pub(crate) mod api;
 mod comparison;
 mod domain;
 mod driver;

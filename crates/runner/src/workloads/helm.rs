@@ -5,14 +5,10 @@ use std::process::Command;
 
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::release::{
-    DownloadError, ReleaseDownloader, check_architecture, expand_path,
-};
+use k3sup_rs_distribution::release::{DownloadError, ReleaseDownloader};
 use k3sup_rs_distribution::settings::eval_host_var;
-use serde_json::Value as Json;
 
-use super::sources;
-use super::variables::value;
+use super::programs::{given_program, go_architecture};
 
 /// Returns the path of the program on the control node. Without `may_download`, there may be none.
 pub(super) async fn program(
@@ -21,7 +17,7 @@ pub(super) async fn program(
     architecture: &str,
     may_download: bool,
 ) -> Result<Option<PathBuf>, Failure> {
-    let given = given_program(engine, vars, architecture)
+    let given = given_program(engine, vars, "helm_binary", architecture)
         .map_err(|reason| Failure::new(ExitCode::BadInput, reason).hint("nothing was changed"))?;
     if given.is_some() {
         return Ok(given);
@@ -35,33 +31,6 @@ pub(super) async fn program(
         Failure::new(ExitCode::Error, format!("cannot get Helm {version} for `charts`: {error}"))
             .hint("without internet access, set `helm_binary`. Nothing was changed")
     })
-}
-
-fn go_architecture(architecture: &str) -> &str {
-    match architecture {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
-}
-
-fn given_program(
-    engine: &Engine,
-    vars: &Vars,
-    architecture: &str,
-) -> Result<Option<PathBuf>, String> {
-    let given = value(engine, vars, "helm_binary")?;
-    let name = match &given {
-        Json::Null => return Ok(None),
-        Json::Object(all) => all.get(architecture).or(all.get(go_architecture(architecture))),
-        name => Some(name),
-    };
-    let name = name.and_then(Json::as_str);
-    let name = name.ok_or_else(|| format!("`helm_binary` has no entry for {architecture}"))?;
-    let path = sources::find(engine, vars, "helm_binary", name)?;
-    check_architecture(&path, architecture)
-        .map_err(|reason| format!("`helm_binary`: {name}: {reason}"))?;
-    Ok(Some(expand_path(&path.to_string_lossy())))
 }
 
 async fn download(

@@ -8,9 +8,11 @@ mod jinja;
 mod kustomize;
 mod manifests;
 mod nodes;
+mod programs;
 mod releases;
 mod sources;
 mod variables;
+pub mod volumes;
 
 use std::sync::Arc;
 
@@ -91,7 +93,7 @@ pub(crate) async fn prepare_workloads(run: &mut Run<'_>) -> Result<(), Failure> 
     for (host, name, value) in host_vars {
         run.cluster.extra_host_vars.entry(host).or_default().insert(name.to_owned(), value);
     }
-    Ok(())
+    if has_kubernetes { Box::pin(volumes::prepare(run)).await } else { Ok(()) }
 }
 
 /// Returns an empty source if every node that may run pods is unreachable or outside `--limit`.

@@ -28,6 +28,7 @@ pub(super) const SECTIONS: &[(&str, &[Variable])] = &[
     ("K3s installation", K3S_INSTALLATION),
     ("Load balancers", LOAD_BALANCERS),
     ("Snapshots", SNAPSHOTS),
+    ("Volume backups", VOLUME_BACKUPS),
     ("Operations", OPERATIONS),
     ("cloud-init and k3OS", USER_DATA),
     ("Settings in the form of k3s-ansible", K3S_ANSIBLE),
@@ -243,6 +244,33 @@ const LOAD_BALANCERS: &[Variable] = &[
 const SNAPSHOTS: &[Variable] = &[
     variable("snapshot", Record(SNAPSHOT_KEYS), "Scheduled snapshots of the store")
         .on(SERVERS).example("{schedule: \"0 */6 * * *\", retention: 8}"),
+];
+
+#[rustfmt::skip]
+const VOLUME_BACKUPS: &[Variable] = &[
+    variable("volume_backup", Record(VOLUME_BACKUP_KEYS), "Scheduled backups of local volumes, with restic")
+        .kubernetes(),
+    variable("volume_restore", Boolean, "Let `restore`, `replace` and `up` bring back the files that volumes lack")
+        .default_value("true").kubernetes(),
+    variable("volume_restic_version", WORD, "The release of restic: 0.18 or later")
+        .default_value("0.18.1").kubernetes(),
+    variable("volume_restic_binary", PerArchitecture(&LINE), "restic for the nodes, on the control node")
+        .default("restic is downloaded").kubernetes(),
+    variable("volume_restic_url", URL, "A mirror of restic's release files")
+        .default_value("https://github.com/restic/restic/releases/download").kubernetes(),
+];
+
+#[rustfmt::skip]
+const VOLUME_BACKUP_KEYS: &[Variable] = &[
+    variable("repository", LINE, "The location below which each node has its repository, in restic's syntax")
+        .required(),
+    variable("password", LINE, "The password from which those of the repositories are derived").required(),
+    variable("access_key", LINE, "The access key for S3").default("The node's instance role").credential(),
+    variable("secret_key", LINE, "The secret key for S3").credential(),
+    variable("environment", Mapping(Syntax::Word), "Further environment variables of restic"),
+    variable("schedule", LINE, "The times of backups, in the syntax of `snapshot.schedule`")
+        .default_value("0 */12 * * *"),
+    variable("retention", COUNT, "The number of backups to keep per claim; 0 keeps all").default_value("14"),
 ];
 
 #[rustfmt::skip]

@@ -5,6 +5,7 @@
 
 mod execution;
 mod search;
+mod volumes;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_backup::namespace::{self, Action, Plan, Scope};
@@ -16,6 +17,8 @@ use crate::kubernetes;
 use crate::operation::{OperationRequest, OperationSpec};
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::{SnapshotAccess, SnapshotOrigin};
+use crate::volume::placement::Placement;
+use crate::volume::restore::{FileRestore, choice_for};
 
 /// The most reasons that a refusal lists.
 const PROBLEMS_MAX: usize = 20;
@@ -43,6 +46,8 @@ pub struct NamespaceRestore<'a> {
     inventory: Inventory,
     reader: SnapshotReader<'a>,
     client: Client,
+    /// The volumes whose files are restored.
+    volumes: Placement,
 }
 
 /// Reads the snapshot and the cluster, and plans the restore.
@@ -61,8 +66,11 @@ pub async fn prepare<'a>(
     let mut reader = SnapshotReader::new(context, &request.access, &[&request.snapshot])?
         .with_inventory(&inventory);
     let unchanged = |failure: Failure| failure.hint("nothing was changed");
-    let found = search::find(&mut reader, &request.snapshot, scope).await.map_err(unchanged)?;
+    let mut found = search::find(&mut reader, &request.snapshot, scope).await.map_err(unchanged)?;
     let client = kubernetes::connect(&inventory, &context.connector(&inventory)?).await?;
+    let volumes = Box::pin(volumes::plan(context, &inventory, &client, request, &mut found))
+        .await
+        .map_err(unchanged)?;
     let live = namespace::observe(&client, &found.selection, scope).await.map_err(|error| {
         unchanged(Failure::new(
             ExitCode::Error,
@@ -75,8 +83,6 @@ pub async fn prepare<'a>(
         unchanged(Failure::new(ExitCode::Refused, message))
     })?;
     plan.notes.splice(..0, found.notes);
-    plan.notes
-        .push("a snapshot holds objects only: the contents of volumes are not in it".to_owned());
     Ok(NamespaceRestore {
         snapshot: found.origin,
         plan,
@@ -85,6 +91,7 @@ pub async fn prepare<'a>(
         inventory,
         reader,
         client,
+        volumes,
     })
 }
 
@@ -108,10 +115,15 @@ fn list_problems(problems: &[String]) -> String {
 }
 
 impl NamespaceRestore<'_> {
+    /// Returns the claims whose files come from a backup.
+    pub fn restored_claims(&self) -> Vec<&str> {
+        self.volumes.volumes.iter().map(|it| it.claim.as_str()).collect()
+    }
+
     /// Asks for confirmation, and carries out the plan under the cluster's lock. Each step is
     /// reported as a [`RestoreEvent::Notice`](super::RestoreEvent::Notice). Does nothing in check mode.
     pub async fn execute(&mut self) -> Result<(), Failure> {
-        let Self { snapshot, plan, context, request, inventory, reader, client } = self;
+        let Self { snapshot, plan, context, request, inventory, reader, client, volumes } = self;
         let Scope { namespace, .. } = &request.scope;
         let question = format!(
             "Restore {namespace} into namespace {} of cluster {}? Objects to create: {}, to overwrite: {}.",
@@ -130,6 +142,18 @@ impl NamespaceRestore<'_> {
                     return Ok(());
                 }
                 let action = async |stores: &mut _, journal: &mut _| {
+                    // No pod can start before its files exist, and a repeated run keeps them.
+                    let choice = choice_for(&request.snapshot, snapshot.created_unix_s);
+                    for restoration in FileRestore::of_missing(context, inventory, volumes, choice)
+                        .on_all_hosts(false)
+                        .await?
+                    {
+                        let message = &restoration.to_string();
+                        context.observer().restore_event(&super::RestoreEvent::Notice {
+                            kind: "volume",
+                            message,
+                        })?;
+                    }
                     execution::Execution::new(operation, stores, journal, target)
                         .run(client, plan)
                         .await

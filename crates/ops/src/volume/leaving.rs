@@ -1,0 +1,120 @@
+//! Names the volumes that `remove`, `replace` and `reset` strand or delete, before they ask.
+
+use std::path::Path;
+
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_volumes::{Backup, BackupChoice, Volume};
+
+use super::node::list_through_server;
+use super::placement::Placement;
+use super::report::{self, Evidence};
+use crate::journal::now_unix_s;
+use crate::{Context, kubernetes, units};
+
+/// The effect of a command on a node's volumes.
+#[derive(Clone, Copy)]
+pub(crate) enum Fate {
+    /// The node leaves for good, and its host keeps the files.
+    Stranded,
+    /// A node of the same name follows.
+    Inherited,
+    /// The data directory is deleted.
+    Erased,
+}
+
+/// Warns about each volume on the hosts or nodes `names`, and returns their directories.
+pub(crate) async fn announce(
+    context: &Context,
+    inventory: &Inventory,
+    names: &[&str],
+    fate: Fate,
+) -> Result<Vec<String>, Failure> {
+    if names.is_empty() || !kubernetes::is_enabled(inventory) {
+        return Ok(Vec::new());
+    }
+    let connector = context.connector(inventory)?;
+    let Ok(mut placement) = Placement::observe(inventory, &connector).await else {
+        let effect = if matches!(fate, Fate::Erased) { "are DELETED" } else { "stay there" };
+        context.warning(&format!("note: no API server lists the volumes; any files in the data directory's `storage` {effect}"));
+        return Ok(Vec::new());
+    };
+    let with_volumes = |name: &&str| {
+        let host = inventory.host(name);
+        let node = host.map_or_else(|| (*name).to_owned(), |it| placement.node_of(inventory, it));
+        (host, placement.on(&node), node)
+    };
+    let nodes: Vec<_> = names.iter().map(with_volumes).filter(|it| !it.1.is_empty()).collect();
+    placement
+        .volumes
+        .retain(|volume| nodes.iter().flat_map(|it| &it.1).any(|it| it.name == volume.name));
+    let list = report::survey(inventory, &connector, &placement, Evidence::Repositories).await;
+    let mut problems = list.problems;
+    for (host, volumes, node) in &nodes {
+        let reports = list.volumes.iter().filter(|it| it.node.as_ref() == Some(node));
+        let mut backups: Vec<_> = reports.filter_map(|it| it.last.clone()).collect();
+        if super::is_enabled(inventory)
+            && (host.is_none() || volumes.iter().any(|it| it.is_released))
+        {
+            match list_through_server(inventory, &connector, node).await {
+                Ok(all) => backups = all,
+                Err(failure) => problems.push(failure.message),
+            }
+        }
+        for volume in volumes {
+            let last = BackupChoice::Newest.select(&backups, &inventory.cluster_name, volume);
+            let backup = describe_backup(last, problems.first());
+            let effect = describe_effect(inventory, *host, volume, fate, last.is_some());
+            context.warning(&format!(
+                "warning: volume {} ({node}:{}): {effect}; {backup}",
+                volume.claim, volume.path
+            ));
+        }
+    }
+    Ok(placement.volumes.into_iter().map(|it| it.path).collect())
+}
+
+fn describe_backup(last: Option<&Backup>, problem: Option<&String>) -> String {
+    match (last, problem) {
+        (Some(it), _) => format!(
+            "its last backup, {}, is {} old",
+            it.id,
+            units::age(now_unix_s().saturating_sub(it.created_unix_s))
+        ),
+        (None, Some(problem)) => format!("no backup is known ({problem})"),
+        (None, None) => "it has NO BACKUP".to_owned(),
+    }
+}
+
+fn describe_effect(
+    inventory: &Inventory,
+    host: Option<&Host>,
+    volume: &Volume,
+    fate: Fate,
+    has_backup: bool,
+) -> &'static str {
+    match fate {
+        Fate::Stranded => "its files stay on that host, where no pod can use them",
+        Fate::Inherited if has_backup && super::restore::includes_files(inventory) => {
+            "its files stay on that host, and are restored if the new node lacks them"
+        }
+        Fate::Inherited => "its files stay on that host, and a new disk will NOT have them",
+        Fate::Erased if is_in_data_directory(inventory, host, Path::new(&volume.path)) => {
+            "its files are DELETED, unless they are on a mount of their own"
+        }
+        Fate::Erased => "its files stay on that host",
+    }
+}
+
+fn is_in_data_directory(inventory: &Inventory, host: Option<&Host>, path: &Path) -> bool {
+    let engine = Engine::new();
+    let configured = host.and_then(|it| eval_host_var(&engine, &it.vars, "config['data-dir']"));
+    // An adopted K3s may have a data directory that the inventory does not name.
+    path.starts_with(
+        configured
+            .unwrap_or_else(|| Layout::new(inventory.distribution, Role::Agent, None).data_dir),
+    ) || path.parent().is_some_and(|it| it.ends_with("storage"))
+}

@@ -1,0 +1,224 @@
+//! Backs up the volumes of this node, one at a time.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::directory::{self, Directory, OWN_PREFIX};
+use crate::history::{COMPLETE, expired};
+use crate::json::{number, text};
+use crate::kubernetes::{self, Dump};
+use crate::restic::{INCOMPLETE, Restic, TRANSFER_TIMEOUT};
+use crate::volume::COMMAND;
+use crate::{
+    Backup, BackupChoice, Config, NodeState, Result, Volume, VolumeState, now_unix_s, repository,
+    state,
+};
+
+/// The time limit of a command that edits the list of backups.
+const EDIT_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The files by which databases are recognized.
+const DATABASES: [(&str, &str); 3] =
+    [("PG_VERSION", "PostgreSQL"), ("ibdata1", "MySQL"), ("WiredTiger", "MongoDB")];
+
+/// The start of the problem of a run without the Kubernetes API.
+pub(crate) const UNLISTED: &str = "cannot list the volumes, so new ones have no backup";
+
+/// The volumes of a run.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    All,
+    Claims(&'a [String]),
+    /// Those that have failed, or have never been tried.
+    Outstanding,
+}
+
+impl Scope<'_> {
+    fn includes(self, state: &VolumeState) -> bool {
+        match self {
+            Self::All => true,
+            Self::Claims(claims) => claims.contains(&state.volume.claim),
+            Self::Outstanding => state.failure.is_some() || state.last.is_none(),
+        }
+    }
+}
+
+/// Backs up the volumes in `scope`, and returns their results. With `force`, it accepts an emptied
+/// volume, another disk and a lost repository.
+pub(crate) async fn run(config: &Config, scope: Scope<'_>, force: bool) -> Result<NodeState> {
+    let lock = state::lock(config)?;
+    let (mut state, started_at) = (NodeState::read(config), now_unix_s());
+    state.problems.retain(|it| matches!(scope, Scope::Outstanding) && !it.starts_with(UNLISTED));
+    match kubernetes::volumes(config).await {
+        Ok(volumes) => state.volumes = merged(volumes, &state.volumes),
+        Err(reason) => state.problems.push(format!("{UNLISTED}: {reason}")),
+    }
+    let restic = Restic { config, lock: Some(&lock) };
+    let selected = state.volumes.iter().cloned().enumerate().filter(|it| scope.includes(&it.1));
+    let (selected, writer) = (selected.collect::<Vec<_>>(), state.writer.clone());
+    let older =
+        if selected.is_empty() && !force { Ok(Vec::new()) } else { list(&restic, force).await };
+    let mut job = Job { restic, writer, force, older, expired: Vec::new() };
+    let mut results = Vec::new();
+    for (index, mut volume) in selected {
+        volume.failure = job.back_up(&mut volume).await.err();
+        if volume.failure.is_none() {
+            state.repository = repository::location_digest(config);
+        }
+        results.push(volume.clone());
+        state.volumes.splice(index..=index, [volume]);
+        // The next volume may take hours. A failure is reported at the end.
+        let _ = state.write(config);
+    }
+    state.problems.extend(job.forget().await.err());
+    state.problems.dedup();
+    if matches!(scope, Scope::All) {
+        state.run_unix_s = started_at;
+    }
+    state.problems.extend(state.write(config).err());
+    Ok(NodeState { volumes: results, ..state })
+}
+
+/// Returns the `current` volumes that have files here, with their `earlier` results.
+fn merged(current: Vec<Volume>, earlier: &[VolumeState]) -> Vec<VolumeState> {
+    let with_state = |volume: Volume| {
+        let earlier = earlier.iter().find(|it| it.volume.claim_uid == volume.claim_uid);
+        let is_here =
+            earlier.is_some() || volume.sole_node().is_some() || Path::new(&volume.path).exists();
+        is_here.then(|| VolumeState { volume, ..earlier.cloned().unwrap_or_default() })
+    };
+    current.into_iter().filter_map(with_state).collect()
+}
+
+async fn list(restic: &Restic<'_>, force: bool) -> Result<Vec<Backup>> {
+    match repository::list(restic).await? {
+        Some(backups) => Ok(backups),
+        None if force => repository::create(restic).await.map(|()| Vec::new()),
+        None => Err(repository::LOST.to_owned()),
+    }
+}
+
+struct Job<'a> {
+    restic: Restic<'a>,
+    writer: String,
+    force: bool,
+    /// The backups from before this run.
+    older: Result<Vec<Backup>>,
+    expired: Vec<String>,
+}
+
+impl Job<'_> {
+    async fn back_up(&mut self, state: &mut VolumeState) -> Result<()> {
+        let (config, volume) = (self.restic.config, &state.volume);
+        let older = self.older.as_ref()?;
+        state.last = BackupChoice::Newest.select(older, &config.cluster, volume).cloned();
+        let directory = Directory::resolve(config, &volume.path)?;
+        self.check(volume, &directory, state.last.as_ref())?;
+        config.report_progress(&format!("{}: starting", volume.claim));
+        let dump = kubernetes::dump(config, volume).await?;
+        let mut backup = Backup {
+            created_unix_s: now_unix_s(),
+            has_dump: matches!(dump, Dump::Written),
+            cluster: config.cluster.clone(),
+            claim: volume.claim.clone(),
+            claim_uid: volume.claim_uid.clone(),
+            volume: volume.name.clone(),
+            writer: self.writer.clone(),
+            path: directory.path.to_string_lossy().into_owned(),
+            mount: directory.mount_tag(),
+            ..Backup::default()
+        };
+        let result = self.upload(&mut backup).await;
+        // The backups of a database that is down must not displace those from when it worked.
+        if !backup.id.is_empty() && !matches!(dump, Dump::Skipped(_)) {
+            self.expired.extend(expired(older, &backup, config.retention));
+        }
+        result?;
+        (state.warnings, state.last) = (warnings(volume, &directory, dump), Some(backup));
+        Ok(())
+    }
+
+    /// Refuses a directory whose backup would displace good ones, although it has lost its files.
+    fn check(&self, volume: &Volume, directory: &Directory, last: Option<&Backup>) -> Result<()> {
+        let Volume { claim, path, .. } = volume;
+        let restore = format!("`k3sup-rs volume restore {claim}`");
+        if directory.is_half_restored() {
+            return Err(format!("a restore of {path} was interrupted; run {restore}"));
+        }
+        if !directory.path.exists() {
+            return Err(format!("{path} does not exist; mount its disk, or run {restore}"));
+        }
+        let change = match last.filter(|_| !self.force) {
+            Some(last) if last.writer == self.writer && last.mount != directory.mount_tag() => {
+                format!("was on the mount {}, and is now on {}", last.mount, directory.mount_tag())
+            }
+            Some(last) if last.files > 0 && !directory.has_files()? => {
+                "has become empty".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        Err(format!(
+            "{path} {change}; mount its disk, or run {restore}. If that is intended, run `k3sup-rs volume backup {claim} --force`"
+        ))
+    }
+
+    /// Runs restic, and fills in what it reports.
+    async fn upload(&self, backup: &mut Backup) -> Result<()> {
+        let config = self.restic.config;
+        let (tags, own) = (backup.tags(), format!("--exclude={OWN_PREFIX}*restore-*"));
+        let arguments = ["backup", "--host", &config.node, "--tag", &tags, &own, &backup.path];
+        let report = |status: &str| {
+            config.report_progress(&format!("{}: {status}", backup.claim));
+            Ok(())
+        };
+        let outcome = self.restic.run(&arguments, TRANSFER_TIMEOUT, &report).await?;
+        let summary = outcome.messages.last().cloned().unwrap_or_default();
+        backup.id = format!("{:.8}", text(&summary, "/snapshot_id"));
+        if outcome.code == INCOMPLETE {
+            return Err(format!("the backup {} is incomplete: {}", backup.id, outcome.error));
+        }
+        outcome.success()?;
+        let tagged =
+            self.restic.call(&["tag", "--add", COMPLETE, &backup.id], EDIT_TIMEOUT).await?;
+        let id = tagged.iter().find_map(|it| it.get("new_snapshot_id")?.as_str());
+        backup.id = format!("{:.8}", id.ok_or("restic has not marked the backup as complete")?);
+        backup.files = number(&summary, "/total_files_processed");
+        backup.bytes = number(&summary, "/total_bytes_processed");
+        backup.is_complete = true;
+        Ok(())
+    }
+
+    async fn forget(&self) -> Result<()> {
+        if self.expired.is_empty() {
+            return Ok(());
+        }
+        let arguments: Vec<_> =
+            std::iter::once("forget").chain(self.expired.iter().map(String::as_str)).collect();
+        let result = self.restic.call(&arguments, EDIT_TIMEOUT).await;
+        result.map(drop).map_err(|reason| format!("cannot delete expired backups: {reason}"))
+    }
+}
+
+fn warnings(volume: &Volume, directory: &Directory, dump: Dump) -> Vec<String> {
+    let consistency = match dump {
+        Dump::Written => None,
+        Dump::Skipped(reason) => Some(format!("no dump was written: {reason}")),
+        Dump::Unrequested => database(&directory.path, 2).map(|name| {
+            format!("a live copy of {name} may not start; annotate the claim with `{COMMAND}`")
+        }),
+    };
+    let ignored = volume
+        .ignored_annotations
+        .iter()
+        .map(|key| format!("the annotation `{key}` is ignored: check its name and value"));
+    consistency.into_iter().chain(ignored).collect()
+}
+
+/// Names the database in `path`, or in one of its first directories down to `depth`.
+fn database(path: &Path, depth: u8) -> Option<&'static str> {
+    let here = DATABASES.iter().find(|(file, _)| path.join(file).exists());
+    here.map(|it| it.1).or_else(|| {
+        let depth = depth.checked_sub(1)?;
+        directory::entries(path).ok()?.iter().take(16).find_map(|it| database(it, depth))
+    })
+}

@@ -1,0 +1,162 @@
+//! The inventory's `volume_backup`, and the configuration that a node gets from it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use chrono::{DateTime, Local};
+use k3sup_rs_cluster::layout::{Distribution, Layout};
+use k3sup_rs_cluster::protocol::SecretText;
+use k3sup_rs_cluster::snapshots::schedule::Schedule;
+use k3sup_rs_core::secret::Secret;
+use serde::{Deserialize, Serialize};
+
+use crate::{Result, at};
+
+/// The directories whose files must neither leave the host nor be replaced. A volume can name any path.
+const PROTECTED: [&str; 7] = ["/boot", "/dev", "/etc", "/proc", "/run", "/sys", "/var/lib/kubelet"];
+
+const BACKENDS: [&str; 10] =
+    ["/", "azure:", "b2:", "gs:", "local:/", "rclone:", "rest:", "s3:", "sftp:", "swift:"];
+
+/// The variable `volume_backup`, with its defaults applied.
+#[derive(Debug, Deserialize)]
+pub struct Settings {
+    repository: Secret,
+    password: Secret,
+    access_key: Option<Secret>,
+    secret_key: Option<Secret>,
+    #[serde(default)]
+    environment: BTreeMap<String, serde_json::Value>,
+    schedule: String,
+    retention: usize,
+}
+
+impl Settings {
+    /// Checks what the catalog of variables cannot.
+    pub fn validate(&self) -> Result<()> {
+        let repository = self.repository.expose();
+        let is_reserved = |name: &String| {
+            name.starts_with("RESTIC_PASSWORD") || name.starts_with("RESTIC_REPOSITORY")
+        };
+        let problem = if !BACKENDS.iter().any(|it| repository.starts_with(it)) {
+            "`repository` must be a location of restic, such as s3:https://HOST/BUCKET/FOLDER, or an absolute path"
+        } else if self.password.is_empty() {
+            "`password` is empty"
+        } else if self.access_key.is_some() != self.secret_key.is_some() {
+            "`access_key` and `secret_key` must be set together"
+        } else if self.environment.keys().any(is_reserved) {
+            "`environment` must not set restic's repository or password"
+        } else {
+            return Schedule::parse(&self.schedule).map(drop);
+        };
+        Err(problem.to_owned())
+    }
+
+    /// Returns the environment with which restic opens the repository of `node`.
+    pub fn environment(&self, node: &str) -> BTreeMap<String, SecretText> {
+        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, self.password.expose().as_bytes());
+        let password = hex::encode(ring::hmac::sign(&key, node.as_bytes()));
+        let repository = format!("{}/{node}", self.repository.expose().trim_end_matches('/'));
+        let given = self.environment.iter().map(|(name, value)| {
+            (
+                name.as_str(),
+                Some(Secret::new(value.as_str().map_or_else(|| value.to_string(), str::to_owned))),
+            )
+        });
+        let own = [
+            ("RESTIC_REPOSITORY", Some(Secret::new(repository))),
+            ("RESTIC_PASSWORD", Some(Secret::new(password))),
+            ("AWS_ACCESS_KEY_ID", self.access_key.clone()),
+            ("AWS_SECRET_ACCESS_KEY", self.secret_key.clone()),
+        ];
+        given
+            .chain(own)
+            .filter_map(|(name, value)| Some((name.to_owned(), SecretText(value?))))
+            .collect()
+    }
+
+    /// Returns the configuration of `node`. `root` is the root of a lab host, and empty on any other.
+    pub fn config(
+        &self,
+        cluster: &str,
+        node: &str,
+        distribution: Distribution,
+        layout: &Layout,
+        root: &str,
+    ) -> Config {
+        let Layout { data_dir, bin_dir, binary, .. } = layout;
+        // The reserve is just above the kubelet's default threshold for evicting pods.
+        let (credentials, ctr, reserve_percent) = match distribution {
+            Distribution::K3s => ("agent", [binary, "ctr"], 6),
+            Distribution::Embedded => {
+                ("kubernetes", ["ctr", "--address=/run/k3sup/containerd/containerd.sock"], 11)
+            }
+        };
+        let directory = PathBuf::from(format!("{root}/var/lib/k3sup-volumes"));
+        let own = ["server", "agent", "kubernetes"].map(|name| Path::new(data_dir).join(name));
+        Config {
+            cluster: cluster.to_owned(),
+            node: node.to_owned(),
+            environment: self.environment(node),
+            schedule: self.schedule.clone(),
+            retention: self.retention,
+            restic: format!("{bin_dir}/k3sup-restic"),
+            kubeconfig: format!("{data_dir}/{credentials}/kubelet.kubeconfig"),
+            ctr: ctr.map(str::to_owned).into(),
+            protected: PROTECTED
+                .iter()
+                .map(PathBuf::from)
+                .chain(own)
+                .chain([directory.clone()])
+                .collect(),
+            directory,
+            reserve_percent,
+        }
+    }
+}
+
+/// Everything that one node needs. `docs/storage.md` has the format.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Config {
+    pub(crate) cluster: String,
+    pub(crate) node: String,
+    /// The environment of restic, which selects the repository.
+    pub environment: BTreeMap<String, SecretText>,
+    schedule: String,
+    pub(crate) retention: usize,
+    /// The path of restic.
+    pub restic: String,
+    pub(crate) kubeconfig: String,
+    /// The command that runs containerd's client.
+    pub(crate) ctr: Vec<String>,
+    pub(crate) protected: Vec<PathBuf>,
+    /// The directory of the state, the lock and restic's cache.
+    pub(crate) directory: PathBuf,
+    /// The part of the node's own file system that a restore leaves free.
+    pub(crate) reserve_percent: u64,
+}
+
+impl Config {
+    /// Reads the configuration in the file at `path`.
+    pub fn read(path: &Path) -> Result<Self> {
+        // The parser's message may quote a secret.
+        serde_json::from_slice(&std::fs::read(path).map_err(at(path))?)
+            .map_err(|_| format!("{} is damaged; run `k3sup-rs up`", path.display()))
+    }
+
+    /// Returns the file with one line about the running backup or restore.
+    pub fn progress_file(&self) -> PathBuf {
+        self.directory.join("progress")
+    }
+
+    pub(crate) fn report_progress(&self, line: &str) {
+        // A full disk must not stop a backup.
+        let _ = std::fs::write(self.progress_file(), line);
+    }
+
+    /// Returns the first scheduled time after `unix_s`.
+    pub(crate) fn next_after(&self, unix_s: u64) -> Option<u64> {
+        let time = DateTime::from_timestamp(i64::try_from(unix_s).ok()?, 0)?.with_timezone(&Local);
+        Schedule::parse(&self.schedule).ok()?.next(&time)?.timestamp().try_into().ok()
+    }
+}

@@ -1,0 +1,201 @@
+//! A volume's directory: its file system, its entries, and the exchange of its files.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use k3sup_rs_core::digest::Sha256;
+use k3sup_rs_core::fs::{create_private_dir, parent, remove_dir_all, sync_dir};
+
+use crate::{Config, Result, at};
+
+/// The start of the names that a restore creates. They are inside a volume that is a mount point.
+pub(crate) const OWN_PREFIX: &str = ".k3sup-";
+
+/// The file in the staging directory that exists while entries are being moved.
+const MOVING: &str = "moving";
+
+/// A directory, which may not exist.
+pub(crate) struct Directory {
+    /// The path without links. restic would save a link instead of its target.
+    pub(crate) path: PathBuf,
+    pub(crate) mount_point: PathBuf,
+    /// A directory on the same file system, in which a restore collects the files.
+    pub(crate) staging: PathBuf,
+}
+
+impl Directory {
+    pub(crate) fn resolve(config: &Config, path: &str) -> Result<Self> {
+        let given = Path::new(path);
+        if !given.is_absolute() || given.components().any(|it| it == Component::ParentDir) {
+            return Err(format!("{path} is not a plain absolute path"));
+        }
+        let resolved = without_links(given).map_err(at(given))?;
+        let mut protected = config.protected.iter().filter_map(|it| without_links(it).ok());
+        if let Some(other) =
+            protected.find(|it| it.starts_with(&resolved) || resolved.starts_with(it))
+        {
+            return Err(format!(
+                "{path} overlaps {}, which belongs to the host; annotate the claim with k3sup-rs/backup=false",
+                other.display()
+            ));
+        }
+        if resolved.exists() && !resolved.is_dir() {
+            return Err(format!(
+                "{path} is not a directory; annotate the claim with k3sup-rs/backup=false"
+            ));
+        }
+        let mounts = mount_points("/proc/self/mounts");
+        let mount_point = resolved.ancestors().find(|it| mounts.iter().any(|mount| mount == it));
+        let mount_point = mount_point.unwrap_or(Path::new("/")).to_owned();
+        // A Btrfs subvolume is in no mount table.
+        let is_boundary = mount_point == resolved
+            || device(&resolved).is_some_and(|it| Some(it) != device(parent(&resolved)));
+        let digest = hex::encode(Sha256::digest(
+            format!("{} {}", config.node, resolved.display()).as_bytes(),
+        ));
+        let home = if is_boundary { &resolved } else { parent(&resolved) };
+        let staging = home.join(format!("{OWN_PREFIX}restore-{digest:.16}"));
+        Ok(Self { path: resolved, mount_point, staging })
+    }
+
+    /// Returns the mount point in the form of [`crate::Backup::mount`].
+    pub(crate) fn mount_tag(&self) -> String {
+        mount_tag(&self.mount_point)
+    }
+
+    /// Returns a mount point of `/etc/fstab` that would hold the directory, but is not mounted.
+    pub(crate) fn missing_mount(&self) -> Option<PathBuf> {
+        mount_points("/etc/fstab")
+            .into_iter()
+            .find(|it| self.path.starts_with(it) && !self.mount_point.starts_with(it))
+    }
+
+    /// Returns whether it holds anything but empty directories, which the kubelet creates for `subPath`.
+    pub(crate) fn has_files(&self) -> Result<bool> {
+        let mut pending = entries(&self.path).map_err(at(&self.path))?;
+        while let Some(path) = pending.pop() {
+            if !path.symlink_metadata().is_ok_and(|it| it.is_dir()) {
+                return Ok(true);
+            }
+            pending.extend(entries(&path).map_err(at(&path))?);
+        }
+        Ok(false)
+    }
+
+    /// Returns whether an interrupted restore has left a part of the files.
+    pub(crate) fn is_half_restored(&self) -> bool {
+        self.staging.join(MOVING).exists()
+    }
+
+    /// Creates the parent. Provisioners make volumes writable for everybody, so it is private.
+    pub(crate) fn create_parent(&self) -> io::Result<()> {
+        let home = parent(&self.path);
+        if home.exists() {
+            return Ok(());
+        }
+        fs::create_dir_all(parent(home))?;
+        create_private_dir(home)
+    }
+
+    /// Returns an empty directory for restic's output.
+    pub(crate) fn start_staging(&self) -> io::Result<PathBuf> {
+        self.discard_staged()?;
+        self.create_parent()?;
+        create_private_dir(&self.staging)?;
+        Ok(self.staging.join("files"))
+    }
+
+    /// Deletes restic's output, but not the record of an interrupted exchange.
+    pub(crate) fn discard_staged(&self) -> io::Result<()> {
+        if self.staging.is_symlink() {
+            return fs::remove_file(&self.staging);
+        }
+        let path =
+            if self.is_half_restored() { &self.staging.join("files") } else { &self.staging };
+        if path.exists() { remove_dir_all(path) } else { Ok(()) }
+    }
+
+    /// Gives the directory the entries, owner and mode of `staged`. Returns the place of its former entries.
+    ///
+    /// An existing directory is not replaced, because it may be a mount point or be mounted in a pod.
+    pub(crate) fn take(&self, staged: &Path) -> io::Result<Option<PathBuf>> {
+        rustix::fs::syncfs(File::open(staged)?)?;
+        if !self.path.exists() {
+            fs::rename(staged, &self.path)?;
+            return sync_dir(parent(&self.path)).map(|()| None);
+        }
+        let (root, former) = (staged.metadata()?, entries(&self.path)?);
+        let aside = (!former.is_empty()).then(|| self.create_aside()).transpose()?;
+        File::create(self.staging.join(MOVING))?;
+        sync_dir(&self.staging)?;
+        if let Some(aside) = &aside {
+            move_into(&former, aside)?;
+        }
+        move_into(&entries(staged)?, &self.path)?;
+        std::os::unix::fs::chown(&self.path, Some(root.uid()), Some(root.gid()))?;
+        fs::set_permissions(&self.path, root.permissions())?;
+        sync_dir(&self.path)?;
+        fs::remove_file(self.staging.join(MOVING))?;
+        sync_dir(&self.staging).map(|()| aside)
+    }
+
+    fn create_aside(&self) -> io::Result<PathBuf> {
+        let name = self.path.file_name().unwrap_or_default().to_string_lossy();
+        let prefix = if self.staging.starts_with(&self.path) {
+            OWN_PREFIX
+        } else {
+            &format!("{name:.200}.")
+        };
+        let time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+        let path = self.staging.with_file_name(format!("{prefix}before-restore-{time}"));
+        create_private_dir(&path).map(|()| path)
+    }
+}
+
+pub(crate) fn mount_tag(path: &Path) -> String {
+    k3sup_rs_kube::escape(&path.to_string_lossy()).replace("%2F", "/")
+}
+
+pub(crate) fn device(path: &Path) -> Option<u64> {
+    path.metadata().ok().map(|it| it.dev())
+}
+
+/// Resolves the part of `path` that exists. A broken link is an error.
+fn without_links(path: &Path) -> io::Result<PathBuf> {
+    match (path.symlink_metadata(), path.parent().zip(path.file_name())) {
+        (Err(_), Some((parent, name))) => Ok(without_links(parent)?.join(name)),
+        _ => path.canonicalize(),
+    }
+}
+
+/// Reads a table in the format of `/etc/fstab`.
+fn mount_points(table: &str) -> Vec<PathBuf> {
+    let text = String::from_utf8_lossy(&fs::read(table).unwrap_or_default()).into_owned();
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    lines
+        .filter_map(|line| Some(line.split_whitespace().nth(1)?.replace("\\040", " ").into()))
+        .collect()
+}
+
+/// Returns the application's entries of `directory`.
+pub(crate) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let all = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        other => other?.collect::<io::Result<Vec<_>>>()?,
+    };
+    let is_own = |name: &str| name == "lost+found" || name.starts_with(OWN_PREFIX);
+    Ok(all
+        .iter()
+        .filter(|it| !is_own(&it.file_name().to_string_lossy()))
+        .map(fs::DirEntry::path)
+        .collect())
+}
+
+fn move_into(paths: &[PathBuf], directory: &Path) -> io::Result<()> {
+    for path in paths {
+        fs::rename(path, directory.join(path.file_name().unwrap_or_default()))?;
+    }
+    sync_dir(directory)
+}

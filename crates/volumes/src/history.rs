@@ -1,0 +1,184 @@
+//! Decides which backup is restored, and which ones expire.
+
+use chrono::DateTime;
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+
+use crate::Volume;
+use crate::json::{items, number, text};
+
+/// The tag that a backup gets once restic has read every file. restic also saves one that lacks some.
+pub(crate) const COMPLETE: &str = "complete";
+
+/// One snapshot of restic.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Backup {
+    /// restic's short ID.
+    pub id: String,
+    /// The start, in seconds since the Unix epoch.
+    pub created_unix_s: u64,
+    /// The total size of the files.
+    pub bytes: u64,
+    /// The number of files.
+    pub files: u64,
+    /// Whether every file was read.
+    pub is_complete: bool,
+    /// Whether the claim's command ran first.
+    pub has_dump: bool,
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The claim, as `namespace/name`.
+    pub claim: String,
+    pub(crate) claim_uid: String,
+    pub(crate) volume: String,
+    /// The installation that wrote it. A restored copy of a node has the same name and claims.
+    pub(crate) writer: String,
+    /// The directory, without links.
+    pub(crate) path: String,
+    /// The mount point that held the directory, escaped like a URL.
+    pub(crate) mount: String,
+}
+
+impl Backup {
+    pub(crate) fn from_snapshot(snapshot: &Json) -> Self {
+        let tags = || items(snapshot, "/tags").iter().filter_map(Json::as_str);
+        let tag =
+            |prefix| tags().find_map(|it| it.strip_prefix(prefix)).unwrap_or_default().to_owned();
+        let time = DateTime::parse_from_rfc3339(text(snapshot, "/time")).unwrap_or_default();
+        Self {
+            id: text(snapshot, "/short_id").to_owned(),
+            created_unix_s: time.timestamp().unsigned_abs(),
+            bytes: number(snapshot, "/summary/total_bytes_processed"),
+            files: number(snapshot, "/summary/total_files_processed"),
+            is_complete: tags().any(|it| it == COMPLETE),
+            has_dump: tag("mode=") == "dump",
+            cluster: tag("cluster="),
+            claim: tag("claim="),
+            claim_uid: tag("uid="),
+            volume: tag("volume="),
+            writer: tag("writer="),
+            path: text(snapshot, "/paths/0").to_owned(),
+            mount: tag("mount="),
+        }
+    }
+
+    pub(crate) fn tags(&self) -> String {
+        let Self { cluster, claim, claim_uid, volume, writer, mount, .. } = self;
+        let mode = if self.has_dump { "dump" } else { "live" };
+        format!(
+            "cluster={cluster},claim={claim},uid={claim_uid},volume={volume},writer={writer},mount={mount},mode={mode}"
+        )
+    }
+
+    /// Returns whether this is a backup of `volume`. A restored namespace has new UIDs.
+    pub fn is_of(&self, volume: &Volume) -> bool {
+        self.claim_uid == volume.claim_uid
+            || (self.claim == volume.claim && self.volume == volume.name)
+    }
+}
+
+impl std::fmt::Display for Backup {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let time =
+            DateTime::from_timestamp(self.created_unix_s.cast_signed(), 0).unwrap_or_default();
+        write!(f, "{} of {}", self.id, time.format("%FT%TZ"))
+    }
+}
+
+/// The rule that selects one of a volume's backups.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum BackupChoice {
+    /// The newest complete one.
+    #[default]
+    Newest,
+    /// The same, or else that of an earlier claim with the same name.
+    NewestByName,
+    /// The complete one that is nearest to this time, in seconds since the Unix epoch.
+    Nearest(u64),
+    /// The one with this ID, of whichever claim.
+    Id(String),
+}
+
+impl BackupChoice {
+    /// Selects among `backups`, which are sorted by time. Those of another cluster, such as a drill,
+    /// count only if `cluster` has none.
+    pub fn select<'a>(
+        &self,
+        backups: &'a [Backup],
+        cluster: &str,
+        volume: &Volume,
+    ) -> Option<&'a Backup> {
+        let is_candidate = |it: &&Backup| match self {
+            Self::Id(id) => id.starts_with(&it.id),
+            Self::NewestByName => it.is_complete && it.claim == volume.claim,
+            Self::Newest | Self::Nearest(_) => it.is_complete && it.is_of(volume),
+        };
+        let time = if let Self::Nearest(time) = self { *time } else { u64::MAX };
+        let rank = |it: &&Backup| {
+            (it.cluster != cluster, !it.is_of(volume), it.created_unix_s.abs_diff(time))
+        };
+        backups.iter().rev().filter(is_candidate).min_by_key(rank)
+    }
+}
+
+/// Returns the IDs of the `older` backups that `new` makes obsolete. A `retention` of 0 keeps all.
+pub(crate) fn expired(older: &[Backup], new: &Backup, retention: usize) -> Vec<String> {
+    let own = older
+        .iter()
+        .rev()
+        .filter(|it| retention > 0 && it.writer == new.writer && it.claim_uid == new.claim_uid);
+    let (complete, incomplete): (Vec<_>, Vec<_>) = own.partition(|it| it.is_complete);
+    let kept = if new.is_complete { retention.saturating_sub(1) } else { usize::MAX };
+    complete.into_iter().skip(kept).chain(incomplete).map(|it| it.id.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backup(time: u64, cluster: &str, is_complete: bool) -> Backup {
+        let (id, cluster) = (time.to_string(), cluster.to_owned());
+        Backup {
+            id,
+            created_unix_s: time,
+            writer: cluster.clone(),
+            cluster,
+            is_complete,
+            ..Backup::default()
+        }
+    }
+
+    fn history() -> [Backup; 4] {
+        [
+            backup(10, "live", true),
+            backup(20, "live", true),
+            backup(30, "live", false),
+            backup(40, "drill", true),
+        ]
+    }
+
+    #[test]
+    fn neither_an_incomplete_backup_nor_that_of_a_drill_is_selected() {
+        let selected = |choice: BackupChoice, cluster| {
+            choice.select(&history(), cluster, &Volume::default()).unwrap().created_unix_s
+        };
+        assert_eq!(selected(BackupChoice::Newest, "live"), 20);
+        assert_eq!(selected(BackupChoice::Nearest(14), "live"), 10);
+        assert_eq!(selected(BackupChoice::Newest, "renamed"), 40);
+        assert_eq!(selected(BackupChoice::Id("30".to_owned()), "live"), 30);
+    }
+
+    #[test]
+    fn only_a_complete_backup_of_the_same_writer_and_claim_displaces_another() {
+        assert_eq!(expired(&history(), &backup(50, "live", true), 2), ["10", "30"]);
+        assert_eq!(expired(&history(), &backup(50, "live", false), 1), ["30"]);
+        assert_eq!(expired(&history(), &backup(50, "drill", true), 1), ["40"]);
+        let other_claim = Backup { claim_uid: "2".to_owned(), ..backup(50, "live", true) };
+        assert!(expired(&history(), &other_claim, 1).is_empty());
+        assert!(expired(&history(), &backup(50, "live", true), 0).is_empty());
+    }
+}

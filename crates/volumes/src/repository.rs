@@ -1,0 +1,81 @@
+//! Creates, lists and maintains a node's repository.
+
+use std::time::Duration;
+
+use k3sup_rs_core::digest::Sha256;
+
+use crate::json::{items, text};
+use crate::restic::{NO_REPOSITORY, Restic, TRANSFER_TIMEOUT};
+use crate::{Backup, Config, NodeState, Result, state};
+
+/// The time limit of a query. By itself, restic retries an unreachable repository for 15 minutes.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The first release that reports the new ID of a tagged snapshot.
+const VERSION_MIN: [u32; 2] = [0, 18];
+
+pub(crate) const LOST: &str = "the node's repository no longer exists; bring its storage back, or start a new one with `k3sup-rs volume backup --force`";
+
+/// Checks that `config` works, and creates the repository of a new node or at a new location.
+pub async fn open(config: &Config) -> Result<()> {
+    // The lock is not awaited, because a backup may hold it for hours.
+    k3sup_rs_core::fs::create_private_dir(&config.directory)
+        .map_err(crate::at(&config.directory))?;
+    let restic = Restic { config, lock: None };
+    let messages = restic.call(&["version"], QUERY_TIMEOUT).await?;
+    let version = messages.first().map(|it| text(it, "/version")).unwrap_or_default();
+    if version.split('.').map_while(|it| it.parse::<u32>().ok()).lt(VERSION_MIN) {
+        return Err("restic is too old: volume backups need 0.18 or later".to_owned());
+    }
+    // This writes and deletes a lock, which read-only keys cannot.
+    let outcome = restic.run(&["cat", "config"], QUERY_TIMEOUT, &|_| Ok(())).await?;
+    match outcome.code {
+        NO_REPOSITORY if NodeState::read(config).repository == location_digest(config) => {
+            Err(LOST.to_owned())
+        }
+        NO_REPOSITORY => create(&restic).await,
+        _ => outcome.success().map(drop),
+    }
+}
+
+pub(crate) async fn create(restic: &Restic<'_>) -> Result<()> {
+    restic.call(&["init"], QUERY_TIMEOUT).await.map(drop)
+}
+
+/// The location may contain a password.
+pub(crate) fn location_digest(config: &Config) -> String {
+    let location = config.environment.get("RESTIC_REPOSITORY").map(|it| it.0.expose());
+    hex::encode(Sha256::digest(location.unwrap_or_default().as_bytes()))
+}
+
+/// Returns the backups, oldest first, or `None` if there is no repository.
+pub(crate) async fn list(restic: &Restic<'_>) -> Result<Option<Vec<Backup>>> {
+    let outcome = restic.run(&["snapshots", "--no-lock"], QUERY_TIMEOUT, &|_| Ok(())).await?;
+    if outcome.code == NO_REPOSITORY {
+        return Ok(None);
+    }
+    let messages = outcome.success()?;
+    let mut backups: Vec<_> =
+        messages.iter().flat_map(|it| items(it, "")).map(Backup::from_snapshot).collect();
+    backups.retain(|it| !it.claim.is_empty());
+    backups.sort_by_key(|it| it.created_unix_s);
+    Ok(Some(backups))
+}
+
+/// Deletes the data that no backup needs, and reads a twentieth of the rest.
+pub(crate) async fn maintain(config: &Config) -> Result<()> {
+    let lock = state::lock(config)?;
+    let (restic, mut state) = (Restic { config, lock: Some(&lock) }, NodeState::read(config));
+    config.report_progress("pruning and checking the repository");
+    let mut result = restic.call(&["check", "--read-data-subset=5%"], TRANSFER_TIMEOUT).await;
+    if result.is_ok() && config.retention > 0 {
+        result = restic.call(&["prune"], TRANSFER_TIMEOUT).await;
+    }
+    match result {
+        Ok(_) => state.maintained_unix_s = crate::now_unix_s(),
+        Err(reason) => {
+            state.problems.push(format!("cannot check and prune the repository: {reason}"));
+        }
+    }
+    state.write(config)
+}

@@ -1,0 +1,43 @@
+//! The requests of the control node.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value as Json, json};
+
+use crate::backup::{self, Scope};
+use crate::restic::Restic;
+use crate::{Config, NodeState, RestoreOptions, Result, Volume, repository, restore};
+
+/// A request to a node. It comes with its configuration, so it works before the node is installed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Request {
+    /// Returns the [`NodeState`].
+    State,
+    /// Returns the [`crate::Backup`]s in the repository, or null if there is none.
+    List,
+    /// Returns a [`NodeState`] with the volumes that were tried.
+    Backup {
+        /// The claims; all if there are none.
+        claims: Vec<String>,
+        /// Accepts an emptied volume, another disk and a lost repository.
+        force: bool,
+    },
+    /// Returns a list of [`crate::Restoration`]s.
+    Restore(Vec<Volume>, RestoreOptions),
+}
+
+impl Request {
+    /// Carries the request out, and returns its response.
+    pub async fn handle(&self, config: &Config) -> Result<Json> {
+        Ok(match self {
+            Self::State => json!(NodeState::read(config)),
+            Self::List => json!(repository::list(&Restic { config, lock: None }).await?),
+            Self::Backup { claims, force } => {
+                let scope = if claims.is_empty() { Scope::All } else { Scope::Claims(claims) };
+                json!(backup::run(config, scope, *force).await?)
+            }
+            Self::Restore(volumes, options) => json!(restore::run(config, volumes, options).await?),
+        })
+    }
+}

@@ -1,0 +1,268 @@
+//! Restores volumes on this node. Files are verified beside their directory before they enter it.
+
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use k3sup_rs_core::fs::parent;
+use serde::{Deserialize, Serialize};
+
+use crate::directory::{Directory, device};
+use crate::json::text;
+use crate::restic::{Restic, TRANSFER_TIMEOUT};
+use crate::{
+    Backup, BackupChoice, Config, NodeState, Result, Volume, at, kubernetes, repository, state,
+};
+
+/// The options of a restore.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// The backup of each volume.
+    pub choice: BackupChoice,
+    /// Moves existing files aside, instead of keeping them.
+    pub overwrite: bool,
+    /// Refuses a volume that a pod uses. It needs the Kubernetes API.
+    pub checks_pods: bool,
+    /// Accepts a disk that is not mounted, or that becomes nearly full.
+    pub force: bool,
+    /// Only says what would happen.
+    pub check: bool,
+}
+
+/// What a restore has done with one volume, or would do.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Restoration {
+    /// The claim, as `namespace/name`.
+    pub claim: String,
+    /// The node.
+    pub node: String,
+    /// The directory.
+    pub path: String,
+    /// The outcome.
+    pub result: RestoreResult,
+    /// The directory that has the former files.
+    pub previous: Option<PathBuf>,
+}
+
+/// The outcome of a restore for one volume.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum RestoreResult {
+    /// It gets the files of this backup.
+    Restored(Box<Backup>),
+    /// It has files, which stay.
+    Kept,
+    /// It has opted out of backups.
+    Excluded,
+    /// It has neither files nor a backup.
+    NoBackup,
+}
+
+impl std::fmt::Display for Restoration {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { claim, node, path, result, previous } = self;
+        write!(f, "volume {claim} ({node}:{path}) ")?;
+        match result {
+            RestoreResult::Restored(backup) => {
+                let kind = if backup.is_complete { "" } else { "INCOMPLETE " };
+                write!(f, "gets the {kind}backup {backup}, with {} files", backup.files)?;
+                if backup.claim != *claim {
+                    write!(f, " of {}", backup.claim)?;
+                }
+            }
+            RestoreResult::Kept => write!(f, "keeps its current files")?,
+            RestoreResult::Excluded => write!(f, "has opted out of backups, and starts empty")?,
+            RestoreResult::NoBackup => write!(
+                f,
+                "has NO BACKUP and no files; its pods start empty, or wait until the directory exists"
+            )?,
+        }
+        previous.iter().try_for_each(|it| write!(f, "; its former files are in {}", it.display()))
+    }
+}
+
+/// Restores `volumes`, and stops at the first failure. Those that were never on this node are left out.
+pub(crate) async fn run(
+    config: &Config,
+    volumes: &[Volume],
+    options: &RestoreOptions,
+) -> Result<Vec<Restoration>> {
+    let lock = (!options.check).then(|| state::lock(config)).transpose()?;
+    let mut job = Job { restic: Restic { config, lock: lock.as_ref() }, options, backups: None };
+    let mut restorations = Vec::new();
+    for volume in volumes {
+        let Volume { claim, path, .. } = volume.clone();
+        let (result, previous) = job
+            .restore(volume)
+            .await
+            .map_err(|reason| format!("cannot restore the volume {claim}: {reason}"))?;
+        if volume.sole_node().is_some()
+            || matches!(result, RestoreResult::Restored(_) | RestoreResult::Kept)
+        {
+            restorations.push(Restoration {
+                claim,
+                node: config.node.clone(),
+                path,
+                result,
+                previous,
+            });
+        }
+    }
+    Ok(restorations)
+}
+
+struct Job<'a> {
+    restic: Restic<'a>,
+    options: &'a RestoreOptions,
+    /// The repository is read only if a volume needs it, so that its outage stops nothing else.
+    backups: Option<Vec<Backup>>,
+}
+
+impl Job<'_> {
+    async fn restore(&mut self, volume: &Volume) -> Result<(RestoreResult, Option<PathBuf>)> {
+        let directory = match Directory::resolve(self.restic.config, &volume.path) {
+            // Such a volume, for example a socket, has never been backed up.
+            Err(_) if Path::new(&volume.path).exists() && !self.options.overwrite => {
+                return Ok((RestoreResult::Kept, None));
+            }
+            Err(_) if volume.is_excluded => return Ok((RestoreResult::Excluded, None)),
+            other => other?,
+        };
+        if self.keeps(&directory)? {
+            return Ok((RestoreResult::Kept, None));
+        }
+        if volume.is_excluded {
+            if volume.is_provisioned && !self.options.check && !directory.path.exists() {
+                create_empty(&directory).map_err(at(&directory.path))?;
+            }
+            return Ok((RestoreResult::Excluded, None));
+        }
+        let Some(backup) = self.select(volume).await? else {
+            return Ok((RestoreResult::NoBackup, None));
+        };
+        self.check_mount(&directory, &backup)?;
+        self.check_pods(volume).await?;
+        let mut previous = None;
+        if !self.options.check {
+            let result = self.download_and_exchange(volume, &directory, &backup).await;
+            let cleanup = directory.discard_staged();
+            previous = result?;
+            cleanup.map_err(at(&directory.staging))?;
+        }
+        Ok((RestoreResult::Restored(Box::new(backup)), previous))
+    }
+
+    fn keeps(&self, directory: &Directory) -> Result<bool> {
+        Ok(!self.options.overwrite && !directory.is_half_restored() && directory.has_files()?)
+    }
+
+    async fn select(&mut self, volume: &Volume) -> Result<Option<Backup>> {
+        if self.backups.is_none() {
+            self.backups = repository::list(&self.restic).await?;
+        }
+        match &self.backups {
+            Some(all) => {
+                Ok(self.options.choice.select(all, &self.restic.config.cluster, volume).cloned())
+            }
+            // The node may be a new one.
+            None if volume.sole_node().is_none() => Ok(None),
+            None => Err("the node has no repository; check `volume_backup.repository`".to_owned()),
+        }
+    }
+
+    /// Refuses to put files where a disk will hide them once it is mounted. A new host may have other disks.
+    fn check_mount(&self, directory: &Directory, backup: &Backup) -> Result<()> {
+        let is_same_place = backup.writer == NodeState::read(self.restic.config).writer
+            && directory.path == Path::new(&backup.path);
+        let former = (is_same_place && backup.mount.len() > directory.mount_tag().len())
+            .then(|| PathBuf::from(&backup.mount));
+        match former.or_else(|| directory.missing_mount()).filter(|_| !self.options.force) {
+            Some(mount) => Err(format!(
+                "its disk {} is not mounted; mount it, or use `k3sup-rs volume restore --force`",
+                mount.display()
+            )),
+            None => Ok(()),
+        }
+    }
+
+    async fn check_pods(&self, volume: &Volume) -> Result<()> {
+        if !self.options.checks_pods {
+            return Ok(());
+        }
+        // A pod that waits for a missing directory starts once all files are there.
+        let exists = Path::new(&volume.path).exists();
+        let pods = kubernetes::pods(self.restic.config, volume).await?;
+        let Some(pod) = pods.iter().find(|it| exists || text(it, "/status/phase") != "Pending")
+        else {
+            return Ok(());
+        };
+        Err(format!(
+            "the pod {} uses it; stop its workload with `kubectl -n {} scale --replicas=0 KIND/NAME`, and wait until the pod is gone",
+            text(pod, "/metadata/name"),
+            text(pod, "/metadata/namespace"),
+        ))
+    }
+
+    async fn download_and_exchange(
+        &self,
+        volume: &Volume,
+        directory: &Directory,
+        backup: &Backup,
+    ) -> Result<Option<PathBuf>> {
+        let (source, target) =
+            (Path::new(&backup.path), directory.start_staging().map_err(at(&directory.staging))?);
+        // The root of a restored tree loses its owner and mode, so the tree starts one level higher.
+        let tree = format!("{}:{}", backup.id, parent(source).display());
+        let arguments = [
+            "restore",
+            "--no-lock",
+            "--sparse",
+            "--verify",
+            "--target",
+            &target.to_string_lossy(),
+            &tree,
+        ];
+        let watch = |status: &str| {
+            self.restic.config.report_progress(&format!("{}: {status}", volume.claim));
+            self.check_space(directory)
+        };
+        self.restic.run(&arguments, TRANSFER_TIMEOUT, &watch).await?.success()?;
+        self.check_space(directory)?;
+        let staged = target.join(source.file_name().unwrap_or_default());
+        if !staged.symlink_metadata().is_ok_and(|it| it.is_dir()) {
+            return Err(format!("the backup {} has no directory {}", backup.id, backup.path));
+        }
+        // A controller may have started the application meanwhile.
+        self.check_pods(volume).await?;
+        if self.keeps(directory)? {
+            return Err("something has written to it during the restore, and its files were kept"
+                .to_owned());
+        }
+        directory.take(&staged).map_err(at(&directory.path))
+    }
+
+    /// Fails before the kubelet would evict pods. The size of sparse files cannot be known in advance.
+    fn check_space(&self, directory: &Directory) -> Result<()> {
+        let Config { directory: own, reserve_percent, .. } = self.restic.config;
+        let is_short = rustix::fs::statvfs(&directory.staging)
+            .is_ok_and(|it| it.f_bavail * 100 < it.f_blocks * reserve_percent);
+        if is_short && !self.options.force && device(&directory.staging) == device(own) {
+            return Err(format!(
+                "it would leave less than {reserve_percent} % of {} free, and the kubelet would evict pods; free some space",
+                directory.mount_point.display()
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Creates the directory as local-path-provisioner does, which never creates it a second time.
+fn create_empty(directory: &Directory) -> std::io::Result<()> {
+    directory.create_parent()?;
+    std::fs::create_dir(&directory.path)?;
+    std::fs::set_permissions(&directory.path, Permissions::from_mode(0o777))
+}

@@ -1,0 +1,67 @@
+//! The timer on a node. It is a service of its own, so it behaves alike under systemd and OpenRC.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use crate::backup::{self, Scope, UNLISTED};
+use crate::{Config, NodeState, Result, now_unix_s, repository};
+
+/// The interval at which the configuration and the clock are read, since both may change.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The time after which a failed backup is tried again, and a new volume gets its first.
+const RETRY_DELAY: Duration = Duration::from_secs(900);
+
+/// The same after a failure of the API, which is usual just after a boot.
+const API_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+const MAINTENANCE_SECONDS: u64 = 7 * 24 * 3600;
+
+/// Backs up on the schedule in the configuration at `path`, and makes up for a missed time.
+pub async fn serve(path: &Path) -> Result<()> {
+    // A full disk cannot record a run, so the service remembers it too.
+    let mut run_unix_s = NodeState::read(&Config::read(path)?).run_unix_s;
+    let mut retry_at = Instant::now() + API_RETRY_DELAY;
+    loop {
+        // The first pause lets the node start before its volumes are read.
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let (config, now) = (Config::read(path)?, now_unix_s());
+        let is_due = run_unix_s > now || config.next_after(run_unix_s).is_some_and(|it| it <= now);
+        if is_due {
+            run_unix_s = now;
+        } else if retry_at > Instant::now() {
+            continue;
+        }
+        let state =
+            backup::run(&config, if is_due { Scope::All } else { Scope::Outstanding }, false)
+                .await?;
+        log(&state);
+        retry_at = Instant::now() + retry_delay(&state);
+        let has_saved = state.volumes.iter().any(|it| it.failure.is_none());
+        if is_due && has_saved && now.abs_diff(state.maintained_unix_s) > MAINTENANCE_SECONDS {
+            repository::maintain(&config).await?;
+        }
+    }
+}
+
+fn retry_delay(state: &NodeState) -> Duration {
+    let lacks_api = state.problems.iter().any(|it| it.starts_with(UNLISTED));
+    if lacks_api && state.volumes.iter().all(|it| it.failure.is_none()) {
+        API_RETRY_DELAY
+    } else {
+        RETRY_DELAY
+    }
+}
+
+fn log(state: &NodeState) {
+    for problem in &state.problems {
+        tracing::warn!("{problem}");
+    }
+    for volume in &state.volumes {
+        match (&volume.failure, &volume.last) {
+            (Some(failure), _) => tracing::error!("{}: {failure}", volume.volume.claim),
+            (None, Some(backup)) => tracing::info!("{}: saved the backup {backup}", backup.claim),
+            (None, None) => {}
+        }
+    }
+}

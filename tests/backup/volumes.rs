@@ -1,0 +1,250 @@
+//! A node's backups and restores of one volume, with the real restic and without Kubernetes.
+
+use std::io::Write as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::{Value as Json, json};
+
+use crate::support::{BINARY, prerequisites, shown, wait_for};
+
+const FILL: &str = "mkdir -p \"$V/sub\"; cd \"$V\"; echo one >sub/a; ln sub/a b; ln -s nowhere c; truncate -s 64M sparse
+    chown -R 999:70 .; chmod 2750 .; chmod 400 b";
+
+const DESCRIBE: &str = "cd \"$V/\"; find . -name '.k3sup-*' -prune -o -printf '%p %U:%G %m %l\\n' -type f -printf '%p %n\\n' -exec cksum {} + | sort";
+
+struct Node {
+    home: tempfile::TempDir,
+    fixture: Json,
+}
+
+impl Node {
+    /// Creates a node whose volume has files, and whose repository is empty.
+    fn new() -> Self {
+        prerequisites::root();
+        let home = tempfile::tempdir().unwrap();
+        let text = include_str!("../fixtures/volumes-format-1.json")
+            .replace("HOME", home.path().to_str().unwrap());
+        let node = Self { home, fixture: serde_json::from_str(&text).unwrap() };
+        let restic = prerequisites::tool("K3SUP_TEST_RESTIC", "restic/bin/restic");
+        node.sh(&format!(
+            "ln -s {} restic; mkdir state; echo '{}' >state/state.json; {FILL}",
+            restic.display(),
+            node.fixture["state.json"]
+        ));
+        assert_eq!(node.open(), "");
+        node
+    }
+
+    /// Runs `script` in the node's directory, with the volume's path in `V`.
+    #[track_caller]
+    fn sh(&self, script: &str) -> String {
+        let mut command = Command::new("sh");
+        command
+            .args(["-ec", script])
+            .current_dir(&self.home)
+            .env("V", self.home.path().join("my disk/data"));
+        let output = command.env("RESTIC_PASSWORD", "secret").output().unwrap();
+        assert!(output.status.success(), "{script}: {}", shown(&output));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn open(&self) -> String {
+        self.sh(&format!(
+            "echo '{}' >config.json; {BINARY} host-task open-repository config.json 2>&1 || true",
+            self.fixture["config.json"]
+        ))
+    }
+
+    fn start(&self, request: &Json) -> Child {
+        let mut command = Command::new(BINARY);
+        command.args(["host-task", "volumes"]).process_group(0);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        write!(child.stdin.take().unwrap(), "{}", json!([self.fixture["config.json"], request]))
+            .unwrap();
+        child
+    }
+
+    /// Returns the response, or the error as a string.
+    fn send(&self, request: &Json) -> Json {
+        let output = self.start(request).wait_with_output().unwrap();
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| shown(&output).into())
+    }
+
+    /// Kills a request and its restic once the shell's `condition` holds, or once it has ended.
+    fn kill_when(&self, request: &Json, condition: &str) {
+        let mut child = self.start(request);
+        while self.sh(&format!("if {condition}; then echo; fi")).is_empty() {
+            if child.try_wait().unwrap().is_some() {
+                return;
+            }
+        }
+        kill_process_group(Pid::from_child(&child), Signal::KILL).unwrap();
+        child.wait().unwrap();
+    }
+
+    /// Returns the failure, which is empty on success.
+    fn back_up(&self, force: bool) -> String {
+        let state = self.send(&backup_request(force));
+        assert!(state["volumes"][0].is_object(), "{state}");
+        state["volumes"][0]["failure"].as_str().unwrap_or_default().to_owned()
+    }
+
+    fn restore_request(&self, overwrite: bool) -> Json {
+        json!({ "restore": [[self.fixture["state.json"]["volumes"][0]["volume"]], { "overwrite": overwrite }] })
+    }
+
+    #[track_caller]
+    fn restore(&self, overwrite: bool, expected: &str) {
+        let response = self.send(&self.restore_request(overwrite)).to_string();
+        assert!(response.contains(expected), "{response}");
+    }
+
+    fn backup_count(&self) -> usize {
+        self.send(&json!("list")).as_array().unwrap().len()
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.sh("umount \"$V\" repository 2>/dev/null || true");
+    }
+}
+
+fn backup_request(force: bool) -> Json {
+    json!({ "backup": { "claims": [], "force": force } })
+}
+
+const RESTORED: &str = "\"restored\"";
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn files_return_as_they_were_and_never_replace_or_join_others() {
+    let node = Node::new();
+    let original = node.sh(DESCRIBE);
+    node.sh("mv \"$V\" elsewhere; ln -s \"$PWD/elsewhere\" \"$V\"");
+    assert_eq!(node.back_up(false), "");
+    node.sh("rm -r 'my disk' elsewhere");
+    assert!(node.back_up(true).contains("does not exist"));
+    node.restore(false, RESTORED);
+    assert_eq!(node.sh(DESCRIBE), original);
+    assert_eq!(
+        node.sh(
+            "ls -A 'my disk'; stat -c %a 'my disk'; [ $(du -k \"$V/sparse\" | cut -f1) -lt 4096 ]"
+        ),
+        "data\n700\n"
+    );
+
+    node.sh("echo new >\"$V/later\"; chmod 777 \"$V\"");
+    node.restore(false, "\"kept\"");
+    node.restore(true, RESTORED);
+    assert_eq!(node.sh(DESCRIBE), original);
+    assert_eq!(node.sh("cat \"$V\".before-restore-*/later"), "new\n");
+
+    node.sh("rm -r \"$V\"/*");
+    assert!(node.back_up(false).contains("has become empty"));
+    assert_eq!(node.back_up(true), "");
+    node.sh("rmdir \"$V\"; ln -s \"$PWD/state\" \"$V\"");
+    assert!(node.back_up(true).contains("belongs to the host"));
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn an_incomplete_backup_is_not_restored_and_retention_spares_other_writers() {
+    let node = Node::new();
+    node.sh(&format!(
+        "./restic -r repository --no-cache backup --tag {} \"$V\"",
+        node.fixture["tags"]
+    ));
+    node.restore(true, "fedcba9876543210");
+    for _ in 0..3 {
+        assert_eq!(node.back_up(false), "");
+    }
+    assert_eq!(node.backup_count(), 3);
+    let original = node.sh(DESCRIBE);
+    // Without these capabilities, root cannot read the files of another user.
+    node.sh(r#"mv restic real; printf '#!/bin/sh\nexec setpriv --bounding-set -dac_override,-dac_read_search %s/real "$@"' "$PWD" >restic
+        chmod 755 restic "$V"; touch "$V/b""#);
+    assert!(node.back_up(false).contains("is incomplete"));
+    node.sh("mv real restic");
+    assert_eq!(node.backup_count(), 4);
+    node.restore(true, RESTORED);
+    assert_eq!(node.sh(DESCRIBE), original);
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn a_full_or_unmounted_disk_loses_nothing() {
+    let mut node = Node::new();
+    node.sh(&format!(
+        "mount -t tmpfs -o size=8m tmpfs \"$V\"; {FILL}; head -c 5M /dev/urandom >big"
+    ));
+    let original = node.sh(DESCRIBE);
+    node.sh("mv repository moved; mkdir repository; mount -t tmpfs -o size=1m tmpfs repository; cp -a moved/. repository");
+    assert!(node.back_up(false).contains("no space left"));
+    node.sh("mount -o remount,size=32m repository");
+    assert_eq!(node.back_up(false), "");
+    node.restore(true, "no space left");
+    assert_eq!(node.sh(DESCRIBE), original);
+    node.sh("rm \"$V/big\"");
+    node.restore(true, RESTORED);
+    assert_eq!(node.sh(DESCRIBE), original);
+
+    node.sh("umount \"$V\"");
+    assert!(node.back_up(false).contains("was on the mount"));
+    node.restore(true, "is not mounted");
+    assert_eq!(node.back_up(true), "");
+    node.fixture["config.json"]["reserve_percent"] = json!(100);
+    node.restore(true, "would evict pods");
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn a_killed_backup_or_restore_can_be_repeated() {
+    let node = Node::new();
+    node.sh("cd \"$V\"; seq 3000 | xargs touch");
+    let original = node.sh(DESCRIBE);
+    node.kill_when(&backup_request(false), "ls repository/locks | grep -qv tmp");
+    assert_eq!(node.back_up(false), "");
+    for stage in ["files", "moving"] {
+        node.sh("rm -r \"$V\"/*");
+        node.kill_when(&node.restore_request(false), &format!("[ -e 'my disk'/.k3sup-*/{stage} ]"));
+        node.restore(false, "\"result\"");
+        assert_eq!(node.sh(DESCRIBE), original, "{stage}");
+    }
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn the_service_catches_up_and_a_lost_repository_or_password_is_not_replaced() {
+    let mut node = Node::new();
+    let mut command = Command::new(BINARY);
+    let mut service = command
+        .args(["host-task", "back-up-volumes", "config.json"])
+        .current_dir(&node.home)
+        .spawn()
+        .unwrap();
+    let maintained = &node.fixture["state.json"]["maintained_unix_s"];
+    wait_for("a backup and a check", || {
+        (node.send(&json!("state"))["maintained_unix_s"] != *maintained).then_some(())
+    });
+    service.kill().unwrap();
+    service.wait().unwrap();
+    assert_eq!(node.backup_count(), 1);
+
+    node.fixture["config.json"]["environment"]["RESTIC_PASSWORD"] = json!("another");
+    assert!(node.open().contains("does not open"));
+    node.sh("rm -r repository");
+    assert!(
+        node.open().contains("no longer exists")
+            && node.back_up(false).contains("no longer exists")
+    );
+    node.restore(true, "has no repository");
+    assert_eq!(node.back_up(true), "");
+}

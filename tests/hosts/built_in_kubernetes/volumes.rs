@@ -1,0 +1,269 @@
+//! An application's files outlast the loss of its namespace, of its node and of all machines.
+
+use std::process::{Child, Stdio};
+
+use serde_json::{Value as Json, json};
+
+use super::cluster::{Cluster, HOSTS};
+use crate::fleet::MachineSpec;
+use crate::machines::NET;
+use crate::pods::IMAGE;
+use crate::support::kubernetes::VERSION;
+use crate::support::{prerequisites, wait_for};
+
+pub const TWO_HOSTS: [MachineSpec; 2] = [HOSTS[0], HOSTS[3]];
+
+/// Only a start on an empty volume writes files, so a pod that is too early changes the checksums.
+const WRITER: &str = "cd /data; if [ ! -e rows ]; then dd if=/dev/urandom of=rows bs=1k count=900; \
+    /busybox chown -R 999:70 .; /busybox chmod 2750 .; /busybox chmod 640 rows; fi; exec httpd -f";
+
+const FILES: &str = "/var/lib/k3sup/storage/files";
+
+/// A MinIO in the machines' network, with the bucket `backups`.
+pub struct Store(Child);
+
+impl Store {
+    fn start(cluster: &Cluster, name: &str, port: u16) -> Self {
+        std::fs::create_dir_all(cluster.file(name).join("backups")).unwrap();
+        let mut command = cluster
+            .fleet
+            .network
+            .command(prerequisites::tool("K3SUP_TEST_MINIO", "s3/minio/bin/minio"));
+        command.args(["server", "--quiet", "--address", &format!("{NET}.1:{port}"), "--certs-dir"]);
+        command.args([cluster.file("certs"), cluster.file(name)]);
+        command
+            .envs([("MINIO_ROOT_USER", name), ("MINIO_ROOT_PASSWORD", &format!("{name}-secret"))]);
+        command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);
+        let store = Self(command.stdout(Stdio::null()).spawn().unwrap());
+        let probe = format!(
+            "busybox wget -qO- http://{NET}.1:{port}/minio/health/cluster && echo up || true"
+        );
+        wait_for("MinIO", || cluster.fleet.on("server1", &probe).contains("up").then_some(()));
+        store
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Starts one S3 server for the snapshots and one for the volumes, and adds both to the inventory.
+pub fn configure(cluster: &mut Cluster) -> [Store; 2] {
+    let restic = prerequisites::tool("K3SUP_TEST_RESTIC", "restic/bin/restic");
+    let s3 = json!({ "endpoint": format!("http://{NET}.1:9000"), "bucket": "backups", "access_key": "snapshots", "secret_key": "snapshots-secret" });
+    let backup = json!({
+        "repository": format!("s3:http://{NET}.1:9100/backups/volumes"),
+        "password": "correct horse",
+        "access_key": "volumes",
+        "secret_key": "volumes-secret",
+    });
+    let common = &mut cluster.fleet.common;
+    *common = format!(
+        "{common}    token: saved-token\n    snapshot: {{s3: {s3}}}\n    volume_backup: {backup}\n    volume_restic_binary: {}\n",
+        restic.display()
+    );
+    [Store::start(cluster, "snapshots", 9000), Store::start(cluster, "volumes", 9100)]
+}
+
+/// Returns a claim of `class` in the namespace `shop`, and a Deployment on `agent1` that mounts it at `/data`.
+pub fn workload(name: &str, class: &str, mut container: Json, dump: &str) -> [Json; 2] {
+    container["name"] = json!(name);
+    container["volumeMounts"] = json!([{ "name": "data", "mountPath": "/data" }]);
+    let pod = json!({
+        "terminationGracePeriodSeconds": 1,
+        "nodeSelector": { "kubernetes.io/hostname": "agent1" },
+        "containers": [container],
+        "volumes": [{ "name": "data", "persistentVolumeClaim": { "claimName": name } }],
+    });
+    [
+        json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": { "name": name, "namespace": "shop", "annotations": { "k3sup-rs/backup-command": dump } },
+            "spec": { "storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Mi" } } },
+        }),
+        json!({
+            "apiVersion": "apps/v1", "kind": "Deployment",
+            "metadata": { "name": name, "namespace": "shop" },
+            "spec": { "selector": { "matchLabels": { "app": name } }, "template": { "metadata": { "labels": { "app": name } }, "spec": pod } },
+        }),
+    ]
+}
+
+pub fn apply(cluster: &Cluster, items: &[Json]) {
+    let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
+    std::fs::write(cluster.file("objects.json"), list.to_string()).unwrap();
+    cluster.kubectl("apply --validate=false -f objects.json");
+}
+
+/// Returns the output of `script` in the pod of a Deployment, once it succeeds there.
+pub fn in_pod(cluster: &Cluster, deployment: &str, script: &str) -> String {
+    wait_for(&format!("`{script}` to succeed in {deployment}"), || {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        let output = cluster.try_kubectl(&format!(
+            "exec deployment/{deployment} -- sh -ec {}",
+            shell_words::quote(script)
+        ));
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    })
+}
+
+/// Cuts the power of `host`, and starts it without any file of either distribution or of a volume.
+pub fn wipe(cluster: &mut Cluster, host: &str) {
+    let fleet = &mut cluster.fleet;
+    fleet.on(host, "rm -rf /etc/systemd/system/k3s* /etc/systemd/system/*/k3s*");
+    fleet.switch_off(host);
+    fleet.switch_on(host);
+    fleet.network.wait(fleet.machine(host));
+    fleet.on(host, "rm -rf /etc/k3sup /etc/rancher /usr/local/*/k3s* /var/lib/k3sup* /var/lib/rancher /var/lib/kubelet/* /var/lib/cni");
+}
+
+pub fn lose_everything(cluster: &mut Cluster) {
+    for (host, ..) in TWO_HOSTS {
+        wipe(cluster, host);
+    }
+    std::fs::remove_dir_all(cluster.fleet.bundle()).unwrap();
+}
+
+fn describe(cluster: &Cluster, namespace: &str) -> String {
+    in_pod(
+        cluster,
+        &format!("files -n {namespace}"),
+        "cd /data; /busybox stat -c '%n %u:%g %a' . *; /busybox sha256sum *",
+    )
+}
+
+#[track_caller]
+fn expect(cluster: &mut Cluster, line: &str, code: i32, text: &str) {
+    let words = shell_words::split(line).unwrap();
+    let words: Vec<_> = words.iter().map(String::as_str).collect();
+    let (actual, output) = cluster.run(words[0], &words[1..]);
+    assert!(actual == Some(code) && output.contains(text), "{line}: {output}");
+}
+
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
+fn a_restore_brings_back_the_files() {
+    let cluster = &mut Cluster::boot(VERSION, &TWO_HOSTS);
+    cluster.fleet.common =
+        cluster.fleet.common.replace("[web.yaml]", "[]").replace("doctor_image", "#");
+    let _stores = configure(cluster);
+    cluster.ok("up", &[]);
+    start_application(cluster);
+    expect(cluster, "volume backup", 0, "with dump");
+    let original = &describe(cluster, "shop");
+    assert!(original.contains(". 999:70 2750") && original.contains("dump"), "{original}");
+    crate::scenarios![
+        expect(cluster, "up", 0, "nothing to change"),
+        mistaken_settings_are_refused(cluster),
+        a_failing_dump_is_reported(cluster),
+        one_claim_is_restored(cluster, original),
+        a_namespace_is_copied(cluster, original),
+        everything_is_restored(cluster, original),
+        a_dead_node_is_replaced(cluster, original),
+        remove_leaves_the_files(cluster),
+    ];
+}
+
+fn start_application(cluster: &Cluster) {
+    let on_agent =
+        json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": ["agent1"] });
+    let spec = json!({
+        "capacity": { "storage": "1Mi" },
+        "accessModes": ["ReadWriteOnce"],
+        "hostPath": { "path": FILES, "type": "DirectoryOrCreate" },
+        "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [on_agent] }] } },
+    });
+    let volume = json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "files" }, "spec": spec });
+    let container = json!({ "image": IMAGE, "command": ["sh", "-c", WRITER], "readinessProbe": { "tcpSocket": { "port": 80 }, "periodSeconds": 1 } });
+    let [claim, deployment] =
+        workload("files", "", container, "[ ! -e /tmp/fail ] && echo rows >/data/dump");
+    cluster.kubectl("create namespace shop");
+    apply(cluster, &[volume, claim, deployment]);
+    cluster.wait_for_replicas("files -n shop", "1");
+}
+
+fn mistaken_settings_are_refused(cluster: &mut Cluster) {
+    let good = cluster.fleet.common.clone();
+    for (old, new, reason) in [
+        ("volumes-secret", "snapshots-secret", "agents would get the keys"),
+        ("correct horse", "wrong horse", "does not open"),
+    ] {
+        cluster.fleet.common = good.replace(old, new);
+        let (code, output) = cluster.run("up", &["--diff"]);
+        cluster.fleet.common.clone_from(&good);
+        assert!(code != Some(0) && output.contains(reason), "{output}");
+        assert!(
+            !["s-secret", "horse", "RESTIC_PASSWORD"].iter().any(|it| output.contains(it)),
+            "{output}"
+        );
+    }
+    let variables = cluster
+        .fleet
+        .command(&["volume", "env", "agent1", "-i", &cluster.fleet.inventory()])
+        .output()
+        .unwrap();
+    let script = format!(
+        "{} k3sup-restic --no-cache dump latest {FILES}/dump",
+        String::from_utf8_lossy(&variables.stdout)
+    );
+    assert_eq!(cluster.fleet.on("server1", &script).trim(), "rows");
+}
+
+fn a_failing_dump_is_reported(cluster: &mut Cluster) {
+    in_pod(cluster, "files -n shop", ">/tmp/fail");
+    expect(cluster, "volume backup files --no-snapshot", 2, "backup-command` failed");
+    expect(cluster, "status", 0, "volume shop/files: its last backup failed");
+    expect(cluster, "doctor", 1, "1 of 1 local volumes have a backup");
+}
+
+fn one_claim_is_restored(cluster: &mut Cluster, original: &str) {
+    in_pod(cluster, "files -n shop", "echo damage >/data/rows");
+    expect(cluster, "volume restore shop/files --yes", 6, "has files");
+    expect(cluster, "volume restore shop/files --yes --overwrite", 2, "uses it");
+    cluster.kubectl("-n shop scale deployment/files --replicas=0");
+    cluster.wait_for_output("-n shop get pods -o name", "");
+    expect(cluster, "volume restore shop/files --yes --overwrite", 0, "its former files are in");
+    cluster.kubectl("-n shop scale deployment/files --replicas=1");
+    assert_eq!(describe(cluster, "shop"), original);
+}
+
+fn a_namespace_is_copied(cluster: &mut Cluster, original: &str) {
+    expect(
+        cluster,
+        "restore --snapshot latest --namespace shop --into copy --yes",
+        0,
+        "with the files of shop/files",
+    );
+    assert_eq!(describe(cluster, "copy"), original);
+    in_pod(cluster, "files -n copy", "echo changed >/data/rows");
+    assert_eq!(describe(cluster, "shop"), original);
+}
+
+fn everything_is_restored(cluster: &mut Cluster, original: &str) {
+    lose_everything(cluster);
+    expect(cluster, "restore --snapshot latest --yes", 0, "gets the backup");
+    assert_eq!(describe(cluster, "shop"), original);
+    cluster.fleet.on("agent1", "systemctl is-active k3sup-volumes");
+}
+
+fn a_dead_node_is_replaced(cluster: &mut Cluster, original: &str) {
+    wipe(cluster, "agent1");
+    expect(
+        cluster,
+        "replace agent1 --yes --force",
+        0,
+        "are restored if the new node lacks them; its last backup",
+    );
+    assert_eq!(describe(cluster, "shop"), original);
+}
+
+fn remove_leaves_the_files(cluster: &mut Cluster) {
+    expect(cluster, "reset", 9, "its files are DELETED");
+    cluster.kubectl("-n shop delete deployment/files");
+    expect(cluster, "remove agent1 --yes --no-drain", 0, "its files stay on that host");
+    let left = cluster.fleet.on("agent1", "find /var/lib/k3sup /usr/local/bin -type f | sort");
+    assert_eq!(left.trim(), format!("{FILES}/dump\n{FILES}/rows"));
+}
