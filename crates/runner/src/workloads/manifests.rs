@@ -293,12 +293,12 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "apiVersion: v1\nkind: Service\nmetadata: {name: web}\n").unwrap();
         for name in ["web.yam", "web", "web.yamll"] {
-            assert!(is_misnamed(file.path(), name), "{name}");
+            assert!(is_misnamed(&Vars::new(), file.path(), name), "{name}");
         }
         for name in ["web.yaml.off", "web.yaml~"] {
-            assert!(!is_misnamed(file.path(), name), "{name}");
+            assert!(!is_misnamed(&Vars::new(), file.path(), name), "{name}");
         }
         std::fs::write(&file, "# Applications\n\nSee web.yaml.\n").unwrap();
-        assert!(!is_misnamed(file.path(), "readme.md"));
+        assert!(!is_misnamed(&Vars::new(), file.path(), "readme.md"));
     }
 }
