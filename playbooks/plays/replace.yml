@@ -17,6 +17,12 @@
         state: stopped
         enabled: false
       when: unit.stat.exists
+    - name: Stop the volume backups
+      service:
+        name: k3sup-volumes
+        state: stopped
+        enabled: false
+      when: volume_backup is defined
     - name: Stop the pods
       import_tasks: stop-pods.yml
       when: distribution != 'k3s'

@@ -174,8 +174,14 @@ fn an_incomplete_backup_is_not_restored_and_retention_spares_other_writers() {
     assert!(node.back_up(false).contains("is incomplete"));
     node.sh("mv real restic");
     assert_eq!(node.backup_count(), 4);
-    node.restore(true, RESTORED);
+    node.sh(&format!(
+        "./restic -r repository --no-cache backup --tag {} \"$V\"",
+        node.fixture["tags"]
+    ));
+    node.restore(false, "\"outdated\"");
+    node.restore(true, "0123456789abcdef");
     assert_eq!(node.sh(DESCRIBE), original);
+    assert!(node.back_up(false).contains("has taken this node's place"));
 }
 
 #[test]

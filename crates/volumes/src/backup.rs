@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::directory::{self, Directory, OWN_PREFIX};
-use crate::history::{COMPLETE, expired};
+use crate::history::{COMPLETE, expired, rival_of};
 use crate::json::{number, text};
 use crate::kubernetes::{self, Dump};
 use crate::restic::{INCOMPLETE, Restic, TRANSFER_TIMEOUT};
@@ -49,15 +49,20 @@ pub(crate) async fn run(config: &Config, scope: Scope<'_>, force: bool) -> Resul
     let lock = state::lock(config)?;
     let (mut state, started_at) = (NodeState::read(config), now_unix_s());
     state.problems.retain(|it| matches!(scope, Scope::Outstanding) && !it.starts_with(UNLISTED));
-    match kubernetes::volumes(config).await {
+    let listing = kubernetes::volumes(config).await;
+    let is_member = listing.is_ok();
+    match listing {
         Ok(volumes) => state.volumes = merged(volumes, &state.volumes),
         Err(reason) => state.problems.push(format!("{UNLISTED}: {reason}")),
     }
     let restic = Restic { config, lock: Some(&lock) };
     let selected = state.volumes.iter().cloned().enumerate().filter(|it| scope.includes(&it.1));
     let (selected, writer) = (selected.collect::<Vec<_>>(), state.writer.clone());
-    let older =
-        if selected.is_empty() && !force { Ok(Vec::new()) } else { list(&restic, force).await };
+    let older = if selected.is_empty() && !force {
+        Ok(Vec::new())
+    } else {
+        list(&restic, force, is_member).await
+    };
     let mut job = Job { restic, writer, force, older, expired: Vec::new() };
     let mut results = Vec::new();
     for (index, mut volume) in selected {
@@ -90,8 +95,19 @@ fn merged(current: Vec<Volume>, earlier: &[VolumeState]) -> Vec<VolumeState> {
     current.into_iter().filter_map(with_state).collect()
 }
 
-async fn list(restic: &Restic<'_>, force: bool) -> Result<Vec<Backup>> {
+/// Returns the earlier backups. `is_member` says that the cluster has confirmed this host as its node.
+async fn list(restic: &Restic<'_>, force: bool, is_member: bool) -> Result<Vec<Backup>> {
     match repository::list(restic).await? {
+        // The stale files of a replaced host must not become the newest backup.
+        Some(backups)
+            if !is_member
+                && !force
+                && backups
+                    .last()
+                    .is_some_and(|it| it.cluster == rival_of(&restic.config.cluster)) =>
+        {
+            Err("another host has taken this node's place".to_owned())
+        }
         Some(backups) => Ok(backups),
         None if force => repository::create(restic).await.map(|()| Vec::new()),
         None => Err(repository::LOST.to_owned()),

@@ -125,6 +125,20 @@ impl BackupChoice {
     }
 }
 
+/// Returns the name under which another host's backups appear, if it claims to be this node of `cluster`.
+pub(crate) fn rival_of(cluster: &str) -> String {
+    format!("{cluster} (another host)")
+}
+
+/// Marks the backups that another host has written since `writer` began. That host is this one's
+/// replacement, or belongs to a drill which has kept the cluster's name.
+pub(crate) fn mark_rivals(backups: &mut [Backup], cluster: &str, writer: &str) {
+    let later = backups.iter_mut().skip_while(|it| it.writer != writer);
+    for backup in later.filter(|it| it.writer != writer && it.cluster == cluster) {
+        backup.cluster = rival_of(cluster);
+    }
+}
+
 /// Returns the IDs of the `older` backups that `new` makes obsolete. A `retention` of 0 keeps all.
 pub(crate) fn expired(older: &[Backup], new: &Backup, retention: usize) -> Vec<String> {
     let own = older

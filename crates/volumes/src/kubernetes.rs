@@ -33,6 +33,11 @@ pub(crate) async fn volumes(config: &Config) -> Result<Vec<Volume>> {
         client.list("/api/v1/persistentvolumeclaims"),
     )
     .map_err(|error| error.message)?;
+    // The certificate of a replaced host stays valid.
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    if text(&node, "/status/nodeInfo/bootID") != boot.trim() {
+        return Err(format!("this host has not run the kubelet of {} since its boot", config.node));
+    }
     let mut all = Volume::all(&volumes, &claims);
     all.retain(|it| {
         it.is_local_and_bound() && !it.is_excluded && it.may_be_on(&config.node, &node)

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use k3sup_rs_core::digest::Sha256;
 
+use crate::history::mark_rivals;
 use crate::json::{items, text};
 use crate::restic::{NO_REPOSITORY, Restic, TRANSFER_TIMEOUT};
 use crate::{Backup, Config, NodeState, Result, state};
@@ -59,6 +60,7 @@ pub(crate) async fn list(restic: &Restic<'_>) -> Result<Option<Vec<Backup>>> {
         messages.iter().flat_map(|it| items(it, "")).map(Backup::from_snapshot).collect();
     backups.retain(|it| !it.claim.is_empty());
     backups.sort_by_key(|it| it.created_unix_s);
+    mark_rivals(&mut backups, &restic.config.cluster, &NodeState::read(restic.config).writer);
     Ok(Some(backups))
 }
 

@@ -8,6 +8,7 @@ use k3sup_rs_core::fs::parent;
 use serde::{Deserialize, Serialize};
 
 use crate::directory::{Directory, device};
+use crate::history::rival_of;
 use crate::json::text;
 use crate::restic::{Restic, TRANSFER_TIMEOUT};
 use crate::{
@@ -56,10 +57,19 @@ pub enum RestoreResult {
     Restored(Box<Backup>),
     /// It has files, which stay.
     Kept,
+    /// The same, but another host has had the volume since, and has saved this backup.
+    Outdated(Box<Backup>),
     /// It has opted out of backups.
     Excluded,
     /// It has neither files nor a backup.
     NoBackup,
+}
+
+impl RestoreResult {
+    /// Returns whether the volume has files afterwards.
+    pub fn has_files(&self) -> bool {
+        !matches!(self, Self::Excluded | Self::NoBackup)
+    }
 }
 
 impl std::fmt::Display for Restoration {
@@ -75,6 +85,11 @@ impl std::fmt::Display for Restoration {
                 }
             }
             RestoreResult::Kept => write!(f, "keeps its current files")?,
+            RestoreResult::Outdated(newer) => write!(
+                f,
+                "keeps files that may be OUTDATED: another host has saved the backup {newer}; to use that, run `k3sup-rs volume restore {claim} --backup {} --overwrite`",
+                newer.id
+            )?,
             RestoreResult::Excluded => write!(f, "has opted out of backups, and starts empty")?,
             RestoreResult::NoBackup => write!(
                 f,
@@ -92,7 +107,7 @@ pub(crate) async fn run(
     options: &RestoreOptions,
 ) -> Result<Vec<Restoration>> {
     let lock = (!options.check).then(|| state::lock(config)).transpose()?;
-    let mut job = Job { restic: Restic { config, lock: lock.as_ref() }, options, backups: None };
+    let mut job = Job { restic: Restic { config, lock: lock.as_ref() }, options, listing: None };
     let mut restorations = Vec::new();
     for volume in volumes {
         let Volume { claim, path, .. } = volume.clone();
@@ -100,9 +115,7 @@ pub(crate) async fn run(
             .restore(volume)
             .await
             .map_err(|reason| format!("cannot restore the volume {claim}: {reason}"))?;
-        if volume.sole_node().is_some()
-            || matches!(result, RestoreResult::Restored(_) | RestoreResult::Kept)
-        {
+        if volume.sole_node().is_some() || result.has_files() {
             restorations.push(Restoration {
                 claim,
                 node: config.node.clone(),
@@ -118,8 +131,8 @@ pub(crate) async fn run(
 struct Job<'a> {
     restic: Restic<'a>,
     options: &'a RestoreOptions,
-    /// The repository is read only if a volume needs it, so that its outage stops nothing else.
-    backups: Option<Vec<Backup>>,
+    /// The listing of the repository. Its failure stops only the volumes that lack their files.
+    listing: Option<Result<Option<Vec<Backup>>>>,
 }
 
 impl Job<'_> {
@@ -133,7 +146,7 @@ impl Job<'_> {
             other => other?,
         };
         if self.keeps(&directory)? {
-            return Ok((RestoreResult::Kept, None));
+            return Ok((self.judge_kept(volume).await, None));
         }
         if volume.is_excluded {
             if volume.is_provisioned && !self.options.check && !directory.path.exists() {
@@ -160,11 +173,23 @@ impl Job<'_> {
         Ok(!self.options.overwrite && !directory.is_half_restored() && directory.has_files()?)
     }
 
-    async fn select(&mut self, volume: &Volume) -> Result<Option<Backup>> {
-        if self.backups.is_none() {
-            self.backups = repository::list(&self.restic).await?;
+    async fn backups(&mut self) -> Result<Option<Vec<Backup>>> {
+        if let Some(listing) = &self.listing {
+            return listing.clone();
         }
-        match &self.backups {
+        self.listing.insert(repository::list(&self.restic).await).clone()
+    }
+
+    /// A node may return to a host that still has its former files.
+    async fn judge_kept(&mut self, volume: &Volume) -> RestoreResult {
+        let all = self.backups().await.unwrap_or_default().into_iter().flatten();
+        let newest = all.rev().find(|it| it.is_complete && it.is_of(volume));
+        let rival = newest.filter(|it| it.cluster == rival_of(&self.restic.config.cluster));
+        rival.map_or(RestoreResult::Kept, |it| RestoreResult::Outdated(Box::new(it)))
+    }
+
+    async fn select(&mut self, volume: &Volume) -> Result<Option<Backup>> {
+        match &self.backups().await? {
             Some(all) => {
                 Ok(self.options.choice.select(all, &self.restic.config.cluster, volume).cloned())
             }

@@ -12,6 +12,7 @@ use super::{
     report_pending_changes,
 };
 use crate::operation::{Operation, OperationRequest, OperationSpec};
+use crate::volume::leaving;
 use crate::{Context, Preflight, distribution, preflight, server};
 
 /// The node to replace, and its replacement.
@@ -86,7 +87,19 @@ async fn replace_node(
         changed |= node.leave(context, "remove.yml").await?;
         changed |= converge(context, target.without(&request.node)).await?;
     } else {
+        // The first backup shows that the repository works, and the second has the last writes.
+        let moves_files =
+            replacement != Replacement::SameHost && node.reachable && !node.volume_paths.is_empty();
+        let save = || {
+            Box::pin(leaving::save_for_successor(context, &node.inventory, &node.name, &node.node))
+        };
+        if moves_files {
+            save().await?;
+        }
         changed |= node.leave(context, "replace.yml").await?;
+        if moves_files {
+            save().await?;
+        }
         changed |= converge(context, target).await?;
     }
     report_pending_changes(context, changed)?;

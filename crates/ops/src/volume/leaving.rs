@@ -5,11 +5,12 @@ use std::path::Path;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
-use k3sup_rs_volumes::{Backup, BackupChoice, Volume};
+use k3sup_rs_runner::volumes::restores_files;
+use k3sup_rs_volumes::{Backup, BackupChoice, NodeState, Request, Volume};
 
-use super::node::list_through_server;
+use super::node::{NodeSession, list_through_server};
 use super::placement::Placement;
 use super::report::{self, Evidence};
 use crate::journal::now_unix_s;
@@ -75,6 +76,34 @@ pub(crate) async fn announce(
         }
     }
     Ok(placement.volumes.into_iter().map(|it| it.path).collect())
+}
+
+/// Backs up the volumes on the host `name`, whose `node` moves to another machine.
+pub(crate) async fn save_for_successor(
+    context: &Context,
+    inventory: &Inventory,
+    name: &str,
+    node: &str,
+) -> Result<(), Failure> {
+    let host = inventory
+        .host(name)
+        .filter(|it| !context.options.check && restores_files(&Engine::new(), &it.vars));
+    let Some(host) = host else { return Ok(()) };
+    context.progress(&format!("Backing up the volumes of {name}"))?;
+    let connector = context.connector(inventory)?;
+    let request = Request::Backup { claims: Vec::new(), force: false };
+    let state: NodeState = NodeSession::open(inventory, &connector, host, node)
+        .await?
+        .perform(context, &request)
+        .await?;
+    let failure = state.volumes.iter().find_map(|it| {
+        Some(format!("cannot back up {}: {}", it.volume.claim, it.failure.as_ref()?))
+    });
+    failure.map_or(Ok(()), |message| {
+        Err(Failure::new(ExitCode::HostFailed, message).hint(
+            "to continue with the last backups, switch the old host off and run the command again",
+        ))
+    })
 }
 
 fn describe_backup(last: Option<&Backup>, problem: Option<&String>) -> String {

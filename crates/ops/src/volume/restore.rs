@@ -61,10 +61,10 @@ async fn restore_claim(
     }
     let options = &mut files.options;
     (options.overwrite, options.force, options.checks_pods) =
-        (request.overwrite, request.force, true);
+        (request.overwrite, request.force, !context.options.check);
     let plan = files.on_all_hosts(true).await?;
     if !plan.iter().any(is_restored) {
-        return Err(if plan.iter().any(|it| matches!(it.result, RestoreResult::Kept)) {
+        return Err(if plan.iter().any(|it| it.result.has_files()) {
             Failure::new(ExitCode::Refused, format!("the volume of {claim} has files"))
                 .hint("--overwrite moves them aside; nothing was changed")
         } else {

@@ -5,7 +5,7 @@ use k3sup_rs_backup::namespace::Scope;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_kube::Client;
-use k3sup_rs_volumes::{RestoreResult, Volume};
+use k3sup_rs_volumes::Volume;
 use serde_json::Value as Json;
 
 use super::NamespaceRequest;
@@ -67,10 +67,7 @@ pub(super) async fn plan(
     );
     let plan = files.on_all_hosts(true).await.map_err(|failure| failure.hint(WITHOUT_FILES))?;
     for (volume, suffix) in placement.volumes.iter().zip(suffixes) {
-        if plan.iter().any(|it| {
-            it.claim == volume.claim
-                && (is_restored(it) || matches!(it.result, RestoreResult::Kept))
-        }) {
+        if plan.iter().any(|it| it.claim == volume.claim && it.result.has_files()) {
             selection.fill_volume(&volume.name, &suffix);
         }
     }
