@@ -70,6 +70,8 @@ pub(super) async fn restore(
         .iter()
         .filter(|it| it.is_local_and_bound() && !it.is_excluded)
         .collect();
+    let total = unseen.len();
+    let mut is_complete = !files.hosts.is_empty();
     for (host, result) in files.hosts.iter().zip(files.on_each_host(false).await) {
         match result {
             Ok(restorations) => {
@@ -84,6 +86,7 @@ pub(super) async fn restore(
                     .await
                     .is_err() =>
             {
+                is_complete = false;
                 job.report_notice(
                     "volume",
                     &format!("{}; `k3sup-rs up` restores its volumes", failure.message),
@@ -91,6 +94,15 @@ pub(super) async fn restore(
             }
             Err(failure) => return Err(failure.hint(WITHOUT_FILES)),
         }
+    }
+    // A volume without an affinity may be on any node, so no single one notices a wrong repository.
+    if is_complete && total > 0 && unseen.len() == total {
+        return Err(Failure::new(
+            ExitCode::BadInput,
+            "no volume has files or a backup on any node",
+        )
+        .hint("check `volume_backup.repository` and the names of the hosts")
+        .hint(WITHOUT_FILES));
     }
     for volume in unseen.iter().filter(|_| !files.hosts.is_empty()) {
         job.report_notice(
