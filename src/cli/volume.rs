@@ -38,8 +38,8 @@ Examples:
     #[command(after_help = "\
 Examples:
   k3sup-rs volume restore shop/data                                 fill an empty volume
-  k3sup-rs volume restore shop/data --backup 4f2a91c0 --overwrite   the current files are moved aside
-  k3sup-rs volume restore shop/data --from agent2                   the claim used to be on that node")]
+  k3sup-rs volume restore shop/data --backup 4f2a91c0 --overwrite   move the current files aside
+  k3sup-rs volume restore shop/data --from agent2                   the claim was on that node")]
     Restore(RestoreArgs),
     /// Print the variables with which plain restic opens a node's repository, including secrets
     #[command(after_help = "\

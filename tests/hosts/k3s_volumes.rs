@@ -88,6 +88,8 @@ fn manual_real_k3s_restores_postgresql_with_its_dump() {
     let busybox = cluster.file("busybox.tar").display().to_string();
     cluster.fleet.common =
         cluster.fleet.common.replace(&busybox, &json!([busybox, image]).to_string());
+    // Old releases of K3s reach S3 only over TLS, so the snapshot is kept as a file.
+    cluster.fleet.common = cluster.fleet.common.replace("snapshot: ", "# ");
     cluster.ok("up", &[]);
     start_provisioner(cluster);
     cluster.kubectl("create namespace shop");

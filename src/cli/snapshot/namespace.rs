@@ -69,7 +69,7 @@ impl NamespaceArgs {
         }
         restore.execute().await?;
         let files = match restore.restored_claims().join(", ").as_str() {
-            "" => "; the contents of volumes were not restored".to_owned(),
+            "" => "; no files of volumes were copied".to_owned(),
             claims => format!(", with the files of {claims}"),
         };
         match run.output {

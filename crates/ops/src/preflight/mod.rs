@@ -61,6 +61,9 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
     let surveyed: Vec<String> =
         findings.iter().filter_map(|finding| finding.host.clone()).collect();
     for mut finding in workloads.unwrap_or_default() {
+        if finding.check == Check::Volumes && crate::volume::is_enabled(&inventory) {
+            finding.action = finding.action.map(|_| "use replicated storage if they cannot wait until `replace` has restored their backups".to_owned());
+        }
         // An adopted node may have another name than its host.
         if let Some(node) = finding.host.take_if(|node| !surveyed.contains(node)) {
             if limit.is_some() || finding.severity < Severity::Warning {

@@ -138,10 +138,10 @@ pub(crate) async fn before_restore(
     settings: &SnapshotSettings,
 ) -> Result<Option<String>, Failure> {
     let Some(S3Config { bucket, folder, .. }) = &settings.s3 else { return Ok(None) };
+    let url = format!("s3://{bucket}/{folder}");
+    let url = url.trim_end_matches('/');
     let is_k3s = inventory.distribution == Distribution::K3s;
-    let advice = format!(
-        "set another `snapshot.s3.folder`, and pass --snapshot s3://{bucket}/{folder}/NAME"
-    );
+    let advice = format!("set another `snapshot.s3.folder`, and pass --snapshot {url}/NAME");
     if let Some(config) = with_keys(settings).filter(|_| is_k3s)
         && let Ok(Some(owner)) = async { s3_probe::open(config)?.read_marker(OWNER).await }.await
         && owner != inventory.cluster_name
@@ -152,6 +152,6 @@ pub(crate) async fn before_restore(
     }
     let pruned = if is_k3s { "ALL" } else { "its own" };
     Ok(Some(format!(
-        "the restored cluster will write to s3://{bucket}/{folder}, and prune {pruned} snapshots there; for a drill, {advice}"
+        "the restored cluster will write to {url}, and prune {pruned} snapshots there; for a drill, {advice}"
     )))
 }

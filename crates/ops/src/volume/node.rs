@@ -154,7 +154,9 @@ pub(super) async fn list_through_server(
     node: &str,
 ) -> Result<Vec<Backup>, Failure> {
     let (mut failure, own) = (super::not_configured(), inventory.host(node));
-    for server in inventory.servers().filter(|it| has_backups(it) && it.name != node) {
+    let mut servers: Vec<_> = inventory.servers().filter(|it| has_backups(it)).collect();
+    servers.sort_by_key(|it| it.name == node);
+    for server in servers {
         match NodeSession::open(inventory, connector, server, node).await {
             Ok(mut session) => {
                 session.config.environment = settings(own.unwrap_or(server))?.environment(node);

@@ -169,7 +169,7 @@ fn without_host(volume: &Volume) -> VolumeReport {
     if volume.path.is_empty() {
         report.uncovered = Some("not a local directory");
     } else {
-        report.warnings.push("its node is not in the inventory".to_owned());
+        report.warnings.push("its node is not in the inventory; `k3sup-rs volume restore --from NODE` gives that node's backups to a new claim".to_owned());
     }
     report
 }

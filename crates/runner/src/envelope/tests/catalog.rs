@@ -9,7 +9,7 @@ use super::*;
 const REVIEW: &OperationSpec = &OperationSpec { needs: &[], ..*OperationSpec::UP };
 
 /// Each variable takes the first of these that is valid for it.
-const SAMPLES: [&str; 25] = [
+const SAMPLES: [&str; 26] = [
     "7",
     "true",
     "word",
@@ -35,6 +35,7 @@ const SAMPLES: [&str; 25] = [
     "all",
     "hosts",
     "nginx",
+    "{repository: /a, password: b}",
 ];
 
 /// Returns whether the inventory is valid, and `name` has an effect in it.
