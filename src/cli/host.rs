@@ -1,5 +1,7 @@
 //! The hidden `k3sup-rs host` command: the executor that the control node starts on a host.
 
+pub(super) mod task;
+
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_node_admin::Dispatcher;
 

@@ -20,8 +20,6 @@ mod examples;
 pub mod exec;
 mod help;
 pub mod host;
-mod host_task;
-mod interrupts;
 pub mod inventory;
 mod k3s;
 pub mod k3sup;
@@ -215,7 +213,7 @@ enum ExtraCommand {
     Volume(volume::Command),
     /// Run a task on a host
     #[command(subcommand, hide = true)]
-    HostTask(host_task::Command),
+    HostTask(host::task::Command),
 }
 
 impl ExtraCommand {
@@ -228,7 +226,7 @@ impl ExtraCommand {
         match self {
             Self::Logs(args) => block_on(logs::run(args)),
             Self::Volume(command) => block_on(volume::run(command)),
-            Self::HostTask(command) => block_on(host_task::run(command)),
+            Self::HostTask(command) => block_on(host::task::run(command)),
         }
     }
 }

@@ -3,6 +3,8 @@
 //! `Purpose::Own` is a user's playbook, which is shown in full (`Verbosity::Whole`). Built-in
 //! playbooks use the compact output unless `--verbose` is given.
 
+mod interrupts;
+
 use std::io::IsTerminal;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -90,7 +92,7 @@ impl Observer for Terminal {
     }
 
     fn watch_interrupts(&self, interrupted: Arc<AtomicBool>) -> BoxFuture<'static, ()> {
-        Box::pin(super::interrupts::defer_to(interrupted))
+        Box::pin(interrupts::defer_to(interrupted))
     }
 
     fn confirm(&self, question: &str) -> Result<(), Failure> {

@@ -6,11 +6,11 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_volumes::{Config, Request, Restoration};
 use serde::de::DeserializeOwned;
 
-use super::output;
+use crate::cli::output;
 use crate::ops::snapshot::s3_probe::S3Probe;
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum Command {
+pub(in crate::cli) enum Command {
     /// Test the S3 settings on standard input
     S3,
     /// Respond to the request about volumes on standard input
@@ -29,7 +29,7 @@ pub(super) enum Command {
     },
 }
 
-pub(super) async fn run(command: Command) -> Result<(), Failure> {
+pub(in crate::cli) async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::S3 => output::json(&input::<S3Probe>()?.run().await),
         Command::Volumes => output::json(&respond().await?),

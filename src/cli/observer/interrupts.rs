@@ -11,7 +11,7 @@ use k3sup_rs_core::error::ExitCode;
 use k3sup_rs_node::node::host::StopSignals;
 use parking_lot::Mutex;
 
-use super::output;
+use crate::cli::output;
 
 /// The interruption flags of the playbooks. Those of finished ones have been dropped.
 static FLAGS: Mutex<Vec<Weak<AtomicBool>>> = Mutex::new(Vec::new());
