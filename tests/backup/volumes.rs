@@ -254,3 +254,20 @@ fn the_service_catches_up_and_a_lost_repository_or_password_is_not_replaced() {
     node.restore(true, "has no repository");
     assert_eq!(node.back_up(true), "");
 }
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn a_volume_inside_another_does_not_hide_the_loss_of_the_outer_one() {
+    let node = Node::new();
+    let (original, outer) =
+        (node.sh(DESCRIBE), &node.fixture["state.json"]["volumes"][0]["volume"]);
+    let inner = json!({ "claim": "a/inner", "claim_uid": "u2", "path": node.home.path().join("my disk/data/sub") });
+    node.sh(&format!(
+        "echo '{}' >state/state.json",
+        json!({ "volumes": [{ "volume": inner }, { "volume": outer }] })
+    ));
+    assert_eq!(node.back_up(false), "");
+    node.sh("rm -r \"$V\"");
+    node.send(&json!({ "restore": [[inner, outer], {}] }));
+    assert_eq!(node.sh(DESCRIBE), original);
+}

@@ -92,7 +92,7 @@ fn merged(current: Vec<Volume>, earlier: &[VolumeState]) -> Vec<VolumeState> {
             earlier.is_some() || volume.sole_node().is_some() || Path::new(&volume.path).exists();
         is_here.then(|| VolumeState { volume, ..earlier.cloned().unwrap_or_default() })
     };
-    current.into_iter().filter_map(with_state).collect()
+    current.into_iter().filter(|it| !it.is_excluded).filter_map(with_state).collect()
 }
 
 /// Returns the earlier backups. `is_member` says that the cluster has confirmed this host as its node.
@@ -131,7 +131,12 @@ impl Job<'_> {
         let directory = Directory::resolve(config, &volume.path)?;
         self.check(volume, &directory, state.last.as_ref())?;
         config.report_progress(&format!("{}: starting", volume.claim));
-        let dump = kubernetes::dump(config, volume).await?;
+        let expects_dump =
+            volume.command.is_some() || older.iter().any(|it| it.has_dump && it.is_of(volume));
+        let dump = match kubernetes::dump(config, volume).await? {
+            Dump::Skipped(_) if !expects_dump => Dump::Unrequested,
+            other => other,
+        };
         let mut backup = Backup {
             created_unix_s: now_unix_s(),
             has_dump: matches!(dump, Dump::Written),

@@ -24,7 +24,7 @@ fn client(config: &Config) -> Client {
     }))
 }
 
-/// Returns the volumes that may have files to back up on this node.
+/// Returns the volumes that may have files on this node.
 pub(crate) async fn volumes(config: &Config) -> Result<Vec<Volume>> {
     let (client, path) = (client(config), format!("/api/v1/nodes/{}", escape(&config.node)));
     let (node, volumes, claims) = tokio::try_join!(
@@ -39,9 +39,7 @@ pub(crate) async fn volumes(config: &Config) -> Result<Vec<Volume>> {
         return Err(format!("this host has not run the kubelet of {} since its boot", config.node));
     }
     let mut all = Volume::all(&volumes, &claims);
-    all.retain(|it| {
-        it.is_local_and_bound() && !it.is_excluded && it.may_be_on(&config.node, &node)
-    });
+    all.retain(|it| it.is_local_and_bound() && it.may_be_on(&config.node, &node));
     Ok(all)
 }
 

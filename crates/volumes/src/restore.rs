@@ -26,7 +26,7 @@ pub struct RestoreOptions {
     pub overwrite: bool,
     /// Refuses a volume that a pod uses. It needs the Kubernetes API.
     pub checks_pods: bool,
-    /// Accepts a disk that is not mounted, or that becomes nearly full.
+    /// Accepts a disk that is not mounted or becomes nearly full, and a directory with another claim's files.
     pub force: bool,
     /// Only says what would happen.
     pub check: bool,
@@ -46,6 +46,8 @@ pub struct Restoration {
     pub result: RestoreResult,
     /// The directory that has the former files.
     pub previous: Option<PathBuf>,
+    /// The time of the snapshot by which the backup was chosen.
+    snapshot_unix_s: Option<u64>,
 }
 
 /// The outcome of a restore for one volume.
@@ -74,12 +76,20 @@ impl RestoreResult {
 
 impl std::fmt::Display for Restoration {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { claim, node, path, result, previous } = self;
+        let Self { claim, node, path, result, previous, snapshot_unix_s } = self;
         write!(f, "volume {claim} ({node}:{path}) ")?;
         match result {
             RestoreResult::Restored(backup) => {
                 let kind = if backup.is_complete { "" } else { "INCOMPLETE " };
                 write!(f, "gets the {kind}backup {backup}, with {} files", backup.files)?;
+                if let Some(time) = *snapshot_unix_s {
+                    let side = if backup.created_unix_s > time { "AFTER" } else { "before" };
+                    write!(
+                        f,
+                        " from {} s {side} the snapshot",
+                        backup.created_unix_s.abs_diff(time)
+                    )?;
+                }
                 if backup.claim != *claim {
                     write!(f, " of {}", backup.claim)?;
                 }
@@ -108,7 +118,12 @@ pub(crate) async fn run(
 ) -> Result<Vec<Restoration>> {
     let lock = (!options.check).then(|| state::lock(config)).transpose()?;
     let mut job = Job { restic: Restic { config, lock: lock.as_ref() }, options, listing: None };
+    let snapshot_unix_s =
+        if let BackupChoice::Nearest(time) = options.choice { Some(time) } else { None };
     let mut restorations = Vec::new();
+    // An outer volume would seem to have its files once an inner one has been restored.
+    let mut volumes: Vec<_> = volumes.iter().collect();
+    volumes.sort_by_key(|it| Directory::resolve(config, &it.path).ok().map(|it| it.path));
     for volume in volumes {
         let Volume { claim, path, .. } = volume.clone();
         let (result, previous) = job
@@ -122,6 +137,7 @@ pub(crate) async fn run(
                 path,
                 result,
                 previous,
+                snapshot_unix_s,
             });
         }
     }
@@ -158,7 +174,7 @@ impl Job<'_> {
             return Ok((RestoreResult::NoBackup, None));
         };
         self.check_mount(&directory, &backup)?;
-        self.check_pods(volume).await?;
+        self.check_users(volume, &directory).await?;
         let mut previous = None;
         if !self.options.check {
             let result = self.download_and_exchange(volume, &directory, &backup).await;
@@ -214,10 +230,30 @@ impl Job<'_> {
         }
     }
 
-    async fn check_pods(&self, volume: &Volume) -> Result<()> {
+    /// Checks everything that uses the files in `directory`, which other claims may share.
+    async fn check_users(&self, volume: &Volume, directory: &Directory) -> Result<()> {
         if !self.options.checks_pods {
             return Ok(());
         }
+        let config = self.restic.config;
+        let is_inside = |it: &&Volume| {
+            it.name != volume.name
+                && Directory::resolve(config, &it.path)
+                    .is_ok_and(|it| it.path.starts_with(&directory.path))
+        };
+        for other in kubernetes::volumes(config).await?.iter().filter(is_inside) {
+            if !self.options.force {
+                return Err(format!(
+                    "it also holds the files of {} ({}); to replace those too, stop their pods and add --force",
+                    other.claim, other.path
+                ));
+            }
+            self.check_pods(other).await?;
+        }
+        self.check_pods(volume).await
+    }
+
+    async fn check_pods(&self, volume: &Volume) -> Result<()> {
         // A pod that waits for a missing directory starts once all files are there.
         let exists = Path::new(&volume.path).exists();
         let pods = kubernetes::pods(self.restic.config, volume).await?;
@@ -262,7 +298,7 @@ impl Job<'_> {
             return Err(format!("the backup {} has no directory {}", backup.id, backup.path));
         }
         // A controller may have started the application meanwhile.
-        self.check_pods(volume).await?;
+        self.check_users(volume, directory).await?;
         if self.keeps(directory)? {
             return Err("something has written to it during the restore, and its files were kept"
                 .to_owned());

@@ -97,7 +97,7 @@ pub(super) struct RestoreArgs {
     /// Move the volume's current files aside
     #[arg(long)]
     overwrite: bool,
-    /// Continue if the volume's disk is not mounted, or becomes nearly full
+    /// Continue if the volume's disk is not mounted or becomes nearly full, or if other claims share its directory
     #[arg(long)]
     force: bool,
     /// Only show the backup that would be restored, and exit with 7

@@ -161,6 +161,7 @@ fn a_restore_brings_back_the_files() {
         a_failing_dump_is_reported(cluster),
         one_claim_is_restored(cluster, original),
         a_namespace_is_copied(cluster, original),
+        a_directory_that_another_claim_uses_is_spared(cluster, original),
         everything_is_restored(cluster, original),
         a_dead_node_is_replaced(cluster, original),
         remove_leaves_the_files(cluster),
@@ -239,6 +240,29 @@ fn a_namespace_is_copied(cluster: &mut Cluster, original: &str) {
     );
     assert_eq!(describe(cluster, "copy"), original);
     in_pod(cluster, "files -n copy", "echo changed >/data/rows");
+    assert_eq!(describe(cluster, "shop"), original);
+}
+
+fn a_directory_that_another_claim_uses_is_spared(cluster: &mut Cluster, original: &str) {
+    let [mut claim, _] = workload("inner", "", json!({}), "true");
+    claim["metadata"]["namespace"] = json!("default");
+    let spec = json!({ "capacity": { "storage": "1Mi" }, "accessModes": ["ReadWriteOnce"], "hostPath": { "path": format!("{FILES}/inner") } });
+    apply(
+        cluster,
+        &[
+            json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "inner" }, "spec": spec }),
+            claim,
+        ],
+    );
+    cluster.wait_for_output("get pvc inner -o jsonpath={.status.phase}", "Bound");
+    expect(
+        cluster,
+        "volume restore shop/files --yes --overwrite",
+        2,
+        "also holds the files of default/inner",
+    );
+    cluster.kubectl("-n shop delete deployment/files pvc/files pv/files");
+    expect(cluster, "restore --snapshot latest --namespace shop --yes", 0, "storage/files-shop-");
     assert_eq!(describe(cluster, "shop"), original);
 }
 

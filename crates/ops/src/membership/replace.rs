@@ -76,8 +76,16 @@ async fn replace_node(
     distribution::select(target.distribution)
         .check_joining_version(context, &target, &connector)
         .await?;
-    let fate = if other_host.is_some() { Fate::Stranded } else { Fate::Inherited };
+    let fate = match replacement {
+        Replacement::Host(_) => Fate::Stranded,
+        Replacement::Address(_) if node.reachable => Fate::Moved,
+        _ => Fate::Inherited,
+    };
     node.announce_volumes(context, fate).await?;
+    if matches!(replacement, Replacement::Address(_)) && !node.volume_paths.is_empty() {
+        Box::pin(leaving::refuse_outdated_files(context, &node.inventory, &target, &node.name))
+            .await?;
+    }
     operation.begin(&question(&node, &replacement)).await?;
     let mut changed = false;
     if let Replacement::Host(_) = replacement {
@@ -88,8 +96,7 @@ async fn replace_node(
         changed |= converge(context, target.without(&request.node)).await?;
     } else {
         // The first backup shows that the repository works, and the second has the last writes.
-        let moves_files =
-            replacement != Replacement::SameHost && node.reachable && !node.volume_paths.is_empty();
+        let moves_files = matches!(fate, Fate::Moved) && !node.volume_paths.is_empty();
         let save = || {
             Box::pin(leaving::save_for_successor(context, &node.inventory, &node.name, &node.node))
         };

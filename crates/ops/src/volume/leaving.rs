@@ -8,11 +8,12 @@ use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::volumes::restores_files;
-use k3sup_rs_volumes::{Backup, BackupChoice, NodeState, Request, Volume};
+use k3sup_rs_volumes::{Backup, BackupChoice, NodeState, Request, RestoreResult, Volume};
 
 use super::node::{NodeSession, list_through_server};
 use super::placement::Placement;
 use super::report::{self, Evidence};
+use super::restore::{FileRestore, includes_files};
 use crate::journal::now_unix_s;
 use crate::{Context, kubernetes, units};
 
@@ -23,6 +24,8 @@ pub(crate) enum Fate {
     Stranded,
     /// A node of the same name follows.
     Inherited,
+    /// The same, on another machine and while the old one is reachable.
+    Moved,
     /// The data directory is deleted.
     Erased,
 }
@@ -101,9 +104,33 @@ pub(crate) async fn save_for_successor(
     });
     failure.map_or(Ok(()), |message| {
         Err(Failure::new(ExitCode::HostFailed, message).hint(
-            "to continue with the last backups, switch the old host off and run the command again",
+            "remove the cause and run the command again; if only the old host is at fault, switch it off to use the last backups",
         ))
     })
+}
+
+/// Refuses to move the node `name` to a host of `target` that still has its files of an earlier time.
+pub(crate) async fn refuse_outdated_files(
+    context: &Context,
+    inventory: &Inventory,
+    target: &Inventory,
+    name: &str,
+) -> Result<(), Failure> {
+    let placement = Placement::observe(inventory, &context.connector(inventory)?).await?;
+    let mut files = FileRestore::of_missing(context, target, &placement, BackupChoice::Newest);
+    files.hosts.retain(|it| it.host.name == name);
+    // A new host has no restic yet, and no such files.
+    let plan = files.on_all_hosts(true).await.unwrap_or_default();
+    let outdated: Vec<_> = plan
+        .iter()
+        .filter(|it| matches!(it.result, RestoreResult::Outdated(_)))
+        .map(|it| it.path.as_str())
+        .collect();
+    if outdated.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(ExitCode::Refused, format!("the new host has outdated files of volumes: {}", outdated.join(", ")))
+        .hint("move these directories aside, or use them with -e volume_restore=false; no node was changed"))
 }
 
 fn describe_backup(last: Option<&Backup>, problem: Option<&String>) -> String {
@@ -127,10 +154,15 @@ fn describe_effect(
 ) -> &'static str {
     match fate {
         Fate::Stranded => "its files stay on that host, where no pod can use them",
-        Fate::Inherited if has_backup && super::restore::includes_files(inventory) => {
+        Fate::Moved if !volume.is_excluded && !volume.is_released && includes_files(inventory) => {
+            "its files are backed up now, and restored on the new host"
+        }
+        Fate::Inherited if has_backup && includes_files(inventory) => {
             "its files stay on that host, and are restored if the new node lacks them"
         }
-        Fate::Inherited => "its files stay on that host, and a new disk will NOT have them",
+        Fate::Inherited | Fate::Moved => {
+            "its files stay on that host, and a new disk will NOT have them"
+        }
         Fate::Erased if is_in_data_directory(inventory, host, Path::new(&volume.path)) => {
             "its files are DELETED, unless they are on a mount of their own"
         }

@@ -28,7 +28,7 @@ pub struct VolumeRestoreRequest {
     pub from: Option<String>,
     /// Moves existing files aside. Otherwise they are a reason to refuse.
     pub overwrite: bool,
-    /// Accepts a disk that is not mounted, or that becomes nearly full.
+    /// Accepts a disk that is not mounted or becomes nearly full, and a directory with another claim's files.
     pub force: bool,
 }
 

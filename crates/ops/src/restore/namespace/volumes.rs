@@ -1,10 +1,13 @@
 //! Decides which of a namespace's claims get their files from a backup, and in which directory.
 
+use std::path::Path;
+
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_backup::namespace::Scope;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_kube::Client;
+use k3sup_rs_node::node::snapshots::api::rfc3339;
 use k3sup_rs_volumes::Volume;
 use serde_json::Value as Json;
 
@@ -34,6 +37,11 @@ pub(super) async fn plan(
         objects(client, &format!("namespaces/{}/persistentvolumeclaims", scope.target())).await?;
     let mut placement = Placement::read(client).await?;
     let (in_use, mut suffixes) = (std::mem::take(&mut placement.volumes), Vec::new());
+    let taken_at = rfc3339(origin.created_unix_s);
+    let is_newer = |it: &&Json| {
+        it.pointer("/metadata/creationTimestamp").and_then(Json::as_str) > Some(&taken_at)
+    };
+    let newer: Vec<_> = live.iter().filter(is_newer).map(name_of).collect();
     for (claim, stored) in selection.bound_claims() {
         let volume = Volume::of(stored, std::slice::from_ref(claim));
         let Some(mut volume) = volume.filter(|it| it.is_local_and_bound() && !it.is_excluded)
@@ -42,12 +50,21 @@ pub(super) async fn plan(
         };
         if claims.iter().any(|it| name_of(it) == name_of(claim)) {
             notes.push(format!(
-                "the claim {} exists and keeps its files; `k3sup-rs volume restore` replaces them",
+                "the claim {} exists, so its files were neither checked nor restored; `k3sup-rs volume restore` does that",
                 name_of(claim)
             ));
             continue;
         }
-        let is_taken = in_use.iter().any(|it| it.name == volume.name && it.claim != volume.claim);
+        // Claims that shared a directory before the snapshot keep sharing it.
+        let reuses_directory = |other: &Volume| {
+            !other.is_released
+                && Path::new(&other.path).starts_with(&volume.path)
+                && newer.contains(&other.name.as_str())
+                && volume.sole_node().is_none_or(|node| other.may_be_on(node, &Json::Null))
+        };
+        let is_taken = in_use
+            .iter()
+            .any(|it| it.claim != volume.claim && (it.name == volume.name || reuses_directory(it)));
         let is_leaving =
             live.iter().any(|it| name_of(it) == volume.name && is_being_erased(it, &volume));
         let suffix = if is_taken || is_leaving || scope.target() != scope.namespace {
