@@ -46,7 +46,7 @@ impl ObjectName {
             == (other.group(), &other.kind, &other.name, other.effective_namespace())
     }
 
-    fn effective_namespace(&self) -> &str {
+    pub(crate) fn effective_namespace(&self) -> &str {
         if self.namespace.is_empty() { "default" } else { &self.namespace }
     }
 }

@@ -9,6 +9,7 @@ use serde_json::Value as Json;
 use super::pruning::{StaleObject, postpone_deletions};
 use super::{Desired, text};
 use crate::client::{POLL_INTERVAL, retry};
+use crate::discovery::ObjectName;
 use crate::{Client, workloads};
 
 /// The time that a successor gets despite a known cause.
@@ -31,10 +32,10 @@ pub(super) async fn wait(
         let mut services = retry(|| client.list::<Json>(&path)).await?;
         services.retain(|service| selects(service, &old.live));
         let successors = desired.iter().filter(|new| {
-            new.name.namespace == old.name.namespace
+            new.name.effective_namespace() == old.name.effective_namespace()
                 && services.iter().any(|it| selects(it, &new.object))
         });
-        pairs.extend(successors.map(|new| (old.name.to_string(), new.name.to_string())));
+        pairs.extend(successors.map(|new| (workload_name(&old.name), workload_name(&new.name))));
     }
     if pairs.is_empty() {
         return Ok(());
@@ -51,6 +52,10 @@ pub(super) async fn wait(
         tokio::time::sleep(2 * POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+fn workload_name(name: &ObjectName) -> String {
+    format!("{} {}/{}", name.kind, name.effective_namespace(), name.name)
 }
 
 fn selects(service: &Json, workload: &Json) -> bool {
