@@ -9,6 +9,7 @@ use super::driver::{POLL_INTERVAL, probes_pods};
 use super::planner::{REFUSAL_TIME, lacks_pods};
 use super::{api, keeps_changes, ports};
 use crate::Run;
+use crate::event::Event;
 use crate::waiter::Waiter;
 
 /// The time that an application gets to have a ready pod again.
@@ -108,6 +109,7 @@ pub(crate) async fn compare(
     if before.iter().all(|it| it.ready_on.is_empty()) {
         return Ok(());
     }
+    run.context.emit(&Event::Task { name: "Check the applications".to_owned(), handler: false });
     let mut waiter = Waiter::new("the applications", TIMEOUT, POLL_INTERVAL);
     let (Losses { mut failed, starting, mut others, .. }, after) = loop {
         let (losses, after) = match api::workloads(run).await {
