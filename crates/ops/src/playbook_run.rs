@@ -1,7 +1,7 @@
 //! Runs a built-in playbook or a user's playbook on an inventory.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -230,14 +230,20 @@ impl<'a> PlaybookRun<'a> {
             journal,
             id,
             stamp,
-            interrupted,
+            interrupted: Arc::clone(&interrupted),
         };
         let token_policy = policy.as_ref().map(|policy| policy as &dyn TokenPolicy);
         let summary = execute(job, participation, &phases, token_policy, &mut sink).await;
         watcher.abort();
+        let _ = watcher.await;
         let summary = summary?;
         if let Some(policy) = policy {
             policy.finish(&|message| context.warning(&format!("warning: {message}")))?;
+        }
+        // The signal came during the last task, and the command has further steps.
+        if context.envelope.is_some() && interrupted.load(Ordering::Relaxed) {
+            return Err(Failure::new(ExitCode::Interrupted, "interrupted")
+                .hint("run the same command again to complete the remaining steps"));
         }
         Ok(PlaybookOutcome { summary, inventory, reach: connector })
     }
