@@ -174,14 +174,23 @@ fn an_incomplete_backup_is_not_restored_and_retention_spares_other_writers() {
     assert!(node.back_up(false).contains("is incomplete"));
     node.sh("mv real restic");
     assert_eq!(node.backup_count(), 4);
-    node.sh(&format!(
-        "./restic -r repository --no-cache backup --tag {} \"$V\"",
-        node.fixture["tags"]
-    ));
-    node.restore(false, "\"outdated\"");
-    node.restore(true, "0123456789abcdef");
+    node.restore(true, RESTORED);
     assert_eq!(node.sh(DESCRIBE), original);
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn a_replaced_host_saves_nothing_and_returns_with_the_files_of_its_successor() {
+    let node = Node::new();
+    assert_eq!(node.back_up(false), "");
+    let tags = &node.fixture["tags"];
+    node.sh(&format!("sleep 1; echo new >\"$V/later\"; ./restic -r repository --no-cache backup --tag {tags} \"$V\"; rm \"$V/later\""));
     assert!(node.back_up(false).contains("has taken this node's place"));
+    node.restore(false, "\"outdated\"");
+    node.sh("rm -r \"$V\"");
+    node.restore(false, RESTORED);
+    assert_eq!(node.sh("cat \"$V/later\""), "new\n");
+    assert_eq!(node.back_up(false), "");
 }
 
 #[test]
@@ -270,4 +279,18 @@ fn a_volume_inside_another_does_not_hide_the_loss_of_the_outer_one() {
     node.sh("rm -r \"$V\"");
     node.send(&json!({ "restore": [[inner, outer], {}] }));
     assert_eq!(node.sh(DESCRIBE), original);
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn a_damaged_repository_fails_later_backups_until_it_is_repaired() {
+    let node = Node::new();
+    node.sh("head -c 1M /dev/urandom >\"$V/big\"");
+    assert_eq!(node.back_up(false), "");
+    node.sh("find repository/data -type f -size +500k -delete");
+    node.restore(true, "is damaged");
+    assert!(node.back_up(false).contains("is damaged"));
+    node.sh("./restic -r repository --no-cache repair index");
+    assert_eq!(node.back_up(false), "");
+    node.restore(true, RESTORED);
 }

@@ -75,7 +75,10 @@ pub(crate) async fn run(config: &Config, scope: Scope<'_>, force: bool) -> Resul
         // The next volume may take hours. A failure is reported at the end.
         let _ = state.write(config);
     }
-    state.problems.extend(job.forget().await.err());
+    // An old backup may be the only intact one.
+    if !state.is_damaged {
+        state.problems.extend(job.forget().await.err());
+    }
     state.problems.dedup();
     if matches!(scope, Scope::All) {
         state.run_unix_s = started_at;

@@ -5,12 +5,14 @@ use std::time::Duration;
 use k3sup_rs_core::digest::Sha256;
 
 use crate::history::mark_rivals;
-use crate::json::{items, text};
+use crate::json::{items, number, text};
 use crate::restic::{NO_REPOSITORY, Restic, TRANSFER_TIMEOUT};
-use crate::{Backup, Config, NodeState, Result, state};
+use crate::{Backup, Config, NodeState, Result, now_unix_s, state};
 
 /// The time limit of a query. By itself, restic retries an unreachable repository for 15 minutes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(45);
+
+const WEEK_SECONDS: u64 = 7 * 24 * 3600;
 
 /// The first release that reports the new ID of a tagged snapshot.
 const VERSION_MIN: [u32; 2] = [0, 18];
@@ -64,20 +66,42 @@ pub(crate) async fn list(restic: &Restic<'_>) -> Result<Option<Vec<Backup>>> {
     Ok(Some(backups))
 }
 
-/// Deletes the data that no backup needs, and reads a twentieth of the rest.
+/// Checks the repository with restic's `option`, and records any damage.
+pub(crate) async fn check(restic: &Restic<'_>, state: &mut NodeState, option: &str) -> Result<()> {
+    restic.config.report_progress("checking the repository");
+    let outcome = restic.run(&["check", option], TRANSFER_TIMEOUT, &|_| Ok(())).await?;
+    state.is_damaged |= outcome.messages.iter().any(|it| number(it, "/num_errors") > 0);
+    outcome.success().map(drop)
+}
+
+/// Checks that no file of the repository is missing. Once a week, it also reads a twentieth of the
+/// data, and deletes what no backup needs.
 pub(crate) async fn maintain(config: &Config) -> Result<()> {
     let lock = state::lock(config)?;
     let (restic, mut state) = (Restic { config, lock: Some(&lock) }, NodeState::read(config));
-    config.report_progress("pruning and checking the repository");
-    let mut result = restic.call(&["check", "--read-data-subset=5%"], TRANSFER_TIMEOUT).await;
-    if result.is_ok() && config.retention > 0 {
-        result = restic.call(&["prune"], TRANSFER_TIMEOUT).await;
+    let is_weekly = now_unix_s().abs_diff(state.maintained_unix_s) > WEEK_SECONDS;
+    let mut result = check(
+        &restic,
+        &mut state,
+        if is_weekly { "--read-data-subset=5%" } else { "--with-cache" },
+    )
+    .await;
+    if is_weekly && result.is_ok() && !state.is_damaged && config.retention > 0 {
+        result = restic.call(&["prune"], TRANSFER_TIMEOUT).await.map(drop);
     }
-    match result {
-        Ok(_) => state.maintained_unix_s = crate::now_unix_s(),
-        Err(reason) => {
-            state.problems.push(format!("cannot check and prune the repository: {reason}"));
-        }
+    if is_weekly && result.is_ok() {
+        state.maintained_unix_s = now_unix_s();
     }
+    state
+        .problems
+        .extend(result.err().map(|it| format!("cannot check and prune the repository: {it}")));
     state.write(config)
+}
+
+/// Reads all of a damaged repository, and clears that state if it has been repaired.
+pub(crate) async fn confirm_repair(config: &Config) -> Result<()> {
+    let lock = state::lock(config)?;
+    let (restic, mut state) = (Restic { config, lock: Some(&lock) }, NodeState::read(config));
+    check(&restic, &mut state, "--read-data").await?;
+    NodeState { is_damaged: false, ..state }.write(config)
 }

@@ -35,7 +35,13 @@ impl Request {
             Self::List => json!(repository::list(&Restic { config, lock: None }).await?),
             Self::Backup { claims, force } => {
                 let scope = if claims.is_empty() { Scope::All } else { Scope::Claims(claims) };
-                json!(backup::run(config, scope, *force).await?)
+                let mut state = backup::run(config, scope, *force).await?;
+                state.is_damaged =
+                    state.is_damaged && repository::confirm_repair(config).await.is_err();
+                for volume in state.volumes.iter_mut().filter(|_| state.is_damaged) {
+                    volume.failure.get_or_insert_with(|| NodeState::DAMAGE.to_owned());
+                }
+                json!(state)
             }
             Self::Restore(volumes, options) => json!(restore::run(config, volumes, options).await?),
         })

@@ -117,7 +117,9 @@ pub(crate) async fn run(
     options: &RestoreOptions,
 ) -> Result<Vec<Restoration>> {
     let lock = (!options.check).then(|| state::lock(config)).transpose()?;
-    let mut job = Job { restic: Restic { config, lock: lock.as_ref() }, options, listing: None };
+    let is_member = kubernetes::volumes(config).await.is_ok();
+    let mut job =
+        Job { is_member, restic: Restic { config, lock: lock.as_ref() }, options, listing: None };
     let snapshot_unix_s =
         if let BackupChoice::Nearest(time) = options.choice { Some(time) } else { None };
     let mut restorations = Vec::new();
@@ -141,12 +143,25 @@ pub(crate) async fn run(
             });
         }
     }
+    // A host that returns is a new installation, so that it never prefers its former backups again.
+    let newest = job.listing.and_then(|it| it.ok()??.pop());
+    let has_returned =
+        !is_member && newest.is_some_and(|it| it.cluster == rival_of(&config.cluster));
+    if has_returned
+        && !options.check
+        && restorations.iter().any(|it| matches!(it.result, RestoreResult::Restored(_)))
+    {
+        NodeState { writer: String::new(), run_unix_s: 0, ..NodeState::read(config) }
+            .write(config)?;
+    }
     Ok(restorations)
 }
 
 struct Job<'a> {
     restic: Restic<'a>,
     options: &'a RestoreOptions,
+    /// Whether this host is the node now. Otherwise another host's later backups are its successor's.
+    is_member: bool,
     /// The listing of the repository. Its failure stops only the volumes that lack their files.
     listing: Option<Result<Option<Vec<Backup>>>>,
 }
@@ -205,9 +220,15 @@ impl Job<'_> {
     }
 
     async fn select(&mut self, volume: &Volume) -> Result<Option<Backup>> {
-        match &self.backups().await? {
-            Some(all) => {
-                Ok(self.options.choice.select(all, &self.restic.config.cluster, volume).cloned())
+        let cluster = &self.restic.config.cluster;
+        match self.backups().await? {
+            Some(mut all) => {
+                for backup in
+                    all.iter_mut().filter(|it| !self.is_member && it.cluster == rival_of(cluster))
+                {
+                    backup.cluster.clone_from(cluster);
+                }
+                Ok(self.options.choice.select(&all, cluster, volume).cloned())
             }
             // The node may be a new one.
             None if volume.sole_node().is_none() => Ok(None),
@@ -291,7 +312,12 @@ impl Job<'_> {
             self.restic.config.report_progress(&format!("{}: {status}", volume.claim));
             self.check_space(directory)
         };
-        self.restic.run(&arguments, TRANSFER_TIMEOUT, &watch).await?.success()?;
+        if let Err(reason) = self.restic.run(&arguments, TRANSFER_TIMEOUT, &watch).await?.success()
+        {
+            // A full disk must not stay full during the check.
+            directory.discard_staged().map_err(at(&directory.staging))?;
+            return Err(self.with_damage(reason).await);
+        }
         self.check_space(directory)?;
         let staged = target.join(source.file_name().unwrap_or_default());
         if !staged.symlink_metadata().is_ok_and(|it| it.is_dir()) {
@@ -304,6 +330,18 @@ impl Job<'_> {
                 .to_owned());
         }
         directory.take(&staged).map_err(at(&directory.path))
+    }
+
+    /// Adds to the `reason` of a failed download whether the repository is damaged, and records that.
+    async fn with_damage(&self, reason: String) -> String {
+        let mut state = NodeState::read(self.restic.config);
+        if repository::check(&self.restic, &mut state, "--with-cache").await.is_ok()
+            || !state.is_damaged
+        {
+            return reason;
+        }
+        let _ = state.write(self.restic.config);
+        format!("{reason}; {}", NodeState::DAMAGE)
     }
 
     /// Fails before the kubelet would evict pods. The size of sparse files cannot be known in advance.

@@ -15,8 +15,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(900);
 /// The same after a failure of the API, which is usual just after a boot.
 const API_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-const MAINTENANCE_SECONDS: u64 = 7 * 24 * 3600;
-
 /// Backs up on the schedule in the configuration at `path`, and makes up for a missed time.
 pub async fn serve(path: &Path) -> Result<()> {
     // A full disk cannot record a run, so the service remembers it too.
@@ -38,8 +36,11 @@ pub async fn serve(path: &Path) -> Result<()> {
         log(&state);
         retry_at = Instant::now() + retry_delay(&state);
         let has_saved = state.volumes.iter().any(|it| it.failure.is_none());
-        if is_due && has_saved && now.abs_diff(state.maintained_unix_s) > MAINTENANCE_SECONDS {
-            repository::maintain(&config).await?;
+        if is_due
+            && has_saved
+            && let Err(reason) = repository::maintain(&config).await
+        {
+            tracing::warn!("{reason}");
         }
     }
 }

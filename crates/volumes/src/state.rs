@@ -25,6 +25,8 @@ pub struct NodeState {
     pub(crate) run_unix_s: u64,
     /// The time at which the repository was last pruned and checked.
     pub(crate) maintained_unix_s: u64,
+    /// Whether a check has found damage in the repository, and no complete one has passed since.
+    pub is_damaged: bool,
     /// The failures of the last run that concern no single volume.
     pub problems: Vec<String>,
     /// The volumes that the node had at that time.
@@ -49,6 +51,9 @@ pub struct VolumeState {
 }
 
 impl NodeState {
+    /// The failure of every volume while the repository is damaged: a new backup may refer to the lost data.
+    pub const DAMAGE: &str = "the node's repository is damaged; repair it as `restic check --read-data` advises, and run `k3sup-rs volume backup`";
+
     pub(crate) fn read(config: &Config) -> Self {
         let text = std::fs::read(config.directory.join(FILE)).unwrap_or_default();
         let mut state: Self = serde_json::from_slice(&text).unwrap_or_default();

@@ -152,12 +152,11 @@ fn describe_effect(
     fate: Fate,
     has_backup: bool,
 ) -> &'static str {
+    let is_restored = !volume.is_excluded && !volume.is_released && includes_files(inventory);
     match fate {
         Fate::Stranded => "its files stay on that host, where no pod can use them",
-        Fate::Moved if !volume.is_excluded && !volume.is_released && includes_files(inventory) => {
-            "its files are backed up now, and restored on the new host"
-        }
-        Fate::Inherited if has_backup && includes_files(inventory) => {
+        Fate::Moved if is_restored => "its files are backed up now, and restored on the new host",
+        Fate::Inherited if has_backup && is_restored => {
             "its files stay on that host, and are restored if the new node lacks them"
         }
         Fate::Inherited | Fate::Moved => {

@@ -208,6 +208,9 @@ fn judge(
     }
     let (state, now) = (state.cloned().unwrap_or_default(), now_unix_s());
     report.failure = match (state.failure, last) {
+        _ if last.is_some() && facts.state.as_ref().is_some_and(|it| it.is_damaged) => {
+            Some(NodeState::DAMAGE.to_owned())
+        }
         (Some(reason), _) => Some(format!("its last backup failed: {reason}")),
         (None, None) if recorded.is_some() => {
             Some("its backups are no longer in the repository".to_owned())
