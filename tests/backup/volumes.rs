@@ -291,6 +291,7 @@ fn a_damaged_repository_fails_later_backups_until_it_is_repaired() {
     node.restore(true, "is damaged");
     assert!(node.back_up(false).contains("is damaged"));
     node.sh("./restic -r repository --no-cache repair index");
+    assert!(node.back_up(false).contains("storing the file again"));
     assert_eq!(node.back_up(false), "");
     node.restore(true, RESTORED);
 }
