@@ -7,7 +7,8 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value as Json, json};
 
-use crate::support::{BINARY, prerequisites, shown, wait_for};
+use crate::support::mirror::Mirror;
+use crate::support::{BINARY, k3s, prerequisites, shown, wait_for};
 
 const FILL: &str = "mkdir -p \"$V/sub\"; cd \"$V\"; echo one >sub/a; ln sub/a b; ln -s nowhere c; truncate -s 64M sparse
     chown -R 999:70 .; chmod 2750 .; chmod 400 b";
@@ -294,4 +295,41 @@ fn a_damaged_repository_fails_later_backups_until_it_is_repaired() {
     assert!(node.back_up(false).contains("storing the file again"));
     assert_eq!(node.back_up(false), "");
     node.restore(true, RESTORED);
+}
+
+#[test]
+#[ignore = "needs Python: run `cargo xtask test`"]
+fn restic_is_downloaded_and_checked_against_the_checksums_of_its_release() {
+    let lab = k3s::lab(
+        1,
+        0,
+        "    config: {disable-agent: true}\n    volume_backup: {repository: /unused, password: secret}\n",
+    );
+    let mirror = Mirror::start(lab.dir.path());
+    lab.add_vars(&format!("    volume_restic_url: {}\n", mirror.url));
+    let up_with = |edit: &str| {
+        let script = format!(
+            "mkdir -p mirror/v0.18.1; cd mirror/v0.18.1; for arch in amd64 arm64; do
+            /usr/bin/python3 -c 'import bz2, os; os.write(1, bz2.compress(b\"restic\"))' >restic_0.18.1_linux_$arch.bz2
+            done; sha256sum restic* >SHA256SUMS; {edit}"
+        );
+        assert!(
+            Command::new("sh")
+                .args(["-ec", &script])
+                .current_dir(&lab.dir)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let mut up = lab.command(["up", "--force", "-i", lab.inventory_path()]);
+        up.env("SSL_CERT_FILE", &mirror.certificate)
+            .env("XDG_CACHE_HOME", lab.dir.path().join("cache"));
+        shown(&up.output().unwrap())
+    };
+    let output = up_with("truncate -s 9 restic*");
+    assert!(output.contains("the download was discarded"), "{output}");
+    let output = up_with("true");
+    let installed =
+        std::fs::read_to_string(lab.host_dir("server1").join("usr/local/bin/k3sup-restic"));
+    assert_eq!(installed.expect(&output), "restic");
 }
