@@ -1,6 +1,7 @@
 //! Makes pending handlers survive a run that dies. Each one is a marker file on the host, created
 //! in the same request as the change that notified it and removed once the handler has run.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
@@ -110,8 +111,9 @@ pub(crate) fn restore_pending<'a>(
     }
     let handler_names = handlers.flat_map(|step| {
         let name = &step.task.name;
-        let full_name = step.role().map(|_| step.full_name(name));
-        std::iter::once(name.clone()).chain(full_name).chain(step.task.listen.iter().cloned())
+        let roles = step.role().into_iter().flat_map(|role| [&role.name, &role.full_name]);
+        let full_names: BTreeSet<_> = roles.map(|role| format!("{role} : {name}")).collect();
+        std::iter::once(name.clone()).chain(full_names).chain(step.task.listen.iter().cloned())
     });
     for name in handler_names {
         if host.run_files.markers.contains(&marker_file_name(host, &name)) {

@@ -77,7 +77,9 @@ impl Options {
 pub(crate) fn is_named(step: &TaskStep, name: &str) -> bool {
     let task_name = &step.task.name;
     let matches_name = |pattern: glob::Pattern| {
-        pattern.matches(task_name) || pattern.matches(&step.full_name(task_name))
+        let mut roles = step.role().into_iter().flat_map(|role| [&role.name, &role.full_name]);
+        pattern.matches(task_name)
+            || roles.any(|role| pattern.matches(&format!("{role} : {task_name}")))
     };
     step.is_called(name) || glob::Pattern::new(name).is_ok_and(matches_name)
 }

@@ -92,7 +92,7 @@ impl TaskStep {
 
     /// Returns `name` prefixed with the role name, as Ansible shows it.
     pub fn full_name(&self, name: &str) -> String {
-        self.role().map_or_else(|| name.to_owned(), |role| format!("{} : {name}", role.name))
+        self.role().map_or_else(|| name.to_owned(), |role| format!("{} : {name}", role.full_name))
     }
 
     /// Returns whether this handler is named `name`, with or without its role prefix.
