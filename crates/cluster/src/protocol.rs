@@ -6,6 +6,7 @@
 //! for. New instructions are variants of [`HostQuery`] or [`HostAction`].
 
 mod answers;
+mod conditions;
 pub mod error;
 mod extension;
 mod files;
@@ -25,6 +26,7 @@ pub use answers::{
     PathKind, PortListener, ReadResult, SavedSnapshot, ServiceFacts, UserFacts,
 };
 use bytes::Bytes;
+pub use conditions::{EditBase, TaskConditions};
 pub use extension::{HostAction, HostAnswer, HostQuery};
 pub use files::PathDetails;
 pub use helm::{HELM_WAIT_MS, HelmRelease, HelmReleaseSet};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, HostError, HostErrorKind, PROTOCOL_VERSION, Read, ReadResult, Request,
-    Response,
+    Change, ChangeResult, HostAnswer, HostError, HostErrorKind, PROTOCOL_VERSION, Read, ReadResult,
+    Request, Response, TaskConditions,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -16,7 +16,7 @@ use crate::lock::LockGuard;
 use crate::measure::{ProbeListeners, measure};
 use crate::services::ServiceManager;
 use crate::{
-    NodeAdmin, busy, commands, extension, facts, files, frame, http, packages, ports, users,
+    NodeAdmin, busy, commands, extension, facts, files, frame, http, packages, ports, umask, users,
 };
 
 /// The maximum number of reads in one request that run concurrently.
@@ -152,21 +152,35 @@ impl Host {
             }
             _ => lock.check()?,
         }
-        self.apply(node, change, &mut state.upload).await
+        if let Some(conditions) = change.conditions() {
+            for (read, expected) in &conditions.reads {
+                let result = Box::pin(self.read(node, read.clone())).await;
+                if result.ok().and_then(|it| it.fingerprint()) != Some(*expected) {
+                    return Err(HostError::conflict("the host"));
+                }
+            }
+            state.conditions = conditions.clone();
+            return Ok(HostAnswer::Done.into());
+        }
+        let runs_program = matches!(change, Change::Run(_));
+        let _umask =
+            (runs_program && state.conditions.uses_login_umask).then(umask::LoginUmask::set);
+        self.apply(node, change, state).await
     }
 
     async fn apply(
         &self,
         node: &dyn NodeAdmin,
         change: Change,
-        partial: &mut Option<files::PartialFile>,
+        state: &mut ExecutorState,
     ) -> HostResult<ChangeResult> {
         if let Some(action) = change.host_action() {
             return extension::perform(self, node, action.clone()).await;
         }
         match change {
             Change::PutFile { .. } | Change::PutFileOrOverwrite(_) => {
-                return files::put(change, partial, &self.hashes).await;
+                let bases = &mut state.conditions.edits;
+                return files::put_edit(change, &mut state.upload, &self.hashes, bases).await;
             }
             Change::Inspect { path } => return blocking(move || Ok(files::report(&path))).await,
             Change::MakeDirectory { path, mode, owner, group } => {
@@ -247,6 +261,7 @@ impl Host {
                     let has_failed = result.is_err();
                     results.push(result);
                     if has_failed {
+                        state.conditions.edits.clear();
                         break;
                     }
                 }
@@ -272,6 +287,8 @@ impl Host {
 #[derive(Default)]
 struct ExecutorState {
     lock: LockGuard,
+    /// The conditions of the current task.
+    conditions: TaskConditions,
     /// The large file that is being uploaded.
     upload: Option<files::PartialFile>,
 }

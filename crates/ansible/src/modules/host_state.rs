@@ -1,6 +1,7 @@
 //! The observed state of a host, which modules query.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use k3sup_rs_cluster::protocol::{
     Facts, HostAnswer, HostError, HostQuery, Output, PackageFacts, PathFacts, PathKind, Read,
@@ -13,9 +14,41 @@ use super::types::{ModuleInput, PlanError};
 #[derive(Clone, Debug, Default)]
 pub struct HostState {
     results: HashMap<Read, Result<ReadResult, HostError>>,
+    used: UsedReads,
+}
+
+/// The reads that have been looked up, while they are being tracked.
+#[derive(Debug, Default)]
+struct UsedReads(Mutex<Option<HashSet<Read>>>);
+
+impl UsedReads {
+    fn lock(&self) -> MutexGuard<'_, Option<HashSet<Read>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Clone for UsedReads {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
 }
 
 impl HostState {
+    /// Calls `plan`, and also returns the reads whose results it has looked up.
+    pub fn track_reads<T>(&mut self, plan: impl FnOnce(&Self) -> T) -> (T, HashSet<Read>) {
+        *self.used.lock() = Some(HashSet::new());
+        let planned = plan(self);
+        (planned, self.used.lock().take().unwrap_or_default())
+    }
+
+    /// Like [`Self::get`], for a result that is only shown, and on which no change depends.
+    pub(super) fn get_untracked(&self, read: &Read) -> Result<&ReadResult, PlanError> {
+        let used = self.used.lock().take();
+        let result = self.get(read);
+        *self.used.lock() = used;
+        result
+    }
+
     /// Records the result of a read.
     pub fn insert(&mut self, read: Read, result: Result<ReadResult, HostError>) {
         self.results.insert(read, result);
@@ -28,11 +61,14 @@ impl HostState {
 
     /// Returns the result of `read` if it succeeded.
     pub fn peek(&self, read: &Read) -> Option<&ReadResult> {
-        self.results.get(read)?.as_ref().ok()
+        self.answer(read)?.as_ref().ok()
     }
 
     /// Returns the result of `read`, successful or not, if there is one.
     pub fn answer(&self, read: &Read) -> Option<&Result<ReadResult, HostError>> {
+        if let Some(used) = &mut *self.used.lock() {
+            used.insert(read.clone());
+        }
         self.results.get(read)
     }
 
@@ -74,7 +110,7 @@ impl HostState {
 
     /// Returns the result of `read`. A failed read fails the task.
     pub(super) fn get(&self, read: &Read) -> Result<&ReadResult, PlanError> {
-        match self.results.get(read) {
+        match self.answer(read) {
             Some(Ok(observed)) => Ok(observed),
             Some(Err(error)) => Err(PlanError::Failed(match &error.hint {
                 Some(hint) => format!("{} ({hint})", error.message),

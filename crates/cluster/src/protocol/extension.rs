@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ApiAction, ApiAnswer, ApiQuery, Change, ChangeResult, KubernetesApi, LogPage, LogQuery, Read,
-    ReadResult,
+    ReadResult, TaskConditions,
 };
 
 const NO_API: KubernetesApi = KubernetesApi { kubeconfig: String::new(), k3s: None };
@@ -61,6 +61,8 @@ pub enum HostAction {
         /// The new URL.
         url: String,
     },
+    /// Sets the conditions of the next changes, and fails unless they are met: [`HostAnswer::Done`].
+    Require(Box<TaskConditions>),
 }
 
 /// The result of a [`HostQuery`] or a [`HostAction`].
@@ -86,6 +88,7 @@ impl fmt::Display for HostAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RemoveEmptyDirectory { path } => write!(f, "remove {path} if it is empty"),
+            Self::Require(_) => f.write_str("compare the host with what was read"),
             Self::SetK3sPeerUrl { url, .. } => write!(f, "set the member's peer URL to {url}"),
         }
     }
@@ -126,6 +129,14 @@ impl Read {
 }
 
 impl Change {
+    /// Returns the conditions that this change sets, if any.
+    pub fn conditions(&self) -> Option<&TaskConditions> {
+        match self.host_action()? {
+            HostAction::Require(conditions) => Some(conditions),
+            _ => None,
+        }
+    }
+
     /// Returns the action that this change was converted from, if any.
     pub fn host_action(&self) -> Option<&HostAction> {
         match self {

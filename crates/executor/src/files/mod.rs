@@ -4,6 +4,7 @@
 //! shows exactly which paths are touched.
 
 mod details;
+mod edit;
 mod hashes;
 mod inspect;
 mod put;
@@ -30,7 +31,7 @@ pub(crate) use inspect::{
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{Change, HostError, HostErrorKind};
 use k3sup_rs_core::fs::remove_dir_all;
-pub(crate) use put::put;
+pub(crate) use put::{put, put_edit};
 use rustix::fs::{AtFlags, CWD, Gid, RenameFlags, Timespec, Timestamps, Uid};
 pub use upload::PART_SUFFIX;
 pub(crate) use upload::{PartialFile, receive};

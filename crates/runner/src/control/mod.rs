@@ -40,7 +40,7 @@ pub struct ControlMachine {
     vault_values: Mutex<Vec<Secret>>,
     config: OnceLock<Result<Config, String>>,
     warnings: Mutex<Warnings>,
-    /// Whether a lookup may have changed files since the run last asked.
+    /// Whether a lookup or plugin may have had an effect since the run last asked.
     has_side_effects: AtomicBool,
     trace: InputTrace,
 }
@@ -258,7 +258,7 @@ impl LookupContext for ControlMachine {
     }
 
     fn fetch(&self, request: &UrlLookupRequest) -> Result<Vec<u8>, String> {
-        fetch::fetch(request, &UrlTransport::default())
+        self.fetch_with(request, &UrlTransport::default())
     }
 
     fn fetch_with(
@@ -266,6 +266,7 @@ impl LookupContext for ControlMachine {
         request: &UrlLookupRequest,
         transport: &UrlTransport,
     ) -> Result<Vec<u8>, String> {
+        self.has_side_effects.store(true, Ordering::Relaxed);
         fetch::fetch(request, transport)
     }
 
@@ -293,6 +294,7 @@ impl LookupContext for ControlMachine {
         arguments: &[Json],
         keyword_arguments: &Map<String, Json>,
     ) -> Result<Json, String> {
+        self.has_side_effects.store(true, Ordering::Relaxed);
         self.plugins().call(kind, name, arguments, keyword_arguments, PluginVariables::NONE)
     }
 

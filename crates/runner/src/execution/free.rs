@@ -163,6 +163,7 @@ impl Run<'_> {
         self.log_in_for_task(step, &play_state.vars, &single_host);
         let name = self.display_name(step, &play_state.vars, &single_host);
         let jobs = self.prepare(step, &play_state.vars, &single_host);
+        self.invalidate_after_lookups();
         let host = self.hosts.get_mut(progress.host_index)?;
         let mut placeholder = HostRun::new(host.fleet.clone(), host.distribution, false);
         (placeholder.registered_vars, placeholder.fact_vars) =
@@ -180,7 +181,7 @@ impl Run<'_> {
         if let Some(placeholder) = self.hosts.get_mut(progress.host_index) {
             *placeholder = host;
         }
-        self.invalidate_other_hosts(&step);
+        self.invalidate_other_hosts();
         self.context.emit(&Event::Task { name: name.clone(), handler: false });
         self.context.sinks.lock().report.task_tags(&step.inherited.tags);
         self.record_task_result(

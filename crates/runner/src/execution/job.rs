@@ -1,10 +1,12 @@
 //! The work of one task on one host: its items, their stages and their outcomes.
 
+mod conditions;
 mod keywords;
 mod prepare;
 
 use std::collections::BTreeMap;
 
+pub(crate) use conditions::ItemConditions;
 use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::plan::PlannedTask;
 use k3sup_rs_ansible::playbook::program::TaskStep;
@@ -74,11 +76,7 @@ impl Job {
 
     /// Returns the planned items to the stage before planning.
     pub(crate) fn discard_plans(&mut self) {
-        for item in &mut self.items {
-            if let ItemStage::Planned(input, _) = &item.stage {
-                item.stage = ItemStage::Ready(input.clone());
-            }
-        }
+        self.items.iter_mut().for_each(JobItem::discard_plan);
     }
 
     fn shares_session_with(&self, other: &Self) -> bool {
@@ -134,9 +132,22 @@ pub(crate) struct JobItem {
     /// Whether an argument contains a secret, which the result may repeat.
     pub(crate) has_secret: bool,
     pub(crate) stage: ItemStage,
+    pub(crate) conditions: ItemConditions,
 }
 
 impl JobItem {
+    /// Returns [`Self::changes`], preceded by their conditions.
+    pub(crate) fn request(&self) -> Vec<Change> {
+        self.conditions.request(self.changes())
+    }
+
+    /// Returns a planned item to the stage before planning.
+    pub(crate) fn discard_plan(&mut self) {
+        if let ItemStage::Planned(input, _) = &self.stage {
+            self.stage = ItemStage::Ready(input.clone());
+        }
+    }
+
     /// Returns the planned changes that are to be sent, which excludes those of check mode.
     pub(crate) fn changes(&self) -> &[Change] {
         match &self.stage {

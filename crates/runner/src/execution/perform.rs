@@ -15,7 +15,7 @@ use k3sup_rs_ssh::RemoteError;
 
 use self::outcome::outcome_from_results;
 pub(crate) use self::together::send_together;
-use super::job::{ItemOutcome, ItemStage, Job, JobItem};
+use super::job::{ItemConditions, ItemOutcome, ItemStage, Job, JobItem};
 use super::pending;
 use super::progress::change_with_progress;
 use crate::context::RunContext;
@@ -26,7 +26,6 @@ use crate::hosts::reconnect::ChangeOutcome;
 use crate::phases::repair::previous_files;
 
 /// The maximum number of times that a module may request more observations before producing a plan.
-/// It allows for planning twice, if the observations have expired.
 const OBSERVATION_ROUNDS_MAX: usize = 16;
 
 /// Plans every item of `job` that does not depend on what an earlier item changes.
@@ -51,11 +50,6 @@ pub(crate) async fn execute_job(
     job: &mut Job,
     step: &TaskStep,
 ) {
-    // The job may have waited for other hosts since it was planned.
-    if job.can_be_planned_again() && job.only_edits_files() && host.expire_files() {
-        job.discard_plans();
-        Box::pin(plan_job(context, host, job, step)).await;
-    }
     if job.connection_error.is_some() {
         return;
     }
@@ -96,8 +90,11 @@ impl ItemRunner<'_, '_> {
 
     async fn plan_item(&mut self, item: &mut JobItem) -> Result<(), RemoteError> {
         let ItemStage::Ready(input) = &item.stage else { return Ok(()) };
-        item.stage = match self.plan(input).await? {
+        item.stage = match self.plan(input, &mut item.conditions).await? {
             Ok(mut plan) => {
+                if self.host.is_server() {
+                    item.conditions.ignore_services();
+                }
                 let (task, label) = (&self.step.task, item.label.clone());
                 let module = task.module.name;
                 time_limits::apply_to_plan(
@@ -119,6 +116,7 @@ impl ItemRunner<'_, '_> {
     async fn plan(
         &mut self,
         input: &ModuleInput,
+        conditions: &mut ItemConditions,
     ) -> Result<Result<ModulePlan, Box<ItemOutcome>>, RemoteError> {
         let (context, user, spec) = (self.context, self.user, self.step.task.module);
         let host = &mut *self.host;
@@ -138,16 +136,8 @@ impl ItemRunner<'_, '_> {
         if !host.was_observed_as(user) && needs_reads(spec, input) {
             host.read(context, user, Vec::new()).await?;
         }
-        // Once is enough: on a slow link, the new observations may be old when they are complete.
-        let mut may_expire = !input.check;
         for _ in 0..OBSERVATION_ROUNDS_MAX {
-            match modules::plan(spec, input, &host.host_state) {
-                Ok(plan) if may_expire && !plan.changes.is_empty() => {
-                    may_expire = false;
-                    if !host.expire_files() {
-                        return Ok(Ok(plan));
-                    }
-                }
+            match conditions.plan(spec, input, &mut host.host_state) {
                 Ok(plan) => return Ok(Ok(plan)),
                 Err(PlanError::Missing(reads)) => host.read(context, user, reads).await?,
                 Err(PlanError::Failed(reason)) => {
@@ -223,7 +213,7 @@ impl ItemRunner<'_, '_> {
         }
         let notify: Vec<String> =
             items.iter().flat_map(|item| item.task_keywords.notify.clone()).collect();
-        let changes = items.iter().flat_map(JobItem::changes).cloned().collect();
+        let changes = items.iter().flat_map(JobItem::request).collect();
         let (mut offset, outcome) = self.send(changes, &notify, false).await?;
         let ChangeOutcome::Results(responses) = outcome else {
             return self.resume(items).await;
@@ -238,6 +228,11 @@ impl ItemRunner<'_, '_> {
                 continue;
             }
             let item_responses = responses.get(from..to.min(responses.len())).unwrap_or_default();
+            if item.conditions.record_conflict(item_responses) {
+                item.discard_plan();
+                self.run_item(item, None).await?;
+                continue;
+            }
             let outcome = outcome_from_results(self.step, item, input, planned, Ok(item_responses));
             item.stage = ItemStage::Ended(Box::new(self.conclude(item, outcome)));
         }

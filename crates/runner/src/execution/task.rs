@@ -128,7 +128,11 @@ impl Run<'_> {
                 self.execute_jobs(jobs, step, throttle).await;
             }
         }
-        self.invalidate_other_hosts(step);
+        // A prompt waits too, but has no plan that says so.
+        if step.task.module.name == "pause" {
+            self.invalidate_all_hosts();
+        }
+        self.invalidate_other_hosts();
         Ok(())
     }
 
@@ -225,6 +229,7 @@ impl Run<'_> {
     /// Processes all jobs, running those of different targets concurrently. They start in their
     /// order, which is that of the play's hosts, and keep it.
     async fn process_jobs(&mut self, jobs: &mut Vec<Job>, phase: JobPhase, step: &TaskStep) {
+        self.invalidate_after_lookups();
         let context = &self.context;
         let mut by_target: BTreeMap<usize, Vec<(usize, Job)>> = BTreeMap::new();
         for (position, job) in jobs.drain(..).enumerate() {

@@ -535,7 +535,8 @@ impl Session for FakeSession {
         let mut world = self.world.lock();
         let mut answers = Vec::new();
         for change in &changes {
-            let lock = matches!(change, Change::Lock { .. } | Change::Unlock { .. });
+            let lock = matches!(change, Change::Lock { .. } | Change::Unlock { .. })
+                || change.conditions().is_some();
             if self.cut || world.changes_left == Some(0) || world.hosts[&self.name].unreachable {
                 return Box::pin(async { Err(unreachable_error("connection lost")) });
             }

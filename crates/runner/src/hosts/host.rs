@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use k3sup_rs_ansible::modules::{HostState, ModulePlan};
 use k3sup_rs_ansible::plan::{affects, is_cheap, is_volatile, reads_files};
@@ -32,9 +31,6 @@ use crate::variables::host_facts::GatheredFacts;
 /// markers.
 const LOCK_SESSION: &str = "";
 
-/// The age from which files are read again before a user's playbook changes anything.
-const FILES_AGE_MAX: Duration = Duration::from_secs(1);
-
 /// The state of a host during a run.
 pub(crate) struct HostRun {
     pub(crate) fleet: FleetHost,
@@ -49,8 +45,8 @@ pub(crate) struct HostRun {
     pub(crate) host_state: HostState,
     /// The reads whose results are stale. The next request repeats them.
     stale: BTreeSet<StaleRead>,
-    /// The time of the oldest observation of a file in `host_state`.
-    pub(crate) files_read_at: Option<Instant>,
+    /// Whether the current task may have had effects on any host, apart from its `changes`.
+    pub(super) has_unknown_effects: bool,
     /// The variables from `include_vars`.
     pub(crate) included_vars: Arc<VarLayer>,
     /// The variables from `register` and `set_fact`.
@@ -151,7 +147,7 @@ impl HostRun {
             disconnects: 0,
             host_state: HostState::default(),
             stale: BTreeSet::new(),
-            files_read_at: None,
+            has_unknown_effects: false,
             included_vars: Arc::default(),
             registered_vars: Arc::default(),
             flow: HostFlow::default(),
@@ -440,18 +436,22 @@ impl HostRun {
     }
 
     /// Applies `changes` in one round trip and invalidates the observations that they affect.
+    /// Conditions have no results of their own: one that is not met fails the change after it.
     pub(crate) async fn change(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
         changes: Vec<Change>,
     ) -> Result<ChangeOutcome, RemoteError> {
+        let is_effective: Vec<bool> = changes.iter().map(|it| it.conditions().is_none()).collect();
+        let effective: Vec<Change> =
+            changes.iter().filter(|it| it.conditions().is_none()).cloned().collect();
         // Invalidate before sending, because a lost connection leaves it unknown what was changed.
-        self.invalidate(&changes);
+        self.invalidate(&effective);
         self.gathered.is_fresh = false;
-        self.changes.extend(changes.iter().cloned());
-        let lock = changes.iter().rev().find_map(LockEffect::from_change);
-        let reads = self.reads_to_repeat_after(&changes, user);
+        let lock = effective.iter().rev().find_map(LockEffect::from_change);
+        let reads = self.reads_to_repeat_after(&effective, user);
+        self.changes.extend(effective);
         let session = self.session(context, user).await?;
         let responses = if reads.is_empty() {
             session.change(changes).await
@@ -469,7 +469,13 @@ impl HostRun {
                 Ok(ChangeOutcome::Reconnected)
             }
             Err(error) => Err(error),
-            Ok(responses) => {
+            Ok(mut responses) => {
+                let mut is_effective = is_effective.into_iter();
+                responses.retain(|result| is_effective.next() != Some(false) || result.is_err());
+                if matches!(responses.last(), Some(Err(error)) if error.is_conflict()) {
+                    self.invalidate_files();
+                    self.record_unknown_effects();
+                }
                 match lock {
                     Some(LockEffect::Acquires(lock)) if responses.iter().all(Result::is_ok) => {
                         self.locks.insert(user.map(str::to_owned), lock);
@@ -531,18 +537,6 @@ impl HostRun {
         self.invalidate_where(|read| reads_files(read) || matches!(read, Read::Command(_)));
     }
 
-    /// Invalidates the observations of files in a user's playbook if they are old, because an edit
-    /// that is planned from them would undo what somebody has written since. Returns whether they
-    /// were.
-    pub(crate) fn expire_files(&mut self) -> bool {
-        let is_old = self.files_read_at.is_some_and(|it| it.elapsed() > FILES_AGE_MAX);
-        let expires = is_old && self.play.is_some();
-        if expires {
-            self.invalidate_where(reads_files);
-        }
-        expires
-    }
-
     /// Recovers from a possible reboot, after which observations are stale and the lock is gone.
     pub(crate) async fn recover_after_reboot(
         &mut self,
@@ -561,16 +555,14 @@ impl HostRun {
 
     /// Invalidates the observations that `is_stale` selects.
     pub(super) fn invalidate_where(&mut self, is_stale: impl Fn(&Read) -> bool) {
-        let (stale, mut keeps_files) = (&mut self.stale, false);
+        let stale = &mut self.stale;
         self.host_state.forget(|read| {
             let is_stale = is_stale(read);
-            keeps_files |= !is_stale && reads_files(read);
             if is_stale && is_cheap(read) {
                 stale.insert(StaleRead(format!("{read:?}"), read.clone()));
             }
             is_stale
         });
-        self.files_read_at = self.files_read_at.filter(|_| keeps_files);
     }
 
     /// Invalidates `reads` so that they are repeated.

@@ -1,16 +1,16 @@
 //! Invalidates the observations that a task on one host makes stale on others: on the same machine
-//! under another name, on a shared file system, and wherever a command or elapsed time may have had
-//! an effect.
+//! under another name, and on a shared file system. In a user's playbook, anything but a small change
+//! of a file may have had an effect anywhere.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
 
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_ansible::plan::{affects, reads_files};
-use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::{Change, PathKind, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{Change, HostQuery, PathKind, Read, ReadResult};
 
 use super::host::HostRun;
+use super::quick_change::path_of_quick_change;
 use crate::Run;
 use crate::inspect::is_local_host;
 
@@ -67,7 +67,41 @@ pub(crate) fn written_path(change: &Change) -> Option<&str> {
     }
 }
 
+/// Returns whether [`altered_by`] covers all effects of `change`, which also takes no time.
+fn has_known_effects(change: &Change) -> bool {
+    path_of_quick_change(change).is_some()
+        || matches!(change, Change::Lock { .. } | Change::Unlock { .. } | Change::ReloadUnits)
+}
+
+/// Returns whether `read` is repeated by rules of its own: facts when they are gathered, and the
+/// state of a node before a safety check.
+fn is_refreshed_on_demand(read: &Read) -> bool {
+    read.host_query() == Some(&HostQuery::LoginUmask)
+        || matches!(
+            read,
+            Read::Facts
+                | Read::Disk { .. }
+                | Read::K3sDisk { .. }
+                | Read::Cluster { .. }
+                | Read::K3sCluster { .. }
+                | Read::K3sTokenHash { .. }
+        )
+}
+
 impl HostRun {
+    /// Records that a task of a user's playbook has waited, written on the control node, or found
+    /// that somebody else changes the host.
+    pub(crate) fn record_unknown_effects(&mut self) {
+        if self.play.is_some() {
+            self.has_unknown_effects = true;
+            self.invalidate_all();
+        }
+    }
+
+    fn invalidate_all(&mut self) {
+        self.invalidate_where(|read| !is_refreshed_on_demand(read));
+    }
+
     /// Returns the machine ID, which is the same under all of the machine's inventory names.
     pub(crate) fn machine_id(&self) -> Option<String> {
         if is_local_host(&self.fleet.connection_vars()) {
@@ -83,27 +117,37 @@ impl HostRun {
 }
 
 impl Run<'_> {
-    /// Invalidates the observations of hosts that `step` may have changed indirectly.
-    pub(crate) fn invalidate_other_hosts(&mut self, step: &TaskStep) {
-        let control_node = self.context.control_node.as_ref();
-        let has_side_effects = control_node.is_some_and(|node| node.take_side_effects());
-        if has_side_effects {
+    /// Invalidates the observations that the lookups since the last call may have made stale.
+    pub(crate) fn invalidate_after_lookups(&mut self) {
+        if self.context.control_node.as_ref().is_some_and(|node| node.take_side_effects()) {
             let hosts = self.hosts.iter_mut();
             let local = hosts.filter(|host| is_local_host(&host.fleet.connection_vars()));
             local.for_each(HostRun::invalidate_files);
+            self.invalidate_all_hosts();
         }
+    }
+
+    /// Invalidates what a user's playbook has read on any host.
+    pub(crate) fn invalidate_all_hosts(&mut self) {
+        for host in self.hosts.iter_mut().filter(|_| self.context.library.is_user_playbook()) {
+            host.invalidate_all();
+            host.connect_error = None;
+        }
+    }
+
+    /// Invalidates the observations of hosts that the last task may have changed indirectly.
+    pub(crate) fn invalidate_other_hosts(&mut self) {
+        self.invalidate_after_lookups();
         if self.context.library.is_user_playbook() && self.hosts.len() > 1 {
             self.invalidate_written_files();
         }
         let mut changes_by_machine: HashMap<Option<String>, Vec<(usize, Vec<Change>)>> =
             HashMap::new();
-        let mut may_affect_any_host = has_side_effects
-            || matches!(step.task.module.name, "pause" | "wait_for")
-            || step.task.loop_.as_ref().is_some_and(|control| control.pause.is_some());
+        let mut may_affect_any_host = false;
         for (host_index, host) in self.hosts.iter_mut().enumerate() {
             let changes = std::mem::take(&mut host.changes);
-            may_affect_any_host |=
-                changes.iter().any(|change| matches!(change, Change::Run(_) | Change::Http(_)));
+            may_affect_any_host |= std::mem::take(&mut host.has_unknown_effects)
+                || !changes.iter().all(has_known_effects);
             if !changes.is_empty() {
                 changes_by_machine
                     .entry(host.machine_id())
@@ -112,18 +156,16 @@ impl Run<'_> {
             }
         }
         changes_by_machine.remove(&None);
-        may_affect_any_host &= self.context.library.is_user_playbook();
-        if changes_by_machine.is_empty() && !may_affect_any_host {
+        if may_affect_any_host {
+            self.invalidate_all_hosts();
+        }
+        if changes_by_machine.is_empty() {
             return;
         }
         for (host_index, host) in self.hosts.iter_mut().enumerate() {
             let aliases = changes_by_machine.get(&host.machine_id()).into_iter().flatten();
             for (_, changes) in aliases.filter(|(other_index, _)| *other_index != host_index) {
                 host.invalidate(changes);
-            }
-            if may_affect_any_host {
-                host.invalidate_files();
-                host.connect_error = None;
             }
         }
     }

@@ -1,10 +1,9 @@
 //! Records what a run learns about a host: gathered facts, module facts and task results.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use k3sup_rs_ansible::modules;
-use k3sup_rs_ansible::plan::{is_restricted_variable, reads_files};
+use k3sup_rs_ansible::plan::is_restricted_variable;
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::protocol::{HostError, Read, ReadResult};
@@ -41,9 +40,6 @@ impl HostRun {
     ) {
         let updates_facts =
             read == Read::Facts && (self.play.is_none() || self.fact_vars.is_none());
-        if reads_files(&read) {
-            self.files_read_at.get_or_insert_with(Instant::now);
-        }
         self.host_state.insert(read, response);
         if updates_facts {
             let user = self.observing_user();

@@ -211,7 +211,9 @@ fn before(
     if facts.mode & 0o044 == 0 && mode & 0o044 != 0 {
         return Ok(DiffSide::Secret);
     }
-    match host_state.get(&Read::File { path: desired.path.clone(), bytes_max: DIFF_BYTES_MAX })? {
+    match host_state
+        .get_untracked(&Read::File { path: desired.path.clone(), bytes_max: DIFF_BYTES_MAX })?
+    {
         ReadResult::File(Some(bytes)) => Ok(DiffSide::from_bytes(bytes)),
         ReadResult::File(None) => Ok(DiffSide::Absent),
         other => Err(unexpected_response(other)),

@@ -64,6 +64,7 @@ impl TaskContext<'_, '_> {
             vars,
             iteration: LoopIteration::default(),
             has_secret: false,
+            conditions: super::ItemConditions::default(),
             stage: ItemStage::Ended(outcome),
         });
         Err(job)
@@ -89,6 +90,7 @@ impl TaskContext<'_, '_> {
             vars,
             iteration,
             has_secret: false,
+            conditions: super::ItemConditions::default(),
             stage: ItemStage::Ended(Box::default()),
         };
         item.stage = self

@@ -22,6 +22,15 @@ use crate::execution::wait::{WaitLimits, node_service, pause, wait_for};
 use crate::files::fetch_file::fetch;
 use crate::hosts::reconnect::{ChangeOutcome, already_applied, refuse_retry, remaining_plan};
 
+/// The result of sending a plan.
+enum Applied {
+    Ended(Box<ItemOutcome>),
+    /// The connection was lost meanwhile.
+    Reconnected,
+    /// The host no longer is as it was read.
+    Conflict,
+}
+
 impl ItemRunner<'_, '_> {
     /// Runs `item` with all of its retries. `in_flight_plan` is the plan that was in flight when
     /// the connection was lost.
@@ -56,6 +65,7 @@ impl ItemRunner<'_, '_> {
             let (host, task) = (self.host.name().to_owned(), step.task.name.clone());
             context.emit(&Event::Retry { host, task, left: retries - attempt });
             pause(context, item.task_keywords.delay).await;
+            self.host.record_unknown_effects();
             if let Some(input) = input {
                 self.host.invalidate_reads(&(step.task.module.observe)(&input.args));
                 self.host.invalidate_files();
@@ -109,12 +119,19 @@ impl ItemRunner<'_, '_> {
                     return Ok(ItemOutcome { is_final: true, ..outcome });
                 }
             }
-            let Some(mut outcome) = self.apply(item, &planned, in_flight_plan.is_some()).await?
-            else {
-                in_flight_plan = Some(planned);
-                item.stage = ItemStage::Ready(input);
-                continue;
+            let mut outcome = match self.apply(item, &planned, in_flight_plan.is_some()).await? {
+                Applied::Ended(outcome) => *outcome,
+                unfinished => {
+                    if matches!(unfinished, Applied::Reconnected) {
+                        in_flight_plan = Some(planned);
+                    }
+                    item.discard_plan();
+                    continue;
+                }
             };
+            if planned.wait.is_some() || !planned.plan.fetched.is_empty() {
+                self.host.record_unknown_effects();
+            }
             let previous_wait = in_flight_plan.as_ref().and_then(|plan| plan.wait.as_ref());
             let limit = item.task_keywords.time_limit().filter(|_| input.ones_own);
             let deadline = limit.map(|seconds| started_at + Duration::from_secs(seconds.into()));
@@ -131,30 +148,36 @@ impl ItemRunner<'_, '_> {
         }
     }
 
-    /// Applies the changes of `planned`. Returns `None` if the connection was lost meanwhile.
+    /// Applies the changes of `planned`.
     async fn apply(
         &mut self,
-        item: &JobItem,
+        item: &mut JobItem,
         planned: &PlannedTask,
         was_in_flight: bool,
-    ) -> Result<Option<ItemOutcome>, RemoteError> {
+    ) -> Result<Applied, RemoteError> {
         let (context, step, user) = (self.context, self.step, self.user);
-        let Some(input) = item.stage.input() else { return Ok(None) };
+        let Some(input) = item.stage.input() else { return Ok(Applied::Reconnected) };
         if !planned.changes() {
             let outcome = outcome_from_results(step, item, input, planned, Ok(&[]));
-            return Ok(Some(if was_in_flight { already_applied(outcome, step) } else { outcome }));
+            let outcome = if was_in_flight { already_applied(outcome, step) } else { outcome };
+            return Ok(Applied::Ended(Box::new(outcome)));
         }
         self.host.end_sessions_of_users_in(&input.args, user).await;
         let notify = &item.task_keywords.notify;
-        let changes = planned.plan.changes.clone();
+        let changes = item.conditions.request(&planned.plan.changes);
         let (marker_count, outcome) = self.send(changes, notify, was_in_flight).await?;
-        let ChangeOutcome::Results(mut responses) = outcome else { return Ok(None) };
+        let ChangeOutcome::Results(mut responses) = outcome else {
+            return Ok(Applied::Reconnected);
+        };
+        if item.conditions.record_conflict(&responses) {
+            return Ok(Applied::Conflict);
+        }
         if matches!(responses.last(), Some(Err(error)) if error.kind == HostErrorKind::Service)
             && let Some(failed) = responses.len().checked_sub(marker_count + 1)
             && let Some(changes) = self.second_start(planned, failed)
         {
             let (offset, outcome) = Box::pin(self.send(changes, &[], false)).await?;
-            let ChangeOutcome::Results(rest) = outcome else { return Ok(None) };
+            let ChangeOutcome::Results(rest) = outcome else { return Ok(Applied::Reconnected) };
             if rest.get(offset).is_some_and(Result::is_ok) {
                 let name = self.host.name();
                 context.warn(format!(
@@ -176,7 +199,7 @@ impl ItemRunner<'_, '_> {
         {
             outcome.hint = service_log(context, self.host, user, name, "").await.or(outcome.hint);
         }
-        Ok(Some(outcome))
+        Ok(Applied::Ended(Box::new(outcome)))
     }
 
     /// If the change at the index `failed` starts the node, returns the changes that continue the

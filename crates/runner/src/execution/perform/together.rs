@@ -30,7 +30,7 @@ pub(crate) async fn send_together(
     for item in items.filter(|item| !item.changes().is_empty()) {
         let markers = pending::marker_changes(host, &item.task_keywords.notify, false);
         marker_counts.push(markers.len());
-        request.extend(markers.into_iter().chain(item.changes().iter().cloned()));
+        request.extend(markers.into_iter().chain(item.request()));
     }
     // A marker exists only if the host reaches its item.
     host.pending_handlers = pending_before;
@@ -67,7 +67,7 @@ pub(crate) async fn send_together(
 
 impl ItemRunner<'_, '_> {
     /// Ends `item` with the next `results`, which start with those of its markers. Returns whether
-    /// it has succeeded.
+    /// it has succeeded. After a conflict, it is planned again at its turn.
     fn take_results(
         &mut self,
         item: &mut JobItem,
@@ -77,10 +77,14 @@ impl ItemRunner<'_, '_> {
         let ItemStage::Planned(input, planned) = &item.stage else { return false };
         let (own, rest) = results.split_at(results.len().min(marker_count + item.changes().len()));
         *results = rest;
+        pending::record_markers(self.host, &item.task_keywords.notify);
+        if item.conditions.record_conflict(own) {
+            item.discard_plan();
+            return false;
+        }
         let error = own.iter().find_map(|result| result.as_ref().err());
         let own = error.map_or(Ok(own.get(marker_count..).unwrap_or_default()), Err);
         let outcome = outcome_from_results(self.step, item, input, planned, own);
-        pending::record_markers(self.host, &item.task_keywords.notify);
         item.stage = ItemStage::Ended(Box::new(self.conclude(item, outcome)));
         error.is_none()
     }

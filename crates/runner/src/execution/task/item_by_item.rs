@@ -70,6 +70,9 @@ impl Run<'_> {
         }
         while let Some(duration) = cursors.iter().filter_map(LoopCursor::next_pause).max() {
             pause(&*self.context, duration).await;
+            if !duration.is_zero() {
+                self.invalidate_all_hosts();
+            }
             cursors.retain(|cursor| cursor.next_pause().is_some());
             let task_context = self.task_context(&scope);
             let prepare = |cursor: &mut LoopCursor| task_context.prepare_next(cursor, step);

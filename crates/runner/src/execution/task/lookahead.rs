@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use k3sup_rs_ansible::modules::{self, HostState};
+use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_ansible::plan::PlannedTask;
 use k3sup_rs_ansible::playbook::Setting;
 use k3sup_rs_ansible::playbook::program::{
@@ -73,7 +73,7 @@ impl PredictedHost {
         let (name, module) = (&step.task.name, step.task.module);
         for item in &mut job.items {
             if let ItemStage::Ready(input) = &item.stage {
-                let plan = modules::plan(module, input, &self.state).ok()?;
+                let plan = item.conditions.plan(module, input, &mut self.state).ok()?;
                 let label = item.label.clone();
                 let planned = PlannedTask::new(&input.host, name, module.name, label, plan);
                 item.stage = ItemStage::Planned(input.clone(), Box::new(planned));

@@ -1,8 +1,7 @@
 //! Keeps hosts that edit one file from overwriting each other's edits.
 //!
-//! A task is planned for all hosts before any of them is changed, and an edit replaces the whole
-//! file. That loses an edit if two hosts are one machine, or share a file system. With Ansible, users
-//! prevent the second case with `throttle: 1`.
+//! A task is planned for all hosts before any of them is changed. If two hosts are one machine, or take
+//! turns on a shared file system, the second plan must see the first edit even if it has no changes.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +36,7 @@ impl Run<'_> {
             }
             let mut single_job = vec![job];
             if is_outdated {
-                self.invalidate_other_hosts(step);
+                self.invalidate_other_hosts();
                 self.process_jobs(&mut single_job, JobPhase::Plan, step).await;
             }
             self.execute_jobs(&mut single_job, step, 1).await;
