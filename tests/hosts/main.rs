@@ -29,6 +29,7 @@ mod k3s_workloads;
 mod lifecycle;
 mod machines;
 mod operations;
+mod playbooks;
 mod pods;
 mod requirements;
 mod second_network;

@@ -312,16 +312,16 @@ fn virtualization() -> String {
     hypervisors.iter().find(|(word, _)| dmi_contains(word)).map_or("", |(_, name)| name).to_owned()
 }
 
-/// Returns the path of the host's Python and the version in its resolved file name.
+/// Returns the path of the host's Python and its version.
 fn python() -> Option<(String, String)> {
     let candidates = ["/usr/bin/python3", "/usr/local/bin/python3", "/usr/libexec/platform-python"];
     candidates.iter().find_map(|candidate| {
-        let real = fs::canonicalize(candidate).ok()?;
-        let name = real.file_name()?.to_string_lossy().into_owned();
-        Some((
-            (*candidate).to_owned(),
-            name.trim_start_matches(|c: char| !c.is_ascii_digit()).to_owned(),
-        ))
+        // Python prints this before it loads any module.
+        let output = Command::new(candidate).arg("--version").output().ok()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let mut words =
+            text.strip_prefix("Python ")?.split(|c: char| c != '.' && !c.is_ascii_digit());
+        Some(((*candidate).to_owned(), words.next()?.to_owned()))
     })
 }
 

@@ -183,6 +183,8 @@ fn patroni(sh: &Shell) -> Result<PathBuf> {
 fn ansible(sh: &Shell) -> Result<PathBuf> {
     // Some cases run these on the host.
     apt::provide(sh, &[("unzip", "unzip"), ("file", "file"), ("lsattr", "e2fsprogs")])?;
+    // A test of `apt` signs a repository.
+    apt::provide(sh, &[("gpg", "gpg"), ("gpg-agent", "gpg-agent")])?;
     let bin = python::venv(sh, &target_dir(sh, "ansible")?, &[ANSIBLE_CORE])?;
     let collections = target_dir(sh, "ansible-collections")?;
     if !collections.join("ansible_collections").exists() {

@@ -31,9 +31,13 @@ pub fn facts(facts: &Facts) -> Map<String, Json> {
     if let Some((program, version)) = &machine.python {
         let parts: Vec<u32> = version.split('.').filter_map(|part| part.parse().ok()).collect();
         let part = |index: usize| parts.get(index).copied().unwrap_or_default();
-        let version = json!({ "major": part(0), "minor": part(1) });
-        let python =
-            json!({ "executable": plain_text(program), "version": version, "type": "cpython" });
+        let version = json!({ "major": part(0), "minor": part(1), "micro": part(2) });
+        let python = json!({
+            "executable": plain_text(program),
+            "version": version,
+            "version_info": [part(0), part(1), part(2), "final", 0],
+            "type": "cpython",
+        });
         map.insert("ansible_python".to_owned(), python);
         map.insert(
             "ansible_python_version".to_owned(),

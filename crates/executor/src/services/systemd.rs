@@ -46,7 +46,9 @@ fn unit_name(name: &str) -> String {
 pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
     let unit = unit_name(name);
     let properties = format!("--property={PROPERTIES}");
-    let output = query(&["systemctl", "show", "--no-pager", &properties, "--", &unit]).await?;
+    let show = ["systemctl", "show", "--no-pager", &properties, "--", &unit];
+    let is_enabled = ["systemctl", "is-enabled", "--", &unit];
+    let (output, state) = futures::future::try_join(query(&show), query(&is_enabled)).await?;
     if output.status != 0 {
         let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         let message = format!("cannot query systemd for {unit}: {stderr}");
@@ -54,7 +56,14 @@ pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
     }
     let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
     let uptime_ms = uptime.split_whitespace().next().and_then(seconds_to_ms).unwrap_or(0);
-    Ok(parse(&String::from_utf8_lossy(&output.stdout), unix_ms().saturating_sub(uptime_ms)))
+    let mut facts =
+        parse(&String::from_utf8_lossy(&output.stdout), unix_ms().saturating_sub(uptime_ms));
+    // `UnitFileState` is cached until a reload, but only it describes the unit behind an alias.
+    match state.stdout.trim_ascii() {
+        b"" | b"alias" => {}
+        state => facts.enabled = matches!(state, b"enabled" | b"static" | b"generated"),
+    }
+    Ok(facts)
 }
 
 /// Converts seconds such as `12.34` to milliseconds. The kernel prints two decimal places.

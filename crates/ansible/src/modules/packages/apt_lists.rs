@@ -11,7 +11,8 @@ use crate::modules::types::{HostState, ModuleInput, PlanError, path_read};
 const UPDATE_SCRIPT: &str = r#"
 stamp() { stat -c %y /var/lib/apt/periodic/update-success-stamp 2>/dev/null || stat -c %y /var/lib/apt/lists; }
 left=$1 delay=1 before=$(stamp)
-until apt-get --quiet update; do
+# By default, apt only warns if it can keep the old lists of a repository. Ansible fails then.
+until apt-get --quiet -o APT::Update::Error-Mode=any update; do
   left=$((left - 1))
   [ "$left" -gt 0 ] || { shift 2; rm -f -- "$@"; exit 1; }
   [ "$delay" -le "$2" ] || delay=$2
