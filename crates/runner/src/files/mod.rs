@@ -2,6 +2,7 @@
 
 pub(crate) mod ansible_core;
 pub(crate) mod fetch_file;
+mod kubernetes_core;
 pub(crate) mod library;
 pub(crate) mod local_files;
 pub(crate) mod module_content;

@@ -14,7 +14,7 @@ use serde_json::Value as Json;
 
 use super::local_files::{self, LocalContent};
 use super::source_files::playbook_directory;
-use super::tree;
+use super::{kubernetes_core, tree};
 use crate::context::RunContext;
 use crate::execution::job::ItemOutcome;
 use crate::hosts::host::HostRun;
@@ -33,9 +33,9 @@ const SYNTAX_ARGUMENTS: [&str; 9] = [
     "comment_end_string",
 ];
 
-type ContentResult = Result<(), Box<ItemOutcome>>;
+pub(super) type ContentResult = Result<(), Box<ItemOutcome>>;
 
-fn failed_outcome(reason: String) -> Box<ItemOutcome> {
+pub(super) fn failed_outcome(reason: String) -> Box<ItemOutcome> {
     Box::new(ItemOutcome::failed(reason))
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn content(
     }
 }
 
-fn supply_template(
+pub(super) fn supply_template(
     context: &RunContext<'_>,
     step: &TaskStep,
     vars: &Vars,
@@ -170,7 +170,7 @@ fn supply_template(
 }
 
 /// Decrypts `encrypted`, the text of the file `name`, and marks the task's content as secret.
-fn decrypt(
+pub(super) fn decrypt(
     vars: &Vars,
     input: &mut ModuleInput,
     name: &str,
@@ -280,7 +280,9 @@ fn python(
     let collections = context.library.collection_paths(&step.task.place);
     let python = context.library.python();
     let module = python.module(step.task.module.name, &collections);
-    input.python = Some(module.map_err(failed_outcome)?);
+    if input.python.insert(module.map_err(failed_outcome)?).package == kubernetes_core::PACKAGE {
+        kubernetes_core::prepare(context, step, vars, input)?;
+    }
     let interpreter = context.engine.render("{{ ansible_python_interpreter | default('') }}", vars);
     let interpreter = interpreter
         .map_err(|error| failed_outcome(format!("`ansible_python_interpreter`: {error}")))?;

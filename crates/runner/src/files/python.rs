@@ -167,11 +167,8 @@ impl Python {
             let (root, package_path) = if name.is_empty() {
                 (core.path.clone(), "ansible".to_owned())
             } else {
-                let root = core.collection(&name, collections);
-                let root = root.ok_or_else(|| {
-                    let install = format!("ansible-galaxy collection install {name}");
-                    format!("the module needs the collection {name}: {install}")
-                })?;
+                // The import may be optional or unused. Otherwise, Python names what is missing.
+                let Some(root) = core.collection(&name, collections) else { continue };
                 (
                     root.join("plugins"),
                     format!("ansible_collections/{}/plugins", name.replace('.', "/")),

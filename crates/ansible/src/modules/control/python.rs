@@ -305,6 +305,9 @@ fn parse_result(result: &mut Map<String, Json>, output: &Output) {
                      python3 on the host"
                     .to_owned()
             }
+            _ if last.contains("No module named 'ansible_collections.") => {
+                format!("{last}: install that collection on the control node with `ansible-galaxy`")
+            }
             _ => format!("the module exited without a result: {last}"),
         };
         result.insert("msg".to_owned(), reason.into());
