@@ -244,3 +244,43 @@ fn only_the_users_own_text_supplies_a_command() {
         assert!(printed.lines().any(is_refusal), "{host}: {printed}");
     }
 }
+
+#[test]
+#[ignore = "needs OpenSSH: run `cargo xtask test`"]
+fn unusual_logins_succeed_or_name_their_cause() {
+    let sshd = server("TrustedUserCAKeys DIR/host_key.pub\nBanner DIR/banner");
+    let inventory = "all: {hosts: {web: {ansible_ssh_common_args: -F DIR/client}}}";
+    write(&sshd, "inventory.yaml", inventory);
+    let log_in = |preparation: &str, options: &str, expected: &str| {
+        let defaults = DEFAULTS.replace("client_key", "id");
+        write(&sshd, "client", &format!("{options}\n{defaults}"));
+        let script = format!(
+            "sign() {{ ssh-keygen -qs host_key -I me -n $(id -un) \"$@\" id.pub; mv id-cert.pub signed; }}
+             [ -e id ] || ssh-keygen -qt ed25519 -N '' -f id
+             {preparation}; '{BINARY}' exec -i inventory.yaml -- expr 1200 + 34"
+        );
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script]).env("HOME", sshd.dir.path()).current_dir(&sshd.dir);
+        let output = shown(&shell.output().unwrap());
+        assert!(output.contains(expected), "{output}");
+    };
+    let certificate = "CertificateFile DIR/signed";
+    let preamble =
+        format!("{certificate}\nProxyCommand sh -c 'seq -f %%0300g 30; exec python3 DIR/pipe'");
+    write(
+        &sshd,
+        "pipe",
+        "import socket, subprocess\nserver = socket.create_connection(('127.0.0.1', PORT))\n\
+        subprocess.Popen('cat', stdin=server)\nsubprocess.run('cat', stdout=server)\nserver.shutdown(2)",
+    );
+    crate::scenarios![
+        log_in("sign", "IdentityFile DIR/signed", "1234"),
+        log_in("sign", &preamble, "1234"),
+        log_in("sign -V -2d:-1d", certificate, "it has expired"),
+        log_in(
+            r"sign; printf 'Acc\350s\n' >banner",
+            certificate,
+            "banner or prompt that is not UTF-8"
+        ),
+    ];
+}

@@ -11,7 +11,7 @@ use russh::keys::{HashAlg, PrivateKeyWithHashAlg, PublicKey};
 use russh::{MethodKind, MethodSet};
 use tokio::net::UnixStream;
 
-use super::client::Client;
+use super::client::{Client, ClientError};
 use super::keys::{KeyRing, read_unencrypted};
 use super::offers::{AuthOffer, AvailableCredentials, PrivateKeySource, PublicCredential, order};
 use super::public;
@@ -33,7 +33,24 @@ pub(super) async fn login(
     keys: &KeyRing,
 ) -> Result<(), RemoteError> {
     let mut attempt = LoginAttempt { handle, target, tried: Vec::new(), offered: 0, methods: None };
-    match attempt.try_all(keys).await {
+    let result = attempt.try_all(keys).await;
+    // russh decodes the banner inside the encrypted session, and ends that if it is not UTF-8.
+    if attempt.handle.is_closed()
+        && let Err(ClientError::Ssh(russh::Error::SshEncoding(_))) = (&mut *attempt.handle).await
+    {
+        return Err(RemoteError::Unreachable {
+            message: format!(
+                "{} sent a login banner or prompt that is not UTF-8, which k3sup-rs cannot read",
+                target.address
+            ),
+            hint: Some(
+                "convert the file that `Banner` names in the host's sshd_config, for example with \
+                 `iconv -f latin1 -t utf-8`"
+                    .to_owned(),
+            ),
+        });
+    }
+    match result {
         Ok(true) => Ok(()),
         Ok(false) => Err(attempt.authentication_error()),
         Err(error) => Err(RemoteError::Unreachable {
@@ -89,7 +106,7 @@ impl LoginAttempt<'_> {
         agent: Option<&mut AgentClient<UnixStream>>,
     ) -> AvailableCredentials {
         let configured_keys = &self.target.keys;
-        let files =
+        let mut files =
             if configured_keys.is_empty() { keys.default_files() } else { configured_keys.clone() };
         let mut certificates = Vec::new();
         for path in &self.target.certificates {
@@ -98,6 +115,12 @@ impl LoginAttempt<'_> {
                 None => self.tried.push(format!("({} is not a user certificate)", path.display())),
             }
         }
+        // An `IdentityFile` may be a certificate, whose key is in another one or in the agent.
+        files.retain(|path| {
+            let Some(certificate) = public::certificate(path) else { return true };
+            certificates.push((path.clone(), certificate));
+            false
+        });
         AvailableCredentials {
             certificates,
             files: files.into_iter().map(public::inspect_key_file).collect(),
@@ -174,7 +197,7 @@ impl LoginAttempt<'_> {
             PublicCredential::Certificate(certificate) => {
                 let key = PublicKey::from(certificate.public_key().clone());
                 let Some(hash) = self.hash_for(&key).await? else { return Ok(false) };
-                self.record_offer(offer.name.clone());
+                self.record_offer(format!("{}{}", offer.name, public::validity_note(&certificate)));
                 let certificate = *certificate;
                 self.handle
                     .authenticate_certificate_with(user, certificate, hash, &mut signer)

@@ -186,7 +186,7 @@ async fn login_over(
     let client =
         Client { key, has_offered_key: Arc::clone(&has_offered_key), accepted: Some(accepted) };
     let greeting = ServerBanner::default();
-    let stream = RecordingStream { stream, greeting: greeting.clone() };
+    let stream = RecordingStream::new(stream, greeting.clone());
     let handshake = russh::client::connect_stream(Arc::new(config), stream, client);
     let mut handle: Handle<Client> =
         match limit_handshake(limit, &has_offered_key, Box::pin(handshake)).await {

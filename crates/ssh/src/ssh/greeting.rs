@@ -1,10 +1,10 @@
-//! Captures the plain text that a server sends before the SSH protocol starts, as OpenSSH does when
-//! it rejects a client. The SSH library skips that text.
+//! Skips the plain text that a server or proxy sends before the SSH protocol starts, of which the SSH
+//! library accepts less than OpenSSH. If nothing else follows, that text explains the rejection.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -12,7 +12,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The maximum number of bytes to capture.
 const BYTES_MAX: usize = 256;
 
-/// The first bytes that a server sent.
+/// The most text that OpenSSH skips: 1024 lines of 8 KiB.
+const SKIPPED_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+const VERSION_PREFIX: &[u8] = b"SSH-";
+
+/// The first bytes that a server sent, until it sends its version.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ServerBanner(Arc<Mutex<Vec<u8>>>);
 
@@ -21,17 +26,42 @@ impl ServerBanner {
     pub(super) fn rejection_text(&self) -> Option<String> {
         let captured = self.0.lock();
         let text = String::from_utf8_lossy(&captured);
-        let line = text.lines().next().filter(|line| !line.starts_with("SSH-"))?;
+        let line = text.lines().next()?;
         // Strip control characters, because this text reaches the user's terminal.
         let line: String = line.chars().filter(|c| !c.is_control()).collect();
         (!line.trim().is_empty()).then(|| line.trim().to_owned())
     }
 }
 
-/// A stream wrapper that records the first bytes read.
+/// A stream that starts at the server's version.
 pub(super) struct RecordingStream<S> {
-    pub(super) stream: S,
-    pub(super) greeting: ServerBanner,
+    stream: S,
+    greeting: ServerBanner,
+    /// The bytes that were read and not skipped, from the start of a line.
+    pending: Vec<u8>,
+    /// The number of bytes read so far, or `None` once the version has begun.
+    preamble_length: Option<usize>,
+}
+
+impl<S> RecordingStream<S> {
+    pub(super) fn new(stream: S, greeting: ServerBanner) -> Self {
+        Self { stream, greeting, pending: Vec::new(), preamble_length: Some(0) }
+    }
+
+    fn skip_lines(&mut self, bytes: &[u8]) {
+        let mut captured = self.greeting.0.lock();
+        captured.extend(bytes);
+        captured.truncate(BYTES_MAX);
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            self.pending.extend(part);
+            if self.pending.starts_with(VERSION_PREFIX) {
+                self.preamble_length = None;
+                captured.clear();
+            } else if part.ends_with(b"\n") {
+                self.pending.clear();
+            }
+        }
+    }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
@@ -40,13 +70,22 @@ impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let previous_len = buffer.filled().len();
-        let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
-        let mut captured = self.greeting.0.lock();
-        let new_bytes = buffer.filled().get(previous_len..).unwrap_or_default();
-        let remaining = BYTES_MAX.saturating_sub(captured.len());
-        captured.extend(new_bytes.iter().take(remaining));
-        polled
+        while let Some(length) = self.preamble_length {
+            let mut chunk = [0; 1024];
+            let mut chunk = ReadBuf::new(&mut chunk);
+            ready!(Pin::new(&mut self.stream).poll_read(context, &mut chunk))?;
+            if chunk.filled().is_empty() || length > SKIPPED_BYTES_MAX {
+                return Poll::Ready(Ok(()));
+            }
+            self.preamble_length = Some(length + chunk.filled().len());
+            self.skip_lines(chunk.filled());
+        }
+        if self.pending.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(context, buffer);
+        }
+        let length = self.pending.len().min(buffer.remaining());
+        buffer.put_slice(self.pending.drain(..length).as_slice());
+        Poll::Ready(Ok(()))
     }
 }
 

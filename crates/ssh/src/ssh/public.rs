@@ -1,6 +1,7 @@
 //! Reads a key file's public key and adjacent certificate without decrypting it.
 
 use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use russh::keys::ssh_key::certificate::CertType;
 use russh::keys::{Certificate, PrivateKey, PublicKey, decode_secret_key};
@@ -18,6 +19,18 @@ pub(super) fn inspect_key_file(path: PathBuf) -> KeyFile {
 pub(super) fn certificate(path: &Path) -> Option<Certificate> {
     let certificate = Certificate::from_openssh(read(path)?.trim()).ok()?;
     (certificate.cert_type() == CertType::User).then_some(certificate)
+}
+
+/// Returns the text that follows the name of a certificate outside its period of validity.
+pub(super) fn validity_note(certificate: &Certificate) -> &'static str {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    if now >= certificate.valid_before() {
+        " (it has expired)"
+    } else if now < certificate.valid_after() {
+        " (it is not valid yet)"
+    } else {
+        ""
+    }
 }
 
 /// Returns the public key for `path`. A private key in OpenSSH format reveals it even if encrypted.
