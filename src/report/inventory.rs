@@ -1,6 +1,6 @@
 //! Renders an inventory like `ansible-inventory`, with secrets masked.
 
-use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
+use k3sup_rs_ansible::inventory::{Connection, Host, Inventory, resolve_connection};
 use k3sup_rs_ansible::template::{Engine, Var};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::secret::MASK;
@@ -62,6 +62,9 @@ fn role(host: &Host) -> &'static str {
 fn connection(host: &Host) -> String {
     match host.connection() {
         Connection::Container(container) => format!("{} {}", container.program, container.name),
+        Connection::Local if resolve_connection(&host.name, &host.vars).is_err() => {
+            "invalid".to_owned()
+        }
         Connection::Local => "local".to_owned(),
         Connection::Lab { address } => format!("lab {address}"),
         Connection::Ssh(ssh) => {

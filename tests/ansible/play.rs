@@ -70,7 +70,7 @@ fn a_custom_playbook_is_idempotent() {
     let playbook = lab.dir.path().join("site.yml");
     let play = ["play", "-i", lab.inventory_path(), playbook.to_str().unwrap()];
 
-    // Files that a command creates get the usual mode, even if the login's umask is restrictive.
+    // Files that a command creates follow the login's umask.
     let narrow = Command::new("sh")
         .args(["-c", "umask 077 && exec \"$@\"", "sh", support::BINARY])
         .args(play)
@@ -87,7 +87,7 @@ fn a_custom_playbook_is_idempotent() {
     assert_eq!(fs::read_to_string(page).unwrap(), "hello from web2\n");
 
     let made = lab.dir.path().join("labs/play/web2/srv/made");
-    assert_eq!(fs::metadata(made).unwrap().permissions().mode() & 0o777, 0o644);
+    assert_eq!(fs::metadata(made).unwrap().permissions().mode() & 0o777, 0o600);
 
     let second = lab.ok(play);
     assert_eq!(second.matches("changed=0").count(), 2, "{second}");
@@ -367,4 +367,16 @@ fn an_empty_variable_in_hosts_is_an_error() {
     let output = lab.run(["play", "empty.yml", "-i", lab.inventory_path(), "-e", "target="]);
     let text = shown(&output);
     assert!(!output.status.success() && text.contains("`hosts` is empty"), "{text}");
+}
+
+#[test]
+fn a_misspelt_connection_is_not_listed_as_local() {
+    let lab = lab();
+    fs::write(&lab.inventory, "all: {hosts: {web1: {ansible_connection: shh}}}").unwrap();
+    let output = lab.command(["inventory", "list", "-i", lab.inventory_path()]).output().unwrap();
+    let text = shown(&output);
+    assert!(
+        output.status.success() && text.contains("invalid") && text.contains("must be `ssh`"),
+        "{text}"
+    );
 }

@@ -89,6 +89,8 @@ impl Inventory {
         check::check_names(&inventory, &mut warnings);
         if need >= ValidationLevel::Hosts {
             errors.append(&mut connection_errors);
+        } else {
+            warnings.append(&mut connection_errors);
         }
         let (mut cluster_errors, mut cluster_warnings) = (Vec::new(), Vec::new());
         let definitions = Definitions::new(sources, extra_documents);
