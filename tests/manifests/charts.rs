@@ -1,5 +1,8 @@
 //! Scenarios with `HelmChart` objects, in which the test acts as K3s's Helm controller and the kubelet.
 
+use k3sup_rs_cluster::protocol::{ApiBody, ApiQuery, KubernetesApi, Manifest, ManifestSet};
+use k3sup_rs_kube::manifests::CHARTS_ORIGIN;
+use k3sup_rs_kube::{Client, LocalTransport};
 use serde_json::{Value as Json, json};
 
 use super::{
@@ -36,6 +39,10 @@ pub(super) fn the_result_of_the_job_is_reported(lab: &Lab) {
     let labels = json!({ "owner": "helm", "name": "shop", "version": "2", "status": "failed" });
     create(lab, &object("v1", "Secret", "shop.v2", json!({ "metadata": { "labels": labels } })));
     assert_contains(&run("2", &[], 2), "helm -n default rollback shop");
+    // The Job's next attempt finds an unexpected revision, and exits with 0.
+    set_pod_status(lab, &second, &json!({ "phase": "Succeeded" }));
+    kubectl(lab, "wait --for condition=Complete job/helm-install-shop");
+    assert_contains(&run("2", &[], 2), "helm -n default rollback shop");
 }
 
 pub(super) fn a_release_with_a_claim_is_kept(lab: &Lab) {
@@ -57,4 +64,31 @@ pub(super) fn a_release_with_a_claim_is_kept(lab: &Lab) {
     );
     get(lab, "helmchart wiki");
     assert_absent(lab, "helmchart blog");
+}
+
+/// Only K3s turns `charts` into objects, so this plans them without `up`.
+pub(super) fn an_entry_follows_the_controller(lab: &Lab) {
+    let plan = |objects: &[(&str, &Json)]| {
+        let manifest = |(origin, object): &(&str, &Json)| Manifest {
+            origin: (*origin).to_owned(),
+            object: ApiBody(object.to_string()),
+            is_secret: false,
+        };
+        let query = ApiQuery::ManifestSet(ManifestSet::new(objects.iter().map(manifest).collect()));
+        let kubeconfig = lab.bundle().join("kubeconfig").display().to_string();
+        let client = Client::new(LocalTransport::open(&KubernetesApi { kubeconfig, k3s: None }));
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        format!("{:?}", runtime.block_on(k3sup_rs_kube::answer(&client, query)).unwrap())
+    };
+    let [old, new] = &["1", "2"].map(|version| chart("mail", version));
+    let config = object("helm.cattle.io/v1", "HelmChartConfig", "mail", json!({ "spec": {} }));
+    create(lab, old);
+    create(lab, &config);
+    let unchanged = plan(&[(CHARTS_ORIGIN, old)]);
+    assert!(!unchanged.contains("serverSide") && !unchanged.contains("Invalid"), "{unchanged}");
+    let changed = plan(&[(CHARTS_ORIGIN, new)]);
+    assert_contains(&changed, "serverSide");
+    assert_contains(&changed, "Invalid");
+    let listed = plan(&[(CHARTS_ORIGIN, new), ("config.yaml", &config)]);
+    assert!(!listed.contains("Invalid"), "{listed}");
 }

@@ -4,6 +4,8 @@
 
 mod applying;
 mod charts;
+mod collection;
+mod helm;
 mod inputs;
 mod pruning;
 mod releases;
@@ -24,6 +26,7 @@ fn the_cluster_follows_the_manifests() {
     define(&lab, "example.test", "Widget", "Namespaced");
     define(&lab, "example.test", "Tenant", "Cluster");
     define(&lab, "helm.cattle.io", "HelmChart", "Namespaced");
+    define(&lab, "helm.cattle.io", "HelmChartConfig", "Namespaced");
     kubectl(&lab, "wait --for condition=Established crd --all");
     // Without the ledger, a scenario leaves the objects of earlier ones alone.
     let fresh = || {
@@ -47,6 +50,7 @@ fn the_cluster_follows_the_manifests() {
         pruning::the_owners_of_claims_are_kept(fresh()),
         charts::the_result_of_the_job_is_reported(fresh()),
         charts::a_release_with_a_claim_is_kept(fresh()),
+        charts::an_entry_follows_the_controller(fresh()),
         releases::kustomizations_and_urls_are_applied(fresh()),
         releases::a_release_follows_its_entry(fresh()),
         releases::a_release_stays_until_its_successor_is_ready(fresh()),
@@ -55,10 +59,43 @@ fn the_cluster_follows_the_manifests() {
     ];
 }
 
+#[test]
+#[ignore = "needs Kubernetes and Helm: run `cargo xtask test`"]
+fn charts_behave_as_with_helm() {
+    let lab = Lab::new(1, 0);
+    lab.add_vars(&kubernetes::variables(VERSION));
+    lab.up(&[]);
+    let fresh = || {
+        kubectl(
+            &lab,
+            "-n kube-system delete configmap k3sup-rs-manifests k3sup-rs-charts --ignore-not-found",
+        );
+        releases::prepare(&lab);
+        &lab
+    };
+    crate::scenarios![
+        helm::the_same_steps_leave_the_same_objects(fresh(), "helm3"),
+        helm::the_same_steps_leave_the_same_objects(fresh(), "helm"),
+        helm::a_chart_may_contain_its_namespace(fresh()),
+        helm::ignored_files_and_other_braces_change_nothing(fresh()),
+        helm::an_upgrade_names_what_its_entry_does_not_show(fresh()),
+        helm::errors_have_a_remedy(fresh()),
+        helm::a_release_with_foreign_data_is_kept(fresh()),
+        collection::the_modules_of_kubernetes_core_work(fresh()),
+    ];
+}
+
 /// Defines a kind that accepts any fields.
 fn define(lab: &Lab, group: &str, kind: &str, scope: &str) {
     let plural = format!("{}s", kind.to_lowercase());
-    let schema = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
+    let mut schema = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
+    if group == "helm.cattle.io" {
+        schema["properties"]["spec"] = schema.clone();
+        schema["properties"]["spec"]["properties"] = json!({
+            "serverSide": { "type": "string" },
+            "failurePolicy": { "type": "string", "default": "reinstall" },
+        });
+    }
     let version = json!({ "name": "v1", "served": true, "storage": true, "schema": { "openAPIV3Schema": schema } });
     let names = json!({ "kind": kind, "plural": plural });
     let spec = json!({ "group": group, "scope": scope, "names": names, "versions": [version] });

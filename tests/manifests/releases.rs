@@ -17,7 +17,7 @@ use crate::support::{Lab, prerequisites, shown};
 
 /// Runs a script next to the inventory, in which `./helm` manages the lab's releases.
 #[track_caller]
-fn shell(lab: &Lab, script: &str) {
+pub(super) fn shell(lab: &Lab, script: &str) {
     let mut command = lab.command_of("sh".as_ref(), ["-ec", script]);
     command.env("KUBECONFIG", lab.bundle().join("kubeconfig")).env("HOME", lab.dir.path());
     let output = command.output().unwrap();
@@ -25,7 +25,7 @@ fn shell(lab: &Lab, script: &str) {
 }
 
 /// Writes the chart `shop`, and a script that records its process ID and becomes the real Helm.
-fn prepare(lab: &Lab) {
+pub(super) fn prepare(lab: &Lab) {
     let helm = prerequisites::tool("K3SUP_TEST_HELM", "helm/bin/helm");
     let (helm, dir) = (helm.display(), lab.dir.path().display());
     let script = format!(
@@ -51,7 +51,7 @@ fn prepare(lab: &Lab) {
 }
 
 /// Returns the variables for one release of the local chart.
-fn chart(name: &str, keys: &str) -> String {
+pub(super) fn chart(name: &str, keys: &str) -> String {
     format!("helm_binary: helm, charts: [{{name: {name}, chart: shop, namespace: charts, {keys}}}]")
 }
 
@@ -68,7 +68,7 @@ fn up_command(lab: &Lab, variables: &str) -> Command {
 
 /// Runs an `up` that trusts the mirror and finds kubectl.
 #[track_caller]
-fn up_online(lab: &Lab, variables: &str, code: i32) -> String {
+pub(super) fn up_online(lab: &Lab, variables: &str, code: i32) -> String {
     let output = up_command(lab, variables).output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{}", shown(&output));
     shown(&output)

@@ -5,13 +5,15 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use xshell::Shell;
 
-use super::{conda, host_image};
+use super::{conda, host_image, python};
 use crate::workspace::target_dir;
 
 /// The release that the tests upgrade from, and the one that they run.
 const VERSIONS: [&str; 2] = ["1.33.4", "1.34.3"];
 
 const HELM: &str = "kubernetes-helm=4.2.0";
+
+const HELM_3: &str = "kubernetes-helm=3.19.0";
 
 const COREDNS: &str = "coredns=1.8.4";
 
@@ -35,14 +37,16 @@ pub(super) fn install(sh: &Shell) -> Result<PathBuf> {
     Ok(newest)
 }
 
-/// Installs Helm, and returns its path.
+/// Installs Helm 3 and 4, and the Python client that `kubernetes.core` needs. Returns Helm 4's path.
 pub(super) fn install_helm(sh: &Shell) -> Result<PathBuf> {
-    let prefix = target_dir(sh, "helm")?;
-    let program = prefix.join("bin/helm");
-    if !program.exists() {
-        conda::install(sh, &prefix, &[HELM])?;
+    for (name, package) in [("helm", HELM), ("helm3", HELM_3)] {
+        let prefix = target_dir(sh, name)?;
+        if !prefix.join("bin/helm").exists() {
+            conda::install(sh, &prefix, &[package])?;
+        }
     }
-    Ok(program)
+    python::venv(sh, &target_dir(sh, "kubernetes-python")?, &["kubernetes==34.1.0"])?;
+    Ok(target_dir(sh, "helm")?.join("bin/helm"))
 }
 
 /// Returns the image of hosts that have the packages for pods in their cache, for `up` to install.

@@ -14,6 +14,8 @@
 //! Does not depend on files, hosts or playbooks.
 
 mod condition;
+#[doc(hidden)]
+pub mod detection;
 mod encoding;
 mod engine;
 mod environment;
@@ -56,6 +58,7 @@ pub use header::Syntax;
 pub use limits::OUTPUT_BYTES_MAX;
 pub use lookup_context::{LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport};
 pub use lookups::lookup_options;
+pub(crate) use python::python_text;
 pub use python::{json_text, plain_text};
 pub use references::Reference;
 #[doc(hidden)]

@@ -17,6 +17,11 @@ pub(super) fn repr(value: &Value) -> Result<String, Error> {
     Ok(out)
 }
 
+/// Implements Python's `str` for a value other than a string.
+pub(crate) fn python_text(value: &Json) -> String {
+    printed_text(&super::json::from_json(value)).unwrap_or_else(|_| plain_text(value))
+}
+
 /// Returns the text that a template prints for a value other than a string. Ansible prints tuples
 /// as lists.
 pub(super) fn printed_text(value: &Value) -> Result<String, Error> {
@@ -34,6 +39,13 @@ fn write_repr(out: &mut String, value: &Value, tuples: bool, depth: usize) -> Re
         ValueKind::Seq | ValueKind::Iterable => ("[", "]"),
         ValueKind::Number if !value.is_integer() => {
             return limits::append(out, &[&float_text(as_float(value).unwrap_or(f64::NAN))]);
+        }
+        // Otherwise `{{ namespace }}` would print the name of Jinja's function.
+        ValueKind::Plain if format!("{value:?}").contains("::") => {
+            let path = format!("{value:?}");
+            let name = path.rsplit("::").find(|it| !it.contains('{')).unwrap_or_default();
+            let reason = format!("`{name}` is a function, and no variable has that name");
+            return Err(Error::new(minijinja::ErrorKind::InvalidOperation, reason));
         }
         _ => return limits::append(out, &[&format!("{value:?}")]),
     };

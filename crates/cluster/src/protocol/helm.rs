@@ -54,4 +54,6 @@ pub struct HelmRelease {
     pub is_secret: bool,
     /// Whether a release that somebody else has installed may be upgraded.
     pub adopt: bool,
+    /// The hash of the entry including the files in `.helmignore`, as earlier versions recorded it.
+    pub former_digest: Option<String>,
 }

@@ -79,7 +79,7 @@ pub(crate) async fn apply(
     ledger.empty_sources = ledger.next_empty_sources(&set.empty_sources, stale.is_empty());
     retry(|| ledger.write(client)).await?;
     if let Some(releases) = &mut releases {
-        Box::pin(releases.prune(&uids, timeout, warnings)).await?;
+        Box::pin(releases.prune(&desired, &uids, timeout, warnings)).await?;
     }
     charts::wait(client, &charts, timeout, warnings).await
 }
@@ -125,7 +125,7 @@ impl Applier<'_> {
         mut pending: Vec<&'d Desired<'d>>,
         timeout: Duration,
     ) -> Result<Vec<&'d Desired<'d>>, ApiError> {
-        releases.start().await?;
+        releases.start(&pending).await?;
         let mut has_changed = true;
         for release in &releases.set.releases {
             if has_changed {

@@ -55,8 +55,9 @@ impl JobState {
             Self::Retrying | Self::Failed => format!("Helm has failed: {logs}"),
             Self::Aborted => format!(
                 "Helm has failed, and the release is left as it is: see `helm -n {target} history \
-                 {name}`. Correct the chart's settings with `up`, and then run `helm -n {target} \
-                 rollback {name}`, or `uninstall` if it was never deployed"
+                 {name}`. Run `helm -n {target} rollback {name}`, or `uninstall` if it was never \
+                 deployed, and then correct the chart's settings with `up`. Repeat both steps if \
+                 K3s has tried the old settings in between"
             ),
         };
         Some(format!("{object}: {problem}"))
@@ -87,8 +88,14 @@ pub(super) async fn job_state(
         let mut conditions = items(&job, "/status/conditions").iter();
         conditions.any(|it| text(it, "/type") == name && text(it, "/status") == "True")
     };
+    let aborts = text(chart, "/spec/failurePolicy") == "abort";
+    // A Job also completes if it finds another revision than it expects, such as a failed one.
     if has_condition("Complete") {
-        return Ok(JobState::Complete);
+        return Ok(match is_release_failed(client, chart).await? {
+            false => JobState::Complete,
+            true if aborts => JobState::Aborted,
+            true => JobState::Failed,
+        });
     }
     let namespace = escape(text(&job, "/metadata/namespace"));
     let selector = escape(&format!("controller-uid={}", uid(&job)));
@@ -97,9 +104,7 @@ pub(super) async fn job_state(
         .await?;
     Ok(if !has_condition("Failed") && !pods.iter().any(has_failed) {
         JobState::Running
-    } else if text(chart, "/spec/failurePolicy") == "abort"
-        && is_release_failed(client, chart).await?
-    {
+    } else if aborts && is_release_failed(client, chart).await? {
         JobState::Aborted
     } else if has_condition("Failed") {
         JobState::Failed
@@ -150,6 +155,12 @@ pub(super) async fn wait(
             tokio::time::sleep(POLL_INTERVAL).await;
         };
         match state {
+            // The controller keeps replacing the Job of a failed release.
+            JobState::Missing | JobState::Running
+                if retry(|| is_release_failed(client, chart)).await? =>
+            {
+                failures.extend(JobState::Failed.problem(chart));
+            }
             JobState::Missing | JobState::Running => warnings.extend(state.problem(chart)),
             _ => failures.extend(state.problem(chart)),
         }

@@ -4,6 +4,7 @@
 //! are ever deleted, and never one whose deletion would destroy other data.
 
 mod applying;
+mod chart_settings;
 mod charts;
 mod dependents;
 mod display;
@@ -31,9 +32,12 @@ pub use self::display::{mask_secret, to_yaml};
 pub use self::parsing::{check_unique, parse, parse_as_kubectl, set_default_namespace};
 pub(crate) use self::planning::plan;
 use self::pruning::StaleObject;
-pub use self::releases::encode_chart_file;
+pub use self::releases::{encode_chart_file, release_digest};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
+
+/// The [`Manifest::origin`] of the objects that stand for the entries of `charts`.
+pub const CHARTS_ORIGIN: &str = "`charts`";
 
 /// The name under which the API server records the fields that k3sup-rs owns.
 const FIELD_MANAGER: &str = "k3sup-rs";
@@ -45,6 +49,8 @@ struct Desired<'a> {
     object: Json,
     /// The ways in which `object` differs from the manifest, and other facts for the user.
     warnings: Vec<String>,
+    /// The reason why the object must not be created or changed.
+    refusal: Option<String>,
 }
 
 impl<'a> Desired<'a> {
@@ -58,7 +64,7 @@ impl<'a> Desired<'a> {
             let risk = "without `failurePolicy: abort`, a failed upgrade uninstalls the release";
             warnings.push(risk.to_owned());
         }
-        Self { manifest, name: ObjectName::of(&object), object, warnings }
+        Self { manifest, name: ObjectName::of(&object), object, warnings, refusal: None }
     }
 
     fn message(&self, text: &str) -> String {

@@ -78,6 +78,9 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
             let warnings = comparison.result.as_ref().map(|(_, warnings)| warnings.as_slice());
             report.warnings.extend(comparison.desired.all_warnings(warnings.unwrap_or_default()));
         } else if let Some(chart) = comparison.live.as_ref().filter(|live| charts::is_chart(live)) {
+            report
+                .warnings
+                .extend(comparison.desired.refusal.iter().map(|it| comparison.desired.message(it)));
             let state = charts::job_state(client, chart, None).await?;
             report.warnings.extend(state.problem(chart));
             if !matches!(state, JobState::Complete | JobState::Missing) {
@@ -163,6 +166,8 @@ impl Comparison<'_> {
             }
             (Some(_), _) => ObjectChangeKind::Update,
         };
+        let refusal = desired.refusal.as_ref().filter(|_| kind != ObjectChangeKind::Record);
+        let kind = refusal.map_or(kind, |it| ObjectChangeKind::Invalid(desired.message(it)));
         let after = match &self.result {
             Ok((applied, _)) if live.is_some() && replaced.is_none() => applied,
             _ => &desired.object,

@@ -72,11 +72,16 @@ pub(super) enum Fate {
 pub(super) struct StaleObject {
     pub(super) name: ObjectName,
     pub(super) path: String,
+    /// The object, or the list of the objects of a release.
     pub(super) live: Json,
     pub(super) fate: Fate,
 }
 
 impl StaleObject {
+    pub(super) fn objects(&self) -> &[Json] {
+        self.live.as_array().map_or(std::slice::from_ref(&self.live), Vec::as_slice)
+    }
+
     pub(super) fn is_deleted(&self) -> bool {
         matches!(self.fate, Fate::Delete(_))
     }
@@ -134,7 +139,7 @@ pub(super) async fn stale_objects(
         } else if let Some(source) = ledger.possible_source(empty_sources, &entry.name) {
             Fate::Postpone(source.message.clone())
         } else if entry.created {
-            reason_to_keep(&live).map_or(Fate::Delete(Vec::new()), Fate::Keep)
+            reason_to_keep(&live, &[FIELD_MANAGER]).map_or(Fate::Delete(Vec::new()), Fate::Keep)
         } else {
             Fate::Keep("it existed before the inventory named it".to_owned())
         };
@@ -177,18 +182,19 @@ pub(super) fn postpone_deletions(stale: &mut [StaleObject], reason: &str) {
     }
 }
 
-fn reason_to_keep(live: &Json) -> Option<String> {
+/// Returns why `live` must stay. The field managers in `ours` write on behalf of the inventory.
+pub(super) fn reason_to_keep(live: &Json, ours: &[&str]) -> Option<String> {
     let Ok(PartialObject { kind, metadata }) = PartialObject::deserialize(live) else {
         return Some("its metadata cannot be read".to_owned());
     };
     if let Some(key) = keep_mark(&metadata) {
         return Some(format!("it is marked with {key}"));
     }
-    if let Some(manager) = other_manager(live, &metadata) {
+    if let Some(manager) = other_manager(live, &metadata, ours) {
         return Some(format!("another tool manages it now ({manager})"));
     }
     let writes_data = |entry: &&Json| {
-        text(entry, "/manager") != FIELD_MANAGER && entry.pointer("/fieldsV1/f:data").is_some()
+        !ours.contains(&text(entry, "/manager")) && entry.pointer("/fieldsV1/f:data").is_some()
     };
     let entries = items(live, "/metadata/managedFields");
     if kind == "Secret" {
@@ -213,20 +219,22 @@ fn keep_mark(metadata: &Metadata) -> Option<&'static str> {
 }
 
 /// Names a tool or controller that also manages the object. An edit, such as scaling, is none.
-fn other_manager<'a>(live: &'a Json, metadata: &'a Metadata) -> Option<&'a str> {
+fn other_manager<'a>(live: &'a Json, metadata: &'a Metadata, ours: &[&str]) -> Option<&'a str> {
     let entries = items(live, "/metadata/managedFields");
-    let is_ours = entries.iter().any(|entry| text(entry, "/manager") == FIELD_MANAGER);
+    let is_ours = entries.iter().any(|entry| ours.contains(&text(entry, "/manager")));
     let secret_defaults = json!({ "f:type": {} });
     let manager = entries.iter().find_map(|entry| {
-        let name = text(entry, "/manager");
+        let name = Some(text(entry, "/manager")).filter(|name| !ours.contains(name))?;
         let applies = text(entry, "/operation") == "Apply"
             && text(entry, "/subresource").is_empty()
-            && name != FIELD_MANAGER
             && !FIELD_CONTROLLERS.contains(&name);
         let is_default = name == UNKNOWN_MANAGER && entry.get("fieldsV1") == Some(&secret_defaults);
         ((!is_ours && !is_default) || applies || TOOL_MANAGERS.contains(&name)).then_some(name)
     });
-    let tool = TOOL_ANNOTATIONS.iter().find(|(key, _)| metadata.annotations.contains_key(*key));
+    let tool = TOOL_ANNOTATIONS.iter().find(|(key, tool)| {
+        metadata.annotations.contains_key(*key)
+            && !ours.iter().any(|it| it.eq_ignore_ascii_case(tool))
+    });
     let is_controller = |owner: &&Json| owner.get("controller") == Some(&Json::Bool(true));
     let controller = metadata.owner_references.iter().find(is_controller);
     tool.map(|(_, tool)| *tool).or(manager).or(controller.map(|owner| text(owner, "/kind")))
@@ -260,7 +268,10 @@ mod tests {
                 { "manager": FIELD_MANAGER, "operation": "Apply", "fieldsV1": { "f:data": {} } },
                 { "manager": "kubectl-patch", "operation": "Update", "fieldsV1": { field: {} } },
             ]);
-            reason_to_keep(&json!({ "kind": "Secret", "metadata": { "managedFields": fields } }))
+            reason_to_keep(
+                &json!({ "kind": "Secret", "metadata": { "managedFields": fields } }),
+                &[FIELD_MANAGER],
+            )
         };
         assert_eq!(reason("f:data").unwrap(), "it holds data that kubectl-patch has written");
         assert_eq!(reason("f:metadata"), None);
@@ -274,7 +285,8 @@ mod tests {
                 { "manager": manager, "operation": operation, "subresource": subresource },
             ]);
             let metadata = json!({ "annotations": annotations, "managedFields": fields });
-            reason_to_keep(&json!({ "kind": "Secret", "metadata": metadata })).is_some()
+            reason_to_keep(&json!({ "kind": "Secret", "metadata": metadata }), &[FIELD_MANAGER])
+                .is_some()
         };
         let argo = json!({ "argocd.argoproj.io/sync-options": "Replace=true, Prune=false" });
         assert!(is_kept(argo, "kubectl-annotate", "Update", ""));

@@ -30,6 +30,7 @@ pub(super) async fn resolve<'a>(
         }
         remove_missing_owners(client, &mut discovery, desired).await?;
     }
+    Box::pin(super::chart_settings::complete(client, &mut discovery, &mut objects)).await?;
     Ok((objects, ledger))
 }
 

@@ -26,16 +26,18 @@ pub(super) async fn wait(
     timeout: Duration,
 ) -> Result<(), ApiError> {
     let mut pairs = Vec::new();
-    for old in stale.iter().filter(|it| it.is_deleted() && it.live.pointer(POD_LABELS).is_some()) {
-        let path =
-            format!("/api/v1/namespaces/{}/services", text(&old.live, "/metadata/namespace"));
+    let leaving = stale.iter().filter(|it| it.is_deleted()).flat_map(StaleObject::objects);
+    let leaving: Vec<&Json> = leaving.filter(|it| it.pointer(POD_LABELS).is_some()).collect();
+    for old in leaving {
+        let name = ObjectName::of(old);
+        let path = format!("/api/v1/namespaces/{}/services", text(old, "/metadata/namespace"));
         let mut services = retry(|| client.list::<Json>(&path)).await?;
-        services.retain(|service| selects(service, &old.live));
+        services.retain(|service| selects(service, old));
         let successors = desired.iter().filter(|new| {
-            new.name.effective_namespace() == old.name.effective_namespace()
+            new.name.effective_namespace() == name.effective_namespace()
                 && services.iter().any(|it| selects(it, &new.object))
         });
-        pairs.extend(successors.map(|new| (workload_name(&old.name), workload_name(&new.name))));
+        pairs.extend(successors.map(|new| (workload_name(&name), workload_name(&new.name))));
     }
     if pairs.is_empty() {
         return Ok(());

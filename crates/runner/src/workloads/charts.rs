@@ -1,5 +1,6 @@
 //! The entries of the variable `charts`.
 
+use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::yaml;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
@@ -20,6 +21,18 @@ pub(super) struct Chart {
 }
 
 impl Chart {
+    /// Evaluates the variable. Also returns whether it holds a secret.
+    pub(super) fn list(engine: &Engine, vars: &Vars) -> Result<(Vec<Self>, bool), String> {
+        let (mut charts, is_secret) = super::variables::list::<Self>(engine, vars, "charts")?;
+        for chart in &mut charts {
+            // Helm takes a registry only as a part of the chart's URL.
+            if let Some(registry) = chart.repo.take_if(|repo| repo.starts_with("oci://")) {
+                chart.location = format!("{}/{}", registry.trim_end_matches('/'), chart.location);
+            }
+        }
+        Ok((charts, is_secret))
+    }
+
     pub(super) fn namespace(&self) -> &str {
         self.namespace.as_deref().unwrap_or("kube-system")
     }

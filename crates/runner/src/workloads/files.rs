@@ -1,11 +1,11 @@
 //! The variable `files`.
 
-use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_ansible::template::{Engine, Var, Vars, detection};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
+use super::sources;
 use super::variables::list;
-use super::{jinja, sources};
 use crate::context::RunContext;
 
 #[derive(Deserialize, Serialize)]
@@ -38,7 +38,7 @@ impl File {
             let template = sources::read(vars, &path)?;
             let rendered = sources::render(engine, vars, &path, &template)?;
             self.has_empty_source = rendered.text.trim().is_empty()
-                && !jinja::has_defined_switch(engine, vars, &template.text);
+                && !detection::has_defined_switch(engine, vars, &template.text);
             self.content = Some(rendered.text);
             return Ok(rendered.secret);
         }

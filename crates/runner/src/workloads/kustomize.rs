@@ -21,7 +21,12 @@ pub(super) fn build(dir: &Path) -> Result<(String, String), String> {
         };
         let messages = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         if !output.status.success() {
-            return Err(format!("`{program} {subcommand}` failed: {messages}"));
+            let advice = if messages.contains("--enable-helm") {
+                "; `helmCharts` is not supported: move these entries to the variable `charts`"
+            } else {
+                ""
+            };
+            return Err(format!("`{program} {subcommand}` failed: {messages}{advice}"));
         }
         let objects = String::from_utf8_lossy(&output.stdout).into_owned();
         if objects.contains(ENCODED_VAULT_HEADER) {

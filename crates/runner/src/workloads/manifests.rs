@@ -2,17 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::template::{Engine, RenderedText, Vars};
+use k3sup_rs_ansible::template::{Engine, RenderedText, Vars, detection};
 use k3sup_rs_cluster::protocol::{ApiBody, EmptySource, Manifest, ManifestSet};
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::RunState as _;
-use k3sup_rs_kube::manifests::{check_unique, parse, parse_as_kubectl, set_default_namespace};
+use k3sup_rs_kube::manifests::{
+    CHARTS_ORIGIN, check_unique, parse, parse_as_kubectl, set_default_namespace,
+};
 use serde::Deserialize;
 
 use super::charts::{Chart, helm_chart};
 use super::releases::read_releases;
 use super::variables::{is_defined, list, omissions};
-use super::{jinja, kustomize, sources};
+use super::{kustomize, sources};
 use crate::Run;
 use crate::context::RunContext;
 
@@ -76,6 +78,12 @@ pub(super) async fn read_manifests(
         set.has_other_sources |= is_defined(engine, vars, "extra_manifests");
     }
     set.empty_sources.extend(omissions(engine, servers, "manifests"));
+    let for_values = |vars: &&Vars| match vars.get("charts") {
+        Some(_) => detection::with_other_braces_kept(engine, vars),
+        None => (*vars).clone(),
+    };
+    let servers: Vec<Vars> = servers.iter().map(for_values).collect();
+    let servers = &Vec::from_iter(&servers);
     if run.provisioner().installs_charts() {
         read_charts(&run.context, servers, &mut set)?;
     } else if run.extra_var("k3sup_joining_hosts").is_none() {
@@ -93,10 +101,10 @@ fn read_charts(
 ) -> Result<(), String> {
     let (engine, mut names) = (&context.engine, Vec::new());
     for vars in servers {
-        let (charts, is_secret) = list::<Chart>(engine, vars, "charts")?;
+        let (charts, is_secret) = Chart::list(engine, vars)?;
         for chart in charts.iter().filter(|chart| !names.contains(&chart.name)) {
             let object = ApiBody(helm_chart(chart)?.to_string());
-            set.manifests.push(Manifest { origin: "`charts`".to_owned(), object, is_secret });
+            set.manifests.push(Manifest { origin: CHARTS_ORIGIN.to_owned(), object, is_secret });
         }
         names.extend(charts.into_iter().map(|chart| chart.name));
     }
@@ -172,13 +180,15 @@ impl SourceReader<'_, '_> {
         // A template can run commands on the control node, so a download is one only on request.
         let is_template = self.source.template.or(is_url.then_some(false)).unwrap_or_else(|| {
             sources::has_template_suffix(path)
-                || jinja::is_template(engine, vars, &file.text)
+                || detection::is_template(engine, vars, &file.text)
                 // Jinja's comments may be all that keeps the file from being YAML.
                 || (file.text.contains("#}") && parse_as_kubectl(&name, &file.text, false).is_err())
         });
         let manifests = if is_template {
-            let template =
-                RenderedText { text: jinja::escape_shell_lengths(&file.text), secret: file.secret };
+            let template = RenderedText {
+                text: detection::escape_shell_lengths(&file.text),
+                secret: file.secret,
+            };
             parse_rendered(&name, &sources::render(engine, vars, path, &template)?)?
         } else {
             let (manifests, warnings) = parse_as_kubectl(&name, &file.text, file.secret)
@@ -187,7 +197,7 @@ impl SourceReader<'_, '_> {
             manifests
         };
         if manifests.is_empty()
-            && !(is_template && jinja::has_defined_switch(engine, vars, &file.text))
+            && !(is_template && detection::has_defined_switch(engine, vars, &file.text))
         {
             self.add_empty(
                 listed,

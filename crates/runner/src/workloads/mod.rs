@@ -4,7 +4,7 @@
 mod charts;
 mod files;
 mod helm;
-mod jinja;
+mod helmignore;
 mod kustomize;
 mod manifests;
 mod nodes;

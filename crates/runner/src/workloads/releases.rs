@@ -7,12 +7,12 @@ use std::path::Path;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::protocol::{ApiBody, HelmRelease, HelmReleaseSet};
 use k3sup_rs_core::vault::is_encrypted;
-use k3sup_rs_kube::manifests::encode_chart_file;
+use k3sup_rs_kube::manifests::{encode_chart_file, release_digest};
 use serde_json::Value as Json;
 
 use super::charts::Chart;
-use super::sources;
-use super::variables::{list, omissions, value};
+use super::variables::{omissions, value};
+use super::{helmignore, sources};
 use crate::context::RunContext;
 
 /// The limit for the files of a chart. Helm stores them compressed, in a Secret of at most 1 MiB.
@@ -28,7 +28,7 @@ pub(super) fn read_releases(
 ) -> Result<HelmReleaseSet, String> {
     let (engine, mut set) = (&context.engine, HelmReleaseSet::default());
     for vars in servers {
-        let (mut charts, is_secret) = list::<Chart>(engine, vars, "charts")?;
+        let (mut charts, is_secret) = Chart::list(engine, vars)?;
         charts.sort_by_key(|chart| chart.bootstrap != Some(true));
         for chart in &charts {
             let id = (chart.name.as_str(), chart.namespace());
@@ -108,18 +108,32 @@ fn release(
         }
         // The path differs between control nodes, and must not count as a change.
         "./chart".clone_into(&mut release.chart);
-        add_files(&mut release.files, &path, "chart", &mut 0)?;
+        if add_files(&mut release.files, &path, "chart", "", &mut 0).is_ok() {
+            release.former_digest = Some(release_digest(&release));
+        }
+        release.files.clear();
+        let rules = std::fs::read_to_string(path.join(helmignore::FILE_NAME)).unwrap_or_default();
+        let rules = format!("{rules}\n{}", helmignore::DEFAULT_RULE);
+        add_files(&mut release.files, &path, "chart", &rules, &mut 0)?;
     }
     Ok(release)
 }
 
-/// Adds the file or directory at `path` under `name`, and its size to `total`.
+/// Adds the file or directory at `path` under `name`, and its size to `total`, unless the `rules`
+/// of `.helmignore` exclude it.
 fn add_files(
     files: &mut BTreeMap<String, ApiBody>,
     path: &Path,
     name: &str,
+    rules: &str,
     total: &mut u64,
 ) -> Result<(), String> {
+    if name
+        .split_once('/')
+        .is_some_and(|(_, inner)| helmignore::is_ignored(rules, inner, path.is_dir()))
+    {
+        return Ok(());
+    }
     let unreadable = |error: io::Error| format!("cannot read {}: {error}", path.display());
     let metadata = path.metadata().map_err(unreadable)?;
     *total += metadata.len();
@@ -137,7 +151,13 @@ fn add_files(
     for entry in std::fs::read_dir(path).map_err(unreadable)? {
         let child = entry.map_err(unreadable)?.file_name();
         if !IGNORED_FILES.iter().any(|ignored| child == *ignored) {
-            add_files(files, &path.join(&child), &format!("{name}/{}", child.display()), total)?;
+            add_files(
+                files,
+                &path.join(&child),
+                &format!("{name}/{}", child.display()),
+                rules,
+                total,
+            )?;
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::inventory::variables::intended_setting;
 use k3sup_rs_ansible::inventory::variables::validation_problem;
-use k3sup_rs_ansible::template::{Engine, Vars};
+use k3sup_rs_ansible::template::{Engine, Vars, detection};
 use k3sup_rs_cluster::protocol::EmptySource;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
@@ -21,7 +21,14 @@ pub(super) fn list<T: DeserializeOwned>(
     }
     let template = json!(format!("{{{{ {name} | default([]) }}}}"));
     let evaluated =
-        engine.evaluate(&template, vars).map_err(|error| format!("`{name}`: {error}"))?;
+        engine.evaluate(&template, vars).map_err(|error| {
+            match detection::failing_path(engine, vars, name) {
+                Some(path) => {
+                    format!("`{path}`: {error}; if the text is not Jinja, tag it with `!unsafe`")
+                }
+                None => format!("`{name}`: {error}"),
+            }
+        })?;
     // This error could quote a secret.
     let items = serde_json::from_value(evaluated.value)
         .map_err(|_| format!("`{name}` is invalid: see docs/guide/workloads.md"))?;

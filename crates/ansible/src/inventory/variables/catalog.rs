@@ -356,7 +356,7 @@ const CHART_KEYS: &[Variable] = &[
     variable("chart", WORD,
         "The chart's name in `repo`, its URL or, on the built-in node, a path on the control node").required(),
     variable("repo", URL, "The chart repository"),
-    variable("version", LINE, "The chart's version").default("The latest"),
+    variable("version", LINE, "The chart's version").default("The latest. The built-in node then keeps it"),
     variable("namespace", WORD, "The namespace to install into, which is created")
         .default_value("kube-system"),
     variable("values", Document, "The chart's values"),

@@ -12,7 +12,7 @@ use super::node_settings::{CONFIG, DATASTORE_SETTING, merge};
 use super::normalize::{Normalizer, Problems};
 use super::references::{is_known_later, references};
 use super::syntax::Syntax;
-use crate::template::{Engine, ErrorKind, Trust, UndefinedValue, Var, Vars};
+use crate::template::{Engine, ErrorKind, Trust, UndefinedValue, Var, Vars, detection};
 
 /// The variables that are merged into `config`, from the lowest precedence to the highest.
 pub(super) const SETTINGS: [&str; 5] =
@@ -110,7 +110,11 @@ impl HostChecker<'_> {
         let mut values = BTreeMap::new();
         for assignment in assignments.iter_mut() {
             let mut problems = Problems::default();
-            let value = self.normal_value(assignment, &mut problems);
+            let value = if assignment.variable.name == "charts" && assignment.is_templated {
+                self.normal_charts(assignment, &mut problems)
+            } else {
+                self.normal_value(assignment, &mut problems)
+            };
             if problems.invalid.is_empty() {
                 values.extend(value.map(|value| (assignment.variable.name, value)));
             }
@@ -143,6 +147,33 @@ impl HostChecker<'_> {
             layer.insert(name.to_owned(), var);
         }
         check
+    }
+
+    /// Like [`Self::normal_value`], but keeps the braces of other languages in the charts' values.
+    fn normal_charts(
+        &self,
+        assignment: &mut Assignment<'_>,
+        problems: &mut Problems,
+    ) -> Option<NormalValue> {
+        let written = assignment.value.clone();
+        detection::keep_other_braces(
+            self.engine,
+            self.vars,
+            &assignment.name,
+            &mut assignment.value,
+        );
+        let vars = &detection::with_other_braces_kept(self.engine, self.vars);
+        let normal = HostChecker { vars, ..*self }.normal_value(assignment, problems);
+        // With the host's facts, more names count as variables.
+        assignment.value = written;
+        for problem in problems
+            .invalid
+            .iter_mut()
+            .filter(|it| normal.is_none() && it.message.contains(".values"))
+        {
+            problem.message.push_str("; if the text is not Jinja, tag it with `!unsafe`");
+        }
+        normal
     }
 
     /// Returns the variable's normal form, or `None` if it cannot be evaluated.

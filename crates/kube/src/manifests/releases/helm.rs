@@ -15,11 +15,10 @@ use serde_json::Value as Json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
-use super::history::History;
-use super::{masking, name_of};
+use super::masking;
 use crate::client::{POLL_INTERVAL, json_as_yaml};
 use crate::discovery::ObjectName;
-use crate::manifests::{parse_as_kubectl, set_default_namespace, text};
+use crate::manifests::{parse_as_kubectl, set_default_namespace};
 
 const WAIT: Duration = Duration::from_millis(HELM_WAIT_MS);
 
@@ -32,6 +31,12 @@ pub(super) struct Helm<'a> {
     work_dir: PathBuf,
     hook_timeout: Duration,
     _lock: File,
+}
+
+/// What a successful Helm has printed.
+pub(super) struct Output {
+    pub(super) stdout: String,
+    pub(super) warnings: Vec<String>,
 }
 
 fn program(set: &HelmReleaseSet) -> PathBuf {
@@ -100,30 +105,35 @@ impl<'a> Helm<'a> {
         name: &ObjectName,
         revision: u64,
     ) -> Result<Vec<Json>, ApiError> {
-        let mut command = self.command(&name.namespace, &["get", "manifest"]);
+        parse(name, &self.get(&["get", "manifest"], name, revision).await?)
+    }
+
+    /// Returns the `metadata` or the `values` of a revision.
+    pub(super) async fn recorded(
+        &self,
+        part: &str,
+        name: &ObjectName,
+        revision: u64,
+    ) -> Result<Json, ApiError> {
+        let output = self.get(&["get", part, "--output=json"], name, revision).await?;
+        serde_json::from_str(&output)
+            .map_err(|_| ApiError::other(format!("`helm get {part}` printed no JSON")))
+    }
+
+    async fn get(
+        &self,
+        arguments: &[&str],
+        name: &ObjectName,
+        revision: u64,
+    ) -> Result<String, ApiError> {
+        let mut command = self.command(&name.namespace, arguments);
         command.arg(format!("--revision={revision}")).args(["--", &name.name]);
-        parse(name, &self.run(command, None).await?)
+        Ok(self.run(command, None).await?.stdout)
     }
 
-    /// Returns the objects that [`Self::deploy`] would apply.
-    pub(super) async fn render(
-        &self,
-        release: &HelmRelease,
-        history: &History,
-    ) -> Result<Vec<Json>, ApiError> {
-        let output = self.install(release, history, "--dry-run=server").await?;
-        // Messages about the download may precede the result.
-        let result = output.lines().rev().find_map(|line| serde_json::from_str::<Json>(line).ok());
-        let result = result.ok_or_else(|| ApiError::other("Helm's dry run printed no release"))?;
-        parse(&name_of(release), text(&result, "/manifest"))
-    }
-
-    pub(super) async fn deploy(
-        &self,
-        release: &HelmRelease,
-        history: &History,
-    ) -> Result<(), ApiError> {
-        self.install(release, history, &self.timeout_option()).await.map(drop)
+    pub(super) async fn has_server_side_apply(&self) -> Result<bool, ApiError> {
+        let version = self.run(self.command("default", &["version", "--short"]), None).await?;
+        Ok(!version.stdout.starts_with("v3."))
     }
 
     pub(super) async fn uninstall(&self, name: &ObjectName) -> Result<(), ApiError> {
@@ -131,46 +141,27 @@ impl<'a> Helm<'a> {
         self.run(self.command(&name.namespace, &arguments), None).await.map(drop)
     }
 
-    /// Returns whether the chart has a `crds` directory, which a dry run does not install.
-    pub(super) async fn has_definitions(&self, release: &HelmRelease) -> Result<bool, ApiError> {
+    /// Returns the files in the chart's `crds` directories, which only an installation applies.
+    pub(super) async fn definitions(&self, release: &HelmRelease) -> Result<String, ApiError> {
         let mut command = self.chart_command(release, &["show", "crds"])?;
         command.arg(&release.chart);
-        Ok(self.run(command, Some(release)).await?.contains("CustomResourceDefinition"))
+        Ok(self.run(command, Some(release)).await?.stdout)
     }
 
     fn timeout_option(&self) -> String {
         format!("--timeout={}s", self.hook_timeout.as_secs())
     }
 
-    async fn install(
+    /// Runs the `install` or `upgrade` command in `arguments`.
+    pub(super) async fn install(
         &self,
         release: &HelmRelease,
-        history: &History,
-        option: &str,
-    ) -> Result<String, ApiError> {
-        let labels = format!("--labels={}", history.next_labels(release));
-        let mut arguments = match history.base_revision() {
-            // Without this option, Helm keeps the previous values if the new ones are empty.
-            Some(_) => vec!["upgrade", "--reset-values"],
-            None => vec!["install", "--replace"],
-        };
-        arguments.extend(["--values=-", "--output=json", &labels, option]);
-        // With Helm 4's default, a field that was edited or scaled would fail the upgrade.
-        let version = self.command(&release.namespace, &["version", "--short"]);
-        if !self.run(version, None).await?.starts_with("v3.") {
-            arguments.push("--server-side=false");
-        }
-        let mut command = self.chart_command(release, &arguments)?;
+        arguments: &[&str],
+    ) -> Result<Output, ApiError> {
+        let options = ["--values=-", "--output=json", &self.timeout_option()];
+        let mut command = self.chart_command(release, &[arguments, &options].concat())?;
         command.args([&release.name, &release.chart]);
-        self.run(command, Some(release)).await.map_err(|mut error| {
-            if error.message.contains("invalid ownership metadata") {
-                error.message.push_str(
-                    "; to move an object into the release without deleting it, give it that label \
-                     and those annotations with kubectl, and remove it from `manifests`",
-                );
-            }
-            error
-        })
+        self.run(command, Some(release)).await
     }
 
     /// Returns a command that finds the chart, and lacks only its positional arguments.
@@ -226,7 +217,7 @@ impl<'a> Helm<'a> {
         &self,
         mut command: Command,
         release: Option<&HelmRelease>,
-    ) -> Result<String, ApiError> {
+    ) -> Result<Output, ApiError> {
         let failed = |error: io::Error| io_error(&program(self.set), &error);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
@@ -243,10 +234,15 @@ impl<'a> Helm<'a> {
             ApiError::other(format!("Helm did not finish within {} s", limit.as_secs()))
         })?;
         let output = output.map_err(failed)?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
         if output.status.success() {
-            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+            let warnings = release.map(|it| masking::warnings(&stderr, it)).unwrap_or_default();
+            return Ok(Output {
+                stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+                warnings,
+            });
         }
-        let message = masking::error_message(&String::from_utf8_lossy(&output.stderr), release);
+        let message = masking::error_message(&stderr, release);
         Err(ApiError::other(format!("Helm failed ({}): {message}", output.status)))
     }
 }
@@ -258,7 +254,7 @@ impl Drop for Helm<'_> {
     }
 }
 
-fn parse(release: &ObjectName, text: &str) -> Result<Vec<Json>, ApiError> {
+pub(super) fn parse(release: &ObjectName, text: &str) -> Result<Vec<Json>, ApiError> {
     let (manifests, _) = parse_as_kubectl("the chart's output", text, false)
         .map_err(|errors| ApiError::other(yaml::report(&errors)))?;
     let objects = manifests.into_iter().map(|mut manifest| {

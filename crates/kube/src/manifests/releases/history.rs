@@ -19,7 +19,7 @@ const REVISION: &str = "k3sup-rs/revision";
 const SECRET: &str = "k3sup-rs/secret";
 
 /// Returns a hash of everything that Helm gets, which is short enough for a label.
-pub(super) fn digest(release: &HelmRelease) -> String {
+pub fn digest(release: &HelmRelease) -> String {
     let HelmRelease { chart, repo, version, files, values, .. } = release;
     let hash = Sha256::digest(json!([chart, repo, version, files, values]).to_string().as_bytes());
     hash.iter().take(20).fold(String::new(), |mut text, byte| {
@@ -91,6 +91,7 @@ impl History {
 
     pub(super) fn has_entry(&self, release: &HelmRelease) -> bool {
         self.label(DIGEST) == digest(release)
+            || release.former_digest.as_deref() == Some(self.label(DIGEST))
     }
 
     /// Returns whether a revision may have been rendered from a secret.
@@ -98,9 +99,15 @@ impl History {
         self.0.values().any(|labels| labels.get(SECRET).is_some_and(|value| value == "true"))
     }
 
-    /// Returns the revision with which Helm compares an upgrade, or `None` if there has been no
-    /// successful installation. An upgrade would then skip the chart's installation hooks.
-    pub(super) fn base_revision(&self) -> Option<u64> {
+    /// Returns the revision with which Helm compares an upgrade, or `None` if `release` is to be
+    /// installed. That includes another attempt at a failed installation, whose hooks an upgrade skips.
+    pub(super) fn base_revision(&self, release: &HelmRelease) -> Option<u64> {
+        let is_corrected = self.status() == "failed" && !self.has_entry(release);
+        self.deployed_revision().or(is_corrected.then(|| self.last_revision()))
+    }
+
+    /// Returns the revision that is in use, or `None` if no installation has succeeded.
+    pub(super) fn deployed_revision(&self) -> Option<u64> {
         let last_with = |status: &str| {
             let mut revisions = self.0.iter();
             revisions.rfind(|(_, labels)| labels.get("status").is_some_and(|it| it == status))
@@ -158,13 +165,18 @@ mod tests {
             ("pending-install", "", State::Busy, None),
             ("deployed", FORMAT_1, State::Current, Some(1)),
             ("failed", FORMAT_1, State::Outdated, None),
+            ("failed", "", State::Foreign, Some(1)),
             ("pending-install", FORMAT_1, State::Interrupted, None),
             ("deployed pending-upgrade", FORMAT_1, State::Busy, Some(1)),
             ("superseded deployed", FORMAT_1, State::Edited, Some(2)),
             ("superseded failed", FORMAT_1, State::Edited, Some(2)),
         ] {
             let found = history(statuses, labels);
-            assert_eq!((found.state(&release), found.base_revision()), (state, base), "{statuses}");
+            assert_eq!(
+                (found.state(&release), found.base_revision(&release)),
+                (state, base),
+                "{statuses}"
+            );
         }
     }
 }

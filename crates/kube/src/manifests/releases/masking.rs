@@ -12,7 +12,28 @@ const MASKED_LENGTH_MIN: usize = 4;
 /// Returns the error in Helm's `stderr`, without the log lines that precede it.
 pub(super) fn error_message(stderr: &str, release: Option<&HelmRelease>) -> String {
     let error = stderr.split_once("\nError: ").map_or(stderr, |(_, error)| error);
-    let mut message = error.trim().trim_start_matches("Error: ").to_owned();
+    mask(error.trim().trim_start_matches("Error: "), release)
+}
+
+/// Returns the warnings in the `stderr` of a Helm that has succeeded, without their log prefixes.
+pub(super) fn warnings(stderr: &str, release: &HelmRelease) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for line in stderr.lines().filter(|line| line.to_lowercase().contains("warn")) {
+        let starts =
+            [" msg=", "] "].into_iter().filter_map(|end| Some(line.find(end)? + end.len()));
+        let text = starts.min().and_then(|start| line.get(start..)).unwrap_or(line);
+        // Helm prints a value that it cannot merge in Go's notation.
+        let warning =
+            format!("Helm: {}", mask(text.split(" (map[").next().unwrap_or(text), Some(release)));
+        if !warnings.contains(&warning) {
+            warnings.push(warning);
+        }
+    }
+    warnings
+}
+
+fn mask(message: &str, release: Option<&HelmRelease>) -> String {
+    let mut message = message.to_owned();
     // A rejected patch is quoted in full, even that of a Secret.
     let start = ["{\"", "{\\\""].iter().filter_map(|start| message.find(start)).min();
     if let Some((start, end)) = start.zip(message.rfind('}')).filter(|(start, end)| start < end) {

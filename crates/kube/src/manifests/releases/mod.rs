@@ -9,6 +9,7 @@ mod masking;
 mod planning;
 mod readiness;
 mod removal;
+mod revision;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,17 +20,22 @@ use k3sup_rs_cluster::protocol::{ApiBody, ApiError, ApiVerb, HelmRelease, HelmRe
 use serde_json::{Value as Json, json};
 
 use self::helm::Helm;
+pub use self::history::digest as release_digest;
 use self::history::{History, State, digest};
 pub(super) use self::planning::creation;
 use self::readiness::Readiness;
+use self::revision::NextRevision;
 use super::dependents::HELM_RELEASE;
 use super::ledger::{Entry, Ledger};
 use super::pruning::{StaleObject, postpone_deletions};
+use super::{Desired, successors};
 use crate::client::retry;
 use crate::discovery::ObjectName;
 use crate::{Client, escape};
 
 const LEDGER: &str = "k3sup-rs-charts";
+
+const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 
 /// Encodes the content of one of [`HelmRelease::files`].
 pub fn encode_chart_file(content: &[u8]) -> ApiBody {
@@ -51,15 +57,28 @@ impl<'a> Releases<'a> {
         Ok(Self { client, set, ledger: retry(|| Ledger::read(client, LEDGER)).await? })
     }
 
-    /// Takes over from earlier runs, and creates the releases' namespaces, in which manifests may
-    /// put what a chart needs.
-    pub(super) async fn start(&self) -> Result<(), ApiError> {
+    /// Takes over from earlier runs. Helm creates a release's namespace, unless `manifests` need it
+    /// first, for example for a Secret that the chart reads.
+    pub(super) async fn start(&self, manifests: &[&Desired<'_>]) -> Result<(), ApiError> {
         helm::register_run(self.set)?;
-        for HelmRelease { namespace, .. } in &self.set.releases {
-            let path = format!("/api/v1/namespaces/{}", escape(namespace));
-            let object = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": namespace } });
+        for release @ HelmRelease { name, namespace, .. } in &self.set.releases {
+            let is_needed = manifests.iter().any(|it| it.name.namespace == *namespace);
+            if !is_needed || has_namespace(self.client, namespace).await? {
+                continue;
+            }
+            // An error in the chart is reported at its turn.
+            let metadata = if self.contains_namespace(release).await.unwrap_or(false) {
+                json!({
+                    "name": namespace,
+                    "labels": { "app.kubernetes.io/managed-by": "Helm" },
+                    "annotations": { HELM_RELEASE: name, HELM_NAMESPACE: namespace },
+                })
+            } else {
+                json!({ "name": namespace })
+            };
+            let object = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata });
             retry(|| async {
-                if self.client.find::<Json>(&path).await?.is_none() {
+                if !has_namespace(self.client, namespace).await? {
                     self.client.write(ApiVerb::Create, "/api/v1/namespaces", &object).await?;
                 }
                 Ok(())
@@ -67,6 +86,18 @@ impl<'a> Releases<'a> {
             .await?;
         }
         Ok(())
+    }
+
+    async fn contains_namespace(&self, release: &HelmRelease) -> Result<bool, ApiError> {
+        let helm = Helm::lock(self.set, Duration::ZERO).await?;
+        let (history, warnings) = (self.history(&name_of(release)).await?, &mut Vec::new());
+        let mut next =
+            NextRevision::prepare(self.client, &helm, release, &history, warnings).await?;
+        let objects = next.render().await?;
+        Ok(objects
+            .iter()
+            .map(ObjectName::of)
+            .any(|it| it.kind == "Namespace" && it.name == release.namespace))
     }
 
     /// Installs or upgrades `release` if that is due, and gives its workloads `timeout` to start.
@@ -110,12 +141,13 @@ impl<'a> Releases<'a> {
             State::Interrupted => history.discard_last(self.client, &name).await?,
             _ => {}
         }
-        if let Some(revision) = history.base_revision() {
-            let old = helm.objects(&name, revision).await?;
-            let new = helm.render(release, &history).await?;
-            self.check_upgrade(&name, (&old, &new), staying).await?;
+        let mut next =
+            NextRevision::prepare(self.client, &helm, release, &history, warnings).await?;
+        if next.is_upgrade() {
+            let new = next.render().await?;
+            self.check_upgrade(&name, (&next.old_objects, &new), staying).await?;
         }
-        helm.deploy(release, &history).await
+        next.deploy().await
     }
 
     /// Reports the releases whose workloads have not been ready since their last change.
@@ -152,12 +184,14 @@ impl<'a> Releases<'a> {
     /// Uninstalls the releases that have left the inventory.
     pub(super) async fn prune(
         &mut self,
+        manifests: &[Desired<'_>],
         staying: &BTreeSet<String>,
         timeout: Duration,
         warnings: &mut Vec<String>,
     ) -> Result<(), ApiError> {
         let mut stale = self.stale(staying).await?;
         self.postpone_until_ready(&mut stale);
+        successors::wait(self.client, manifests, &mut stale, timeout).await?;
         for release in &stale {
             if release.is_deleted() {
                 let result = Helm::lock(self.set, timeout).await?.uninstall(&release.name).await;
@@ -174,7 +208,9 @@ impl<'a> Releases<'a> {
 
     fn was_ready(&self, release: &HelmRelease) -> bool {
         let (name, digest) = (name_of(release), Some(digest(release)));
-        self.ledger.entries.iter().any(|entry| entry.name == name && entry.digest == digest)
+        let mut entries =
+            self.ledger.entries.iter().filter(|it| it.name == name && it.digest.is_some());
+        entries.any(|entry| entry.digest == digest || entry.digest == release.former_digest)
     }
 
     async fn record(
@@ -225,7 +261,7 @@ fn check_state(release: &HelmRelease, history: &History) -> Result<Option<String
              `helm get values {target}` to the entry's `values`, and add `adopt: true`"
         ))),
         State::Busy => {
-            let can_return = status != "uninstalling" && history.base_revision().is_some();
+            let can_return = status != "uninstalling" && history.deployed_revision().is_some();
             let remedy = if can_return { "rollback" } else { "uninstall" };
             Err(ApiError::other(format!(
                 "its status is {status}; if no Helm is working on it, run `helm {remedy} {target}`"
@@ -239,6 +275,11 @@ fn check_state(release: &HelmRelease, history: &History) -> Result<Option<String
         }
         _ => Ok(None),
     }
+}
+
+async fn has_namespace(client: &Client, name: &str) -> Result<bool, ApiError> {
+    let path = format!("/api/v1/namespaces/{}", escape(name));
+    Ok(retry(|| client.find::<Json>(&path)).await?.is_some())
 }
 
 fn name_of(release: &HelmRelease) -> ObjectName {
@@ -257,5 +298,5 @@ fn annotation<'a>(object: &'a Json, key: &str) -> &'a str {
 
 fn is_part_of(object: &Json, release: &ObjectName) -> bool {
     annotation(object, HELM_RELEASE) == release.name
-        && annotation(object, "meta.helm.sh/release-namespace") == release.namespace
+        && annotation(object, HELM_NAMESPACE) == release.namespace
 }

@@ -12,6 +12,7 @@ use serde_json::Value as Json;
 use super::helm::{self, Helm};
 use super::history::{History, State};
 use super::removal::counterpart;
+use super::revision::NextRevision;
 use super::{LEDGER, Releases, check_state, name_of};
 use crate::discovery::ObjectName;
 use crate::manifests::display::sides;
@@ -41,7 +42,8 @@ impl Releases<'_> {
             let preview = match check_state(release, &history) {
                 Ok(warning) => {
                     report.warnings.extend(warning);
-                    self.preview(release, &history, staying, follows_changes).await
+                    self.preview(release, &history, staying, follows_changes, &mut report.warnings)
+                        .await
                 }
                 Err(error) => Err(error),
             };
@@ -77,6 +79,7 @@ impl Releases<'_> {
         history: &History,
         staying: &BTreeSet<String>,
         follows_changes: bool,
+        warnings: &mut Vec<String>,
     ) -> Result<Preview, ApiError> {
         if !helm::is_installed(self.set) {
             return Ok(Preview::Unavailable("`up` has yet to copy Helm to the server".to_owned()));
@@ -85,20 +88,19 @@ impl Releases<'_> {
             return Ok(Preview::Changes(Vec::new()));
         }
         let (name, helm) = (name_of(release), Helm::lock(self.set, Duration::ZERO).await?);
-        let base = history.base_revision();
-        let new = match helm.render(release, history).await {
+        let mut next =
+            NextRevision::prepare(self.client, &helm, release, history, warnings).await?;
+        let new = match next.render().await {
             Ok(objects) => objects,
             Err(error) => {
                 // This fails if the chart itself cannot be loaded.
-                let defines_kinds = helm.has_definitions(release).await? && base.is_none();
+                let defines_kinds = !next.is_upgrade()
+                    && helm.definitions(release).await?.contains("CustomResourceDefinition");
                 let may_work = follows_changes || defines_kinds;
                 return if may_work { Ok(Preview::Unavailable(error.message)) } else { Err(error) };
             }
         };
-        let old = match base {
-            Some(revision) => helm.objects(&name, revision).await?,
-            None => Vec::new(),
-        };
+        let old = next.old_objects;
         self.check_upgrade(&name, (&old, &new), staying).await?;
         Ok(Preview::Changes(differences(&old, &new, release.is_secret || history.is_secret())))
     }

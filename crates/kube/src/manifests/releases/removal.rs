@@ -8,12 +8,12 @@ use serde::Deserialize as _;
 use serde_json::Value as Json;
 
 use super::helm::Helm;
-use super::history::History;
 use super::{Releases, annotation, is_part_of, name_of};
 use crate::discovery::{Discovery, ObjectName};
 use crate::manifests::dependents::{self, HELM_POLICY, HELM_RELEASE, PartialObject};
-use crate::manifests::find;
-use crate::manifests::pruning::{Fate, StaleObject, fate_of_owner};
+use crate::manifests::pruning::{Fate, StaleObject, fate_of_owner, reason_to_keep};
+use crate::manifests::references::pod_that_needs;
+use crate::manifests::{FIELD_MANAGER, find, uid};
 
 impl Releases<'_> {
     /// Decides about each release that has left the inventory. `staying` has the UIDs of the
@@ -29,6 +29,7 @@ impl Releases<'_> {
                 continue;
             }
             let history = self.history(&name).await?;
+            let mut live = Vec::new();
             let fate = if !history.exists() {
                 Fate::Forget
             } else if let Some(source) = self.ledger.possible_source(&self.set.empty_sources, &name)
@@ -37,27 +38,29 @@ impl Releases<'_> {
             } else if !entry.created {
                 Fate::Keep("it existed before the inventory named it".to_owned())
             } else if history.is_ours() {
-                let fate = self.fate_of_release(&name, &history, staying).await;
-                fate.unwrap_or_else(|error| Fate::Postpone(error.to_string()))
+                let fate = async {
+                    live = self.uninstalled_objects(&name, history.last_revision()).await?;
+                    self.fate_of(&name, &live, staying).await
+                };
+                fate.await.unwrap_or_else(|error| Fate::Postpone(error.to_string()))
             } else {
                 Fate::Keep("somebody else has made its last revision".to_owned())
             };
-            stale.push(StaleObject { name, path: String::new(), live: Json::Null, fate });
+            stale.push(StaleObject { name, path: String::new(), live: live.into(), fate });
         }
         Ok(stale)
     }
 
-    async fn fate_of_release(
+    async fn uninstalled_objects(
         &self,
         name: &ObjectName,
-        history: &History,
-        staying: &BTreeSet<String>,
-    ) -> Result<Fate, ApiError> {
+        revision: u64,
+    ) -> Result<Vec<Json>, ApiError> {
         let helm = Helm::lock(self.set, Duration::ZERO).await?;
-        let mut objects = helm.objects(name, history.last_revision()).await?;
+        let mut objects = helm.objects(name, revision).await?;
         // `helm uninstall` reads the policy in the chart's output, and not in the cluster.
         objects.retain(|object| annotation(object, HELM_POLICY) != "keep");
-        self.fate_of(name, &self.live(objects).await?, staying).await
+        self.live(objects).await
     }
 
     /// Refuses an upgrade from the objects `old` to `new` that deletes what pruning would keep.
@@ -73,10 +76,10 @@ impl Releases<'_> {
         live.retain(|object| annotation(object, HELM_POLICY) != "keep");
         let owned = dependents::list_owned(self.client, &live.iter().collect::<Vec<_>>()).await?;
         for object in &live {
-            if matches!(fate(name, object, &owned, staying), Fate::Keep(_)) {
+            if let Fate::Keep(reason) = fate(name, object, &owned, staying) {
                 return Err(ApiError::other(format!(
-                    "the upgrade would delete {}, which pruning would keep; correct the entry, \
-                     delete the object yourself, or annotate it with {HELM_POLICY}=keep",
+                    "the upgrade would delete {}, which pruning would keep ({reason}); correct the \
+                     entry, delete the object yourself, or annotate it with {HELM_POLICY}=keep",
                     ObjectName::of(object)
                 )));
             }
@@ -108,6 +111,14 @@ impl Releases<'_> {
                 other => return Ok(other),
             }
         }
+        let dependents = live.iter().flat_map(|object| dependents::of(object, &owned));
+        let leaving =
+            dependents.map(|it| it.metadata.uid.clone()).chain(live.iter().map(uid)).collect();
+        for name in live.iter().map(ObjectName::of) {
+            if let Some(pod) = pod_that_needs(self.client, &name, &leaving).await? {
+                return Ok(Fate::Postpone(format!("the pod {pod} still uses {name}")));
+            }
+        }
         Ok(Fate::Delete(deleted))
     }
 }
@@ -126,7 +137,11 @@ fn fate(
     let Ok(own) = PartialObject::deserialize(object) else {
         return Fate::Keep(format!("the metadata of {name} cannot be read"));
     };
-    fate_of_owner(&[vec![&own], dependents::of(object, owned)].concat(), staying)
+    let fate = fate_of_owner(&[vec![&own], dependents::of(object, owned)].concat(), staying);
+    match (fate, reason_to_keep(object, &["helm", FIELD_MANAGER])) {
+        (Fate::Delete(_), Some(reason)) => Fate::Keep(format!("{name}: {reason}")),
+        (fate, _) => fate,
+    }
 }
 
 /// Returns the one of `others` that has the identity of `object`.

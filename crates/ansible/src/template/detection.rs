@@ -1,6 +1,8 @@
-//! Tells Jinja from the other uses of braces in manifests: Go templates, shell scripts, dashboards.
+//! Tells Jinja from the other uses of braces in manifests and values: Go templates, shell scripts, dashboards.
 
-use k3sup_rs_ansible::template::{Engine, Vars};
+use serde_json::Value as Json;
+
+use super::{Engine, Var, Vars, tagged_unsafe, unsafe_content};
 
 /// The statements with which a template can begin.
 const STATEMENTS: [&str; 14] = [
@@ -37,7 +39,7 @@ const HEADER: &str = "#jinja2:";
 
 /// Returns whether `text` uses Jinja. A tag that could be a misspelt variable counts, so that
 /// rendering reports it.
-pub(super) fn is_template(engine: &Engine, vars: &Vars, text: &str) -> bool {
+pub fn is_template(engine: &Engine, vars: &Vars, text: &str) -> bool {
     if text.starts_with(HEADER)
         || tags(text, "{%", "%}").any(|(_, body)| STATEMENTS.contains(&first_name(body)))
     {
@@ -47,7 +49,7 @@ pub(super) fn is_template(engine: &Engine, vars: &Vars, text: &str) -> bool {
     tags(text, "{{", "}}").any(|(before, body)| {
         let (name, line) = (first_name(body), end_of_line(before));
         let is_path = first_path(body) == body;
-        let is_legend = is_path && line.contains("legendFormat");
+        let is_legend = is_path && line.contains("legend");
         if vars.get(name).is_some() {
             return !(is_legend && METRIC_LABELS.contains(&body));
         }
@@ -58,6 +60,78 @@ pub(super) fn is_template(engine: &Engine, vars: &Vars, text: &str) -> bool {
             && !is_go_action(body)
             && (is_valid_file || engine.check_text(&format!("{{{{ {body} }}}}")).is_ok())
     })
+}
+
+/// Returns `vars` with the rule of [`is_template`] applied to each string. A chart's values may come
+/// from any variable.
+pub fn with_other_braces_kept(engine: &Engine, vars: &Vars) -> Vars {
+    let mut kept = vars.clone();
+    for name in vars.names() {
+        let Some(original @ (Var::Template(_) | Var::Sensitive { template: true, .. })) =
+            vars.get(name)
+        else {
+            continue;
+        };
+        let mut var = original.clone();
+        if let Var::Template(value) | Var::Sensitive { value, .. } = &mut var {
+            keep_other_braces(engine, vars, name, value);
+        }
+        if var != *original {
+            kept.set(name, var);
+        }
+    }
+    kept
+}
+
+/// Applies that rule to the `value` of the variable `name`.
+pub(crate) fn keep_other_braces(engine: &Engine, vars: &Vars, name: &str, value: &mut Json) {
+    for_each_template(value, name, &mut |path, value| {
+        let text = value.as_str().unwrap_or_default();
+        let key = path.rsplit('.').next().unwrap_or_default();
+        *value = if text.starts_with(HEADER) || is_template(engine, vars, &format!("{key}: {text}"))
+        {
+            escape_shell_lengths(text).into()
+        } else {
+            tagged_unsafe(value.take())
+        };
+    });
+}
+
+/// Returns the path of the first string in the variable `name` that cannot be rendered.
+pub fn failing_path(engine: &Engine, vars: &Vars, name: &str) -> Option<String> {
+    let (Var::Template(value) | Var::Sensitive { value, template: true }) = vars.get(name)? else {
+        return None;
+    };
+    let mut failing = None;
+    for_each_template(&mut value.clone(), name, &mut |path, value| {
+        if failing.is_none() && engine.evaluate(value, vars).is_err() {
+            failing = Some(path.to_owned());
+        }
+    });
+    failing
+}
+
+/// Calls `visit` with the path of each string in `value` that Ansible would render.
+fn for_each_template(value: &mut Json, path: &str, visit: &mut dyn FnMut(&str, &mut Json)) {
+    if unsafe_content(value).is_some() {
+        return;
+    }
+    match value {
+        Json::String(text) if ["{{", "{%", "{#"].iter().any(|tag| text.contains(tag)) => {
+            visit(path, value);
+        }
+        Json::Array(items) => {
+            for (index, item) in items.iter_mut().enumerate() {
+                for_each_template(item, &format!("{path}[{index}]"), visit);
+            }
+        }
+        Json::Object(fields) => {
+            for (key, field) in fields {
+                for_each_template(field, &format!("{path}.{key}"), visit);
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Returns whether `body` is a keyword, a call on a field, or a constant. Jinja's way to write a
@@ -72,7 +146,7 @@ fn is_go_action(body: &str) -> bool {
 
 /// Returns whether the template's first condition or loop reads a variable that the user has set. If
 /// such a template renders nothing, that is intended.
-pub(super) fn has_defined_switch(engine: &Engine, vars: &Vars, text: &str) -> bool {
+pub fn has_defined_switch(engine: &Engine, vars: &Vars, text: &str) -> bool {
     let subject = tags(text, "{%", "%}").find_map(|(_, body)| match first_name(body) {
         "if" => body.strip_prefix("if"),
         "for" => body.split_once(" in ").map(|(_, items)| items),
@@ -85,7 +159,7 @@ pub(super) fn has_defined_switch(engine: &Engine, vars: &Vars, text: &str) -> bo
 }
 
 /// Escapes the shell's `${#name}`, at which Jinja would start a comment.
-pub(super) fn escape_shell_lengths(text: &str) -> String {
+pub fn escape_shell_lengths(text: &str) -> String {
     if text.starts_with(HEADER) {
         return text.to_owned();
     }
@@ -146,8 +220,6 @@ fn first_name(expression: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_ansible::template::Var;
-
     use super::*;
 
     fn vars() -> Vars {

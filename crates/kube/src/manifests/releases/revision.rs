@@ -1,0 +1,218 @@
+//! Prepares the next revision of a release, and names the effects that its entry does not show.
+
+use k3sup_rs_cluster::protocol::{ApiError, HelmRelease};
+use serde_json::Value as Json;
+
+use super::helm::{Helm, Output, parse};
+use super::history::History;
+use super::{has_namespace, name_of};
+use crate::Client;
+use crate::discovery::{Discovery, ObjectName};
+use crate::manifests::{apply_path, find, items, text};
+
+/// An installation or upgrade that is due.
+pub(super) struct NextRevision<'a> {
+    helm: &'a Helm<'a>,
+    history: &'a History,
+    /// The entry, with the version that it gets.
+    release: HelmRelease,
+    keeps_version: bool,
+    arguments: Vec<&'static str>,
+    labels: String,
+    /// The metadata of the revision that is upgraded.
+    base: Option<Json>,
+    /// The objects of that revision.
+    pub(super) old_objects: Vec<Json>,
+    warnings: &'a mut Vec<String>,
+}
+
+impl<'a> NextRevision<'a> {
+    pub(super) async fn prepare(
+        client: &Client,
+        helm: &'a Helm<'a>,
+        release: &HelmRelease,
+        history: &'a History,
+        warnings: &'a mut Vec<String>,
+    ) -> Result<Self, ApiError> {
+        let mut next = Self {
+            helm,
+            history,
+            release: release.clone(),
+            keeps_version: false,
+            arguments: vec!["install", "--replace"],
+            labels: format!("--labels={}", history.next_labels(release)),
+            base: None,
+            old_objects: Vec::new(),
+            warnings,
+        };
+        if let Some(revision) = history.base_revision(release) {
+            next.prepare_upgrade(client, revision).await?;
+        } else if !has_namespace(client, &release.namespace).await? {
+            next.arguments.push("--create-namespace");
+        }
+        // Helm 4 keeps the method of the installation. With server-side apply, a field that was edited
+        // or scaled would fail the upgrade; without it, Helm refuses this option.
+        let is_server_side = match &next.base {
+            Some(base) => text(base, "/applyMethod") == "ssa",
+            None => helm.has_server_side_apply().await?,
+        };
+        next.arguments.extend(is_server_side.then_some("--force-conflicts"));
+        Ok(next)
+    }
+
+    async fn prepare_upgrade(&mut self, client: &Client, revision: u64) -> Result<(), ApiError> {
+        let (helm, name) = (self.helm, name_of(&self.release));
+        // Without this option, Helm keeps the previous values if the new ones are empty.
+        self.arguments = vec!["upgrade", "--reset-values"];
+        self.old_objects = helm.objects(&name, revision).await?;
+        let base = self.base.insert(helm.recorded("metadata", &name, revision).await?);
+        let release = &mut self.release;
+        self.keeps_version = release.version.is_none()
+            && release.files.is_empty()
+            && release.chart.rsplit('/').next() == Some(text(base, "/chart"))
+            && self.history.deployed_revision().is_some();
+        if self.keeps_version {
+            release.version = Some(text(base, "/version").to_owned());
+        }
+        if !self.history.is_ours() {
+            let old = helm.recorded("values", &name, revision).await?;
+            let dropped =
+                dropped_keys(&old, &serde_json::from_str(&release.values.0).unwrap_or_default());
+            if !dropped.is_empty() {
+                self.warn(&format!(
+                    "it loses the values that the entry lacks: {}",
+                    dropped.join(", ")
+                ));
+            }
+        }
+        let definitions = helm.definitions(&self.release).await.map_err(|it| self.explain(it))?;
+        let outdated = outdated_definitions(client, &name, &definitions).await;
+        let outdated = outdated.unwrap_or_else(|error| vec![format!("unknown ({error})")]);
+        if !outdated.is_empty() {
+            self.warn(&format!(
+                "Helm does not upgrade `crds/`, and these definitions are missing or differ: {}; \
+                 pass the output of `helm show crds` to `kubectl apply --server-side`",
+                outdated.join(", ")
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_upgrade(&self) -> bool {
+        self.base.is_some()
+    }
+
+    /// Returns the objects that [`Self::deploy`] would apply.
+    pub(super) async fn render(&mut self) -> Result<Vec<Json>, ApiError> {
+        let output = self.run(&["--dry-run=server"]).await?;
+        // Messages about the download may precede the result.
+        let result = output.lines().rev().find_map(|line| serde_json::from_str::<Json>(line).ok());
+        let result = result.ok_or_else(|| ApiError::other("Helm's dry run printed no release"))?;
+        let new = text(&result, "/chart/metadata/version");
+        if let Some(old) = self.base.as_ref().map(|base| text(base, "/version"))
+            && old != new
+            && self
+                .release
+                .version
+                .as_ref()
+                .is_none_or(|it| !it.ends_with(new.trim_start_matches('v')))
+        {
+            self.warn(&format!("its chart changes from version {old} to {new}"));
+        }
+        let is_for_installation = |hook: &&Json| {
+            let has = |end| items(hook, "/events").iter().any(|it| text(it, "").ends_with(end));
+            has("install") && !has("upgrade")
+        };
+        if self.is_upgrade() && self.history.deployed_revision().is_none() {
+            for hook in items(&result, "/hooks").iter().filter(is_for_installation) {
+                self.warn(&format!(
+                    "after a failed installation, Helm does not run the hook {}; if it is needed, \
+                     run `helm uninstall` and then `up`",
+                    text(hook, "/name")
+                ));
+            }
+        }
+        parse(&name_of(&self.release), text(&result, "/manifest"))
+    }
+
+    pub(super) async fn deploy(&mut self) -> Result<(), ApiError> {
+        self.run(&[]).await.map(drop)
+    }
+
+    async fn run(&mut self, options: &[&str]) -> Result<String, ApiError> {
+        let arguments = [&self.arguments, options, &[self.labels.as_str()]].concat();
+        let output = self.helm.install(&self.release, &arguments).await;
+        let Output { stdout, warnings } = output.map_err(|error| self.explain(error))?;
+        for warning in warnings {
+            self.warn(&warning);
+        }
+        Ok(stdout)
+    }
+
+    fn warn(&mut self, text: &str) {
+        let warning = format!("{}: {text}", name_of(&self.release));
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
+
+    fn explain(&self, mut error: ApiError) -> ApiError {
+        let has = |phrase| error.message.contains(phrase);
+        let advice =
+            if has(r#"release-name" must equal"#) || has(r#"release-namespace" must equal"#) {
+                "; it belongs to another release. If that has left `charts`, run `up` once without \
+             either entry, which uninstalls it"
+            } else if has("invalid ownership metadata") {
+                "; to move an object into the release without deleting it, give it that label and \
+             those annotations with kubectl, and remove it from `manifests` if it is there"
+            } else if self.keeps_version && has("not found") {
+                "; an entry without `version` keeps the installed one"
+            } else {
+                ""
+            };
+        error.message.push_str(advice);
+        error
+    }
+}
+
+/// Returns the paths of the values in `old` that `new` does not set.
+fn dropped_keys(old: &Json, new: &Json) -> Vec<String> {
+    let dropped = |(key, old): (&String, &Json)| match new.get(key) {
+        Some(new) => dropped_keys(old, new).iter().map(|inner| format!("{key}.{inner}")).collect(),
+        None => vec![key.clone()],
+    };
+    old.as_object().into_iter().flatten().flat_map(dropped).collect()
+}
+
+/// Returns the names of the objects in the output of `helm show crds` that applying it would change.
+async fn outdated_definitions(
+    client: &Client,
+    release: &ObjectName,
+    output: &str,
+) -> Result<Vec<String>, ApiError> {
+    // Helm 3 joins the files without a separator.
+    let (mut documents, mut keys) = (String::new(), Vec::new());
+    for line in
+        output.lines().filter(|it| !it.starts_with("Pulled: ") && !it.starts_with("Digest: "))
+    {
+        let key = ["apiVersion:", "kind:"].into_iter().find(|key| line.starts_with(key));
+        if line.starts_with("---") || key.is_some_and(|key| keys.contains(&key)) {
+            documents.push_str("---\n");
+            keys.clear();
+        }
+        keys.extend(key);
+        documents.extend([line, "\n"]);
+    }
+    let (mut discovery, mut outdated) = (Discovery::new(client), Vec::new());
+    for object in parse(release, &documents)? {
+        let name = ObjectName::of(&object);
+        if let Some((path, live)) = find(client, &mut discovery, &name).await? {
+            let applied = client.apply(&format!("{}&dryRun=All", apply_path(&path)), &object).await;
+            if applied.is_ok_and(|(applied, _)| applied.get("spec") == live.get("spec")) {
+                continue;
+            }
+        }
+        outdated.push(name.name);
+    }
+    Ok(outdated)
+}

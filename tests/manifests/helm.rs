@@ -1,0 +1,146 @@
+//! Compares `charts` on the built-in node with plain Helm.
+
+use serde_json::{Value as Json, json};
+
+use super::releases::{chart, shell, up_online};
+use super::{assert_contains, config_map, get, object, up, write};
+use crate::support::kubernetes::kubectl;
+use crate::support::mirror::Mirror;
+use crate::support::{Lab, prerequisites};
+
+const WEB: &str = "# Objects.
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: {{ .Values.port | default 80 }} }]}}
+{{- range $name, $data := .Values.maps }}
+---
+# A map.
+{apiVersion: v1, kind: ConfigMap, metadata: {name: {{ $name }} }, data: {{ toJson $data }} }
+{{- end }}";
+
+fn write_chart(lab: &Lab, name: &str, template: &str) {
+    write(
+        lab,
+        &format!("{name}/Chart.yaml"),
+        format!("apiVersion: v2\nname: {name}\nversion: 1.0.0\n"),
+    );
+    write(lab, &format!("{name}/templates/all.yaml"), template);
+}
+
+pub(super) fn the_same_steps_leave_the_same_objects(lab: &Lab, tool: &str) {
+    write_chart(lab, "web", WEB);
+    let helm = prerequisites::in_target(&format!("{tool}/bin/helm")).display().to_string();
+    let namespaces @ [ours, theirs] = &["ours", "theirs"].map(|side| format!("{tool}-{side}"));
+    let objects = |namespace: &str| -> Json {
+        let list = get(lab, &format!("-n {namespace} cm,svc -l app.kubernetes.io/managed-by=Helm"));
+        let essentials =
+            |it: &Json| json!([it["metadata"]["name"], it["data"], it["spec"]["ports"]]);
+        list["items"].as_array().unwrap().iter().map(essentials).collect()
+    };
+    let force = if tool == "helm" { "--force-conflicts" } else { "" };
+    for (values, succeeds) in [
+        ("{port: 80800, maps: {main: {first: x}, extra: {}}}", false),
+        ("{maps: {main: {colour: blue}}}", true),
+        ("{port: 80800, maps: {main: {colour: blue, second: x}}}", false),
+        ("{maps: {main: {colour: blue}}}", true),
+    ] {
+        let entry = format!("{{name: web, chart: web, namespace: {ours}, values: {values}}}");
+        up(
+            lab,
+            &format!("helm_binary: '{helm}', charts: [{entry}]"),
+            &[],
+            if succeeds { 0 } else { 2 },
+        );
+        let options = format!("--install --reset-values --create-namespace {force} -n {theirs}");
+        let negation = if succeeds { "" } else { "!" };
+        shell(
+            lab,
+            &format!("{negation} echo '{values}' | '{helm}' upgrade web web -f - {options}"),
+        );
+        assert_eq!(objects(ours), objects(theirs), "{values}");
+        for namespace in namespaces {
+            kubectl(
+                lab,
+                &format!(
+                    r#"-n {namespace} patch cm main -p '{{"data":{{"colour":"red","own":"x"}}}}'"#
+                ),
+            );
+        }
+    }
+}
+
+pub(super) fn a_chart_may_contain_its_namespace(lab: &Lab) {
+    let template = "kind: Namespace\napiVersion: v1\nmetadata: {name: {{ .Release.Namespace }}, labels: {a: b}}";
+    write_chart(lab, "own", template);
+    write(lab, "map.json", config_map("needed").to_string());
+    let variables = "helm_binary: helm, manifests: [{src: map.json, namespace: two}], \
+        charts: [{name: a, chart: own, namespace: one}, {name: a, chart: own, namespace: two}]";
+    up(lab, variables, &[], 0);
+    assert_eq!(get(lab, "namespaces -l a=b")["items"].as_array().unwrap().len(), 2);
+}
+
+pub(super) fn ignored_files_and_other_braces_change_nothing(lab: &Lab) {
+    write_chart(lab, "echo", WEB);
+    write(lab, "echo/.helmignore", "*.swp\nbuild/\n");
+    let data =
+        json!({ "legend": "ns {{namespace}}", "sh": "${#a[@]} ${#}", "go": "{{ .Labels.a }}" });
+    let variables = format!(
+        "helm_binary: helm, web: {{maps: {{echo: {data}}}}}, \
+         charts: [{{name: echo, chart: echo, namespace: echo, values: '{{{{ web }}}}'}}]"
+    );
+    assert!(!up(lab, &variables, &[], 0).contains("charts.values"));
+    assert_eq!(get(lab, "-n echo cm echo")["data"], data);
+    for name in [".values.yaml.swp", "build/log", "templates/.hidden"] {
+        write(lab, &format!("echo/{name}"), "x");
+    }
+    assert_contains(&up(lab, &variables, &[], 0), "changed=0");
+}
+
+pub(super) fn an_upgrade_names_what_its_entry_does_not_show(lab: &Lab) {
+    let url = Mirror::start(lab.dir.path()).url;
+    let name = "routes.example.org";
+    let definition = object("apiextensions.k8s.io/v1", "CustomResourceDefinition", name, json!({}));
+    write(lab, "shop/crds/routes.yaml", definition.to_string());
+    shell(
+        lab,
+        "echo 'deprecated: true' >shop/Chart.yaml; printf 'apiVersion: v2\\nname: shop\\nversion: 1.0.0' >>shop/Chart.yaml
+         for v in 1.0.0 2.0.0; do ./helm package shop --version $v -d mirror; done
+         ./helm repo index mirror; rm -r shop/crds
+         ./helm install hand shop -n charts --create-namespace --set colour=red",
+    );
+    let output = up_online(lab, &chart("hand", &format!("repo: '{url}', adopt: true")), 0);
+    shell(lab, "./helm list -n charts | grep 'hand.*shop-1.0.0'");
+    for expected in
+        ["that the entry lacks: colour", "missing or differ: routes.example.org", "deprecated"]
+    {
+        assert_contains(&output, expected);
+    }
+    let output = up_online(lab, &chart("hand", &format!("repo: '{url}', version: '>1'")), 0);
+    assert_contains(&output, "from version 1.0.0 to 2.0.0");
+}
+
+pub(super) fn errors_have_a_remedy(lab: &Lab) {
+    write_chart(
+        lab,
+        "edge",
+        "kind: PriorityClass\napiVersion: scheduling.k8s.io/v1\nmetadata: {name: edge}",
+    );
+    write(lab, "built/kustomization.yaml", "helmCharts: [{name: edge}]");
+    shell(lab, "./helm install edge edge");
+    let registry = Mirror::start(lab.dir.path()).url.replace("https", "oci");
+    let check = |variables: &str, code, expected| {
+        assert_contains(&up_online(lab, variables, code), expected);
+    };
+    crate::scenarios![
+        check("helm_binary: helm, charts: [{name: edge, chart: edge}]", 2, "without either entry"),
+        check(&chart("a", &format!("repo: '{registry}', version: 1.0.0")), 2, "/shop:1.0.0"),
+        check("manifests: [built]", 5, "to the variable `charts`"),
+        check(&chart("a", "values: {b: 'in {{namespace}}'}"), 5, "`charts[0].values.b`"),
+        check(&chart("a", "values: {b: '{{ pod }}'}"), 5, "!unsafe"),
+    ];
+}
+
+pub(super) fn a_release_with_foreign_data_is_kept(lab: &Lab) {
+    up(lab, &chart("vault", "values: {phrase: a}"), &[], 0);
+    kubectl(lab, r#"-n charts patch secret vault -p '{"stringData":{"key":"b"}}'"#);
+    assert_contains(&up(lab, "charts: []", &[], 0), "data that kubectl-patch has written");
+    get(lab, "-n charts secret vault");
+}
