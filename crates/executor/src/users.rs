@@ -121,12 +121,11 @@ fn name_for_id(path: &str, number: u32) -> String {
         .unwrap_or(id_text)
 }
 
-/// Accepts only the names that `useradd` accepts (shadow's default grammar), so that a name cannot
-/// be mistaken for an option or a second field.
+/// Refuses a name that could be mistaken for an option, an ID, a path or a second field. Directory
+/// services have names with spaces and `@`.
 fn check_name(name: &str) -> HostResult<()> {
-    let is_valid = name.len() <= 32
-        && name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.$".contains(c));
+    let is_valid = name.starts_with(|c: char| !c.is_ascii_digit() && !"-+ ".contains(c))
+        && !name.contains(|c: char| c.is_control() || ":/".contains(c));
     if is_valid {
         return Ok(());
     }
@@ -151,7 +150,7 @@ mod tests {
     #[tokio::test]
     async fn unknown_user_is_none_and_invalid_names_are_rejected() {
         assert_eq!(user("no-such-user-here").await.unwrap(), None);
-        for name in ["", "-x", "a b", "a:b", "a/../b", "a\n", "9x"] {
+        for name in ["", "-x", "a:b", "a/../b", "a\n", "9x"] {
             assert!(user(name).await.is_err(), "{name:?}");
         }
         assert_eq!(user_id("no-such-user").await.unwrap_err().kind, HostErrorKind::NotFound);

@@ -16,14 +16,12 @@ mod nested;
 pub(super) struct CoercingDeserializer(pub(super) Json);
 
 impl CoercingDeserializer {
-    fn into_string(self) -> Result<String, Error> {
+    fn into_string(self) -> String {
         match self.0 {
-            Json::String(text) => Ok(text),
-            Json::Number(number) => Ok(number.to_string()),
-            Json::Bool(true) => Ok("True".to_owned()),
-            Json::Bool(false) => Ok("False".to_owned()),
-            Json::Null => Ok(String::new()),
-            Json::Array(_) | Json::Object(_) => Err(Error::custom("must be a string")),
+            Json::String(text) => text,
+            Json::Number(number) => number.to_string(),
+            Json::Null => String::new(),
+            other => crate::template::python_text(&other),
         }
     }
 
@@ -143,11 +141,11 @@ impl<'de> Deserializer<'de> for CoercingDeserializer {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_string(self.into_string()?)
+        visitor.visit_string(self.into_string())
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_string(self.into_string()?)
+        visitor.visit_string(self.into_string())
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -188,7 +186,7 @@ impl<'de> Deserializer<'de> for CoercingDeserializer {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let variant_name: StringDeserializer<Error> = self.into_string()?.into_deserializer();
+        let variant_name: StringDeserializer<Error> = self.into_string().into_deserializer();
         visitor.visit_enum(variant_name)
     }
 
@@ -231,24 +229,26 @@ mod tests {
         assert_eq!(path(json!(1)), None);
         assert_eq!(path(json!({ "a": {} })).unwrap(), "a");
         assert_eq!(path(json!({ "a": [{}] })).unwrap(), "a[0]");
-        assert_eq!(path(json!({ "a": [{ "names": ["b", []] }] })).unwrap(), "a[0].names[1]");
+        assert_eq!(path(json!({ "a": [{ "names": {} }] })).unwrap(), "a[0].names");
     }
 
     #[test]
     fn strings_are_coerced_to_the_requested_type() {
-        let args = json!({ "force": "yes", "port": "80", "names": "a, b", "line": 5,
+        let args = json!({ "force": "yes", "port": "80", "names": "a, b", "line": [5, "a", true],
                            "state": "present", "any": { "k": [1, "1"] } });
         let args = Args::deserialize(CoercingDeserializer(args)).unwrap();
         let any = json!({ "k": [1, "1"] });
         let names = vec!["a".to_owned(), "b".to_owned()];
         let state = Some(State::Present);
-        assert_eq!(args, Args { force: true, port: 80, names, line: "5".into(), state, any });
+        assert_eq!(
+            args,
+            Args { force: true, port: 80, names, line: "[5, 'a', True]".into(), state, any }
+        );
         for (key, value, why) in [
             ("force", json!("maybe"), "yes or no"),
             ("port", json!("http"), "an integer"),
             ("port", json!(70000), "70000"),
             ("names", json!({}), "a list"),
-            ("line", json!([1]), "a string"),
             ("state", json!("here"), "here"),
         ] {
             let mut args = json!({ "force": 1, "port": 1, "names": [], "line": "", "any": 1 });
