@@ -88,6 +88,8 @@ async fn streamed_range_equals_the_plain_range() {
         pb::RangeRequest { limit: 150, revision: 190, ..all.clone() },
         pb::RangeRequest { count_only: true, ..all.clone() },
         pb::RangeRequest { keys_only: true, ..all.clone() },
+        // The page fills a chunk exactly, which must still have the header.
+        pb::RangeRequest { limit: 64, ..all.clone() },
         get("k007"),
         get("none"),
     ];

@@ -98,6 +98,11 @@ impl<'q> Scan<'q> {
         &self.kvs
     }
 
+    /// Returns whether the limit is reached, so that the rest of the scan only counts.
+    pub(crate) fn is_full(&self) -> bool {
+        self.matching >= self.collect_limit
+    }
+
     /// Takes the collected pairs. Valid only for queries in key order.
     pub(crate) fn take(&mut self) -> Vec<KeyValue> {
         std::mem::take(&mut self.kvs)

@@ -69,7 +69,8 @@ impl RangeCursor {
             let new_pairs = scan.collected().iter().skip(seen);
             bytes += new_pairs.map(|pair| pair.key.len() + pair.value.len()).sum::<usize>();
             seen = scan.collected().len();
-            if bytes >= CHUNK_BYTES {
+            // Kubernetes stops reading at a full page, so its last pairs must come with the header.
+            if bytes >= CHUNK_BYTES && !scan.is_full() {
                 let pairs = scan.take();
                 self.scan = Some(scan);
                 return Ok(Some(RangeChunk::Pairs(pairs)));
