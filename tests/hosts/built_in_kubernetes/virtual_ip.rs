@@ -21,6 +21,12 @@ pub fn only_clients_use_the_address(cluster: &mut Cluster) {
     serves_kubectl(cluster);
     let addresses = cluster.kubectl("get nodes,endpointslices -o jsonpath={..addresses}");
     assert!(addresses.contains("10.77.0.11") && !addresses.contains(ADDRESS), "{addresses}");
+    // A package's sample configuration, whose service does not run, must not get in the way.
+    let sample =
+        "systemctl disable keepalived; echo virtual_router_id 10 >/etc/keepalived/keepalived.conf";
+    cluster.fleet.on("server1", sample);
+    let (code, output) = cluster.run("up", &["--check"]);
+    assert_eq!(code, Some(0), "{output}");
     // The first is the control node's address.
     for (address, reason) in [("10.77.0.1", "is in use by"), ("10.77.1.10", "is outside")] {
         let (code, output) = cluster.run("up", &["--yes", "-e", &format!("api_vip={address}")]);

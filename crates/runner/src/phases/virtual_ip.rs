@@ -31,7 +31,7 @@ done"#;
 pub(crate) fn reads(host: &HostRun) -> Vec<Read> {
     let mut reads = vec![file_read(host, CONFIG_FILE), directory_read(host)];
     if host.fleet.vars.get("api_vip").is_some() {
-        reads.extend([file_read(host, SYSTEM_CONFIG_FILE), service_read()]);
+        reads.extend([file_read(host, SYSTEM_CONFIG_FILE), service_read(), system_service_read()]);
     }
     reads
 }
@@ -51,6 +51,10 @@ fn is_installed(host: &HostRun) -> bool {
 
 fn nics<'a>(server: &VirtualIpHost<'a>) -> &'a [Nic] {
     server.facts.map_or(&[], |facts| &facts.machine.nics)
+}
+
+fn system_service_read() -> Read {
+    Read::Service { name: "keepalived".to_owned() }
 }
 
 fn service_read() -> Read {
@@ -215,7 +219,13 @@ fn virtual_ip_host<'s>(run: &'s Run<'_>, entry: &'s FleetHost) -> VirtualIpHost<
             Some(ReadResult::File(Some(bytes))) => std::str::from_utf8(bytes).ok(),
             _ => None,
         };
-        (host.config, host.system_config) = (text(CONFIG_FILE), text(SYSTEM_CONFIG_FILE));
+        // Some packages install a sample configuration, which nothing reads.
+        let is_unused = matches!(
+            observed.host_state.peek(&system_service_read()),
+            Some(ReadResult::Service(service)) if !service.active && !service.enabled
+        );
+        (host.config, host.system_config) =
+            (text(CONFIG_FILE), text(SYSTEM_CONFIG_FILE).filter(|_| !is_unused));
         (host.facts, host.is_excluded) = (observed.facts(), observed.observe_only);
         if let Some(ReadResult::Service(service)) = observed.host_state.peek(&service_read()) {
             host.service = Some(service);

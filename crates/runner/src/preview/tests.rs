@@ -4,6 +4,7 @@
 mod awkward_text;
 mod remove_tree;
 mod shellcheck;
+mod virtual_ip;
 
 use k3sup_rs_ansible::inventory::{ExtraVars, Inventory};
 use k3sup_rs_core::secret::Secret;
