@@ -102,6 +102,24 @@ fn soak_a_workload_stays_until_its_successor_starts() {
     assert!(cluster.is_serving("server1", WEB));
 }
 
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test --soak`"]
+fn soak_a_pinned_application_is_judged_and_repaired() {
+    let mut cluster = Cluster::boot(VERSION, &HOSTS[..1]);
+    cluster.ok("up", &[]);
+    cluster.wait_for_replicas("web", "1");
+    cluster.kubectl(r#"patch service web -p '{"spec":{"internalTrafficPolicy":"Local"}}'"#);
+    let edit = "{kube-proxy-arg: [conntrack-max-per-core=0, hostname-override=other]}";
+    let (code, output) = up_with(&mut cluster, edit, &[]);
+    assert!(code == Some(2) && output.contains("web accepts no connection"), "{output}");
+    let (code, output) = up_with(&mut cluster, HARMLESS[3], &[]);
+    assert!(code == Some(0) && output.contains("no node for a replacement"), "{output}");
+    // This ends the pod. Its replacement needs the same run's removal of the taint.
+    let (code, output) = up_with(&mut cluster, HARMFUL[2], &[]);
+    assert!(code == Some(2) && !output.contains("has not repaired"), "{output}");
+    cluster.wait_for_replicas("web", "1");
+}
+
 pub fn doctor_names_a_workload_without_a_node(cluster: &mut Cluster) {
     cluster.kubectl(&format!("create deployment stuck --replicas=0 --image={IMAGE}"));
     let template = json!({ "spec": { "nodeSelector": { "no": "node" } } });

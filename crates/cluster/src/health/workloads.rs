@@ -30,6 +30,9 @@ pub struct WorkloadState {
     /// The TCP ports of a Service, with their target ports. Node ports have the address 0.0.0.0.
     #[serde(default)]
     pub ports: BTreeMap<std::net::SocketAddr, String>,
+    /// The further ports that are open only on the nodes in `ready_on`.
+    #[serde(default)]
+    pub local_ports: Vec<std::net::SocketAddr>,
     /// Whether one of its containers has crashed recently.
     pub has_crashed: bool,
     /// The most significant reason that it lacks a ready pod.

@@ -315,6 +315,8 @@ pub struct NodeEffect {
     pub stranded: BTreeSet<String>,
     /// The workloads whose pods keep running until the kubelet restarts, and then have no node.
     pub unselected: BTreeSet<String>,
+    /// The workloads whose pods keep running, but could not be replaced on any node.
+    pub irreplaceable: BTreeSet<String>,
 }
 
 /// One object of the inventory's manifests.

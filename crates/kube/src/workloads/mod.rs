@@ -123,9 +123,12 @@ fn service_state(service: &Json, pods: &[Pod]) -> Option<WorkloadState> {
             (text(service, "/spec/clusterIP"), "port", "/spec/internalTrafficPolicy"),
             ("0.0.0.0", "nodePort", "/spec/externalTrafficPolicy"),
         ] {
-            // With this policy, a port closes on a node whenever the pods move.
-            let number = port.get(field).filter(|_| text(service, policy) != "Local");
-            state.ports.extend(number.and_then(|it| Some((address(ip, it)?, target.clone()))));
+            let address = port.get(field).and_then(|it| address(ip, it));
+            if text(service, policy) == "Local" {
+                state.local_ports.extend(address);
+            } else {
+                state.ports.extend(address.map(|it| (it, target.clone())));
+            }
         }
     }
     Some(state)

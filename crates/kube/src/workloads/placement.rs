@@ -48,6 +48,13 @@ fn predict(
                 && !edited.iter().any(|node| fits(pod, node, volumes))
         });
         effect.unselected.extend(unselected.filter_map(name_of));
+        let irreplaceable = local.clone().filter(|pod| {
+            fits(pod, &old, volumes)
+                && stays(pod, new)
+                && selects(pod, new)
+                && !edited.iter().any(|node| fits(pod, node, volumes))
+        });
+        effect.irreplaceable.extend(irreplaceable.filter_map(name_of));
         for pod in local.filter(|pod| stays(pod, &old) && !stays(pod, new)) {
             let has_place = edited.iter().any(|node| fits(pod, node, volumes));
             match name_of(pod) {
@@ -144,6 +151,7 @@ mod tests {
             });
             let effect = &predict(&nodes, &desired, &pods, &volumes)[0];
             assert_eq!(json!([effect.evicted, effect.stranded]), expected, "{taints:?}");
+            assert_eq!(effect.irreplaceable.contains("Set shop/db"), effect.stranded.is_empty());
             assert!(effect.previous.taints.is_empty());
         }
     }

@@ -94,7 +94,7 @@ async fn replaces_pods(run: &mut Run<'_>) -> bool {
 
 fn ports_of(node: &str, health: &ClusterHealth) -> Ports {
     let address = health.node(node).and_then(|it| it.address.parse().ok());
-    ports::of(health.workloads.as_deref().unwrap_or_default(), address)
+    ports::of(health.workloads.as_deref().unwrap_or_default(), address.map(|it| (node, it)))
 }
 
 /// Observes what works before a node is changed. The baseline of an earlier run stays while the

@@ -26,6 +26,14 @@ pub(super) async fn require_places(
     may_replace_pods: bool,
 ) -> Result<(), Failure> {
     let effects = effects(run, desired).await.unwrap_or_default();
+    for name in effects.iter().flat_map(|it| &it.irreplaceable) {
+        if let Some(host) = run.hosts.first_mut() {
+            let warning = format!(
+                "the new taints leave no node for a replacement of the current pods of {name}"
+            );
+            host.warn_once(&run.context, &warning);
+        }
+    }
     let mut stranded: BTreeSet<String> =
         effects.iter().flat_map(|it| it.stranded.clone()).collect();
     let unselected: BTreeSet<String> = effects.into_iter().flat_map(|it| it.unselected).collect();
@@ -52,6 +60,30 @@ pub(super) async fn require_places(
     Err(Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
         .hint("no label or taint was changed; correct them, or first give the workloads a toleration or another node")
         .hint(KEEP_HINT))
+}
+
+/// Removes the taints that have left the inventory before any node is judged. That ends no pod, and
+/// a pod may need the room. A node that also gets a new taint waits for [`apply`].
+pub(super) async fn remove_taints(run: &mut Run<'_>) -> Result<(), Failure> {
+    let is_due = std::mem::take(&mut run.transactions.edits_nodes);
+    let Some(workloads) = run.cluster.workloads.clone().filter(|_| is_due) else { return Ok(()) };
+    let relax = |NodeEffect { previous, .. }| {
+        let taints = workloads.nodes.iter().find(|it| it.name == previous.name)?.taints.clone();
+        let is_old = |new: &String| {
+            previous.taints.iter().any(|old| old.replace("=:", ":") == new.replace("=:", ":"))
+        };
+        (taints.len() < previous.taints.len() && taints.iter().all(is_old))
+            .then_some(NodeMetadata { taints, ..previous })
+    };
+    let effects = effects(run, &workloads.nodes).await.unwrap_or_default();
+    let relaxed: Vec<NodeMetadata> = effects.into_iter().filter_map(relax).collect();
+    if !relaxed.is_empty() {
+        run.lock.acquire(&run.context, &mut run.hosts).await?;
+        run.changed = true;
+        // After a failure, the task for labels and taints tries again, and reports it.
+        drop(api::perform(run, ApiAction::SetNodeMetadata(relaxed)).await);
+    }
+    Ok(())
 }
 
 /// Applies `desired`, or leaves all nodes with the labels and taints that they had.

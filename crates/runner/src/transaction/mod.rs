@@ -62,6 +62,8 @@ pub(crate) struct Transactions {
     /// Whether the run disrupts no node, and its objects may repair the harm of an earlier run. That
     /// harm is then judged after the last play.
     pub(crate) judges_last: bool,
+    /// Whether the plan has labels or taints of which none are applied yet.
+    edits_nodes: bool,
 }
 
 struct Transaction {
@@ -187,6 +189,7 @@ pub(crate) fn resume(run: &mut Run<'_>) {
 /// Refuses labels and taints that leave pods no node, before the run changes anything. If it adds
 /// nodes, the decision waits until they exist.
 pub(crate) async fn check_metadata(run: &mut Run<'_>, edits_objects: bool) -> Result<(), Failure> {
+    run.transactions.edits_nodes = true;
     let Some(workloads) = run.cluster.workloads.clone() else { return Ok(()) };
     if applies(run) && workloads.nodes.iter().all(|it| run.cluster.is_registered(&it.name)) {
         metadata::require_places(run, &workloads.nodes, edits_objects).await?;
@@ -211,6 +214,7 @@ pub(crate) fn before_task<'a>(
             return Ok(());
         }
         if let Some(desired) = metadata {
+            run.transactions.edits_nodes = false;
             return metadata::apply(run, desired).await;
         }
         let mut committing = Vec::new();
@@ -237,6 +241,7 @@ pub(crate) fn before_task<'a>(
 }
 
 async fn prepare(run: &mut Run<'_>, index: usize, effect: Effect) -> Result<Verdict, Failure> {
+    metadata::remove_taints(run).await?;
     driver::begin(run, index, effect == Effect::Configures).await;
     let Transactions { open, moved, .. } = &run.transactions;
     // A second restart is that of a rollback.
@@ -271,7 +276,9 @@ async fn commit_files(run: &mut Run<'_>, hosts: &[usize]) -> Result<Verdict, Fai
     let Some(first) = hosts.first().and_then(|index| run.hosts.get(*index)) else {
         return Ok(Ok(()));
     };
-    if first.registered_vars.contains_key("k3sup_rollback") {
+    let is_rollback = first.registered_vars.contains_key("k3sup_rollback");
+    metadata::remove_taints(run).await?;
+    if is_rollback {
         return driver::finish_rollback(run, hosts).await.map(Ok);
     }
     let verdict = driver::verify(run, hosts, Subject::Settings).await?;

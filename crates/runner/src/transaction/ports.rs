@@ -16,12 +16,17 @@ pub(super) type Ports = BTreeMap<SocketAddr, String>;
 /// The number of ports that a host tests in parallel, which bounds the cost on a large cluster.
 const PORTS_MAX: usize = 128;
 
-/// Returns the ports of the Services that have a ready pod, including those at the address of `node`.
-pub(super) fn of(workloads: &[WorkloadState], node: Option<IpAddr>) -> Ports {
+/// Returns the ports of the Services that have a ready pod, including those of `node`, a name and an address.
+pub(super) fn of(workloads: &[WorkloadState], node: Option<(&str, IpAddr)>) -> Ports {
     let mut ports = Ports::new();
     for service in workloads.iter().filter(|it| !it.ready_on.is_empty()) {
-        for address in service.ports.keys() {
-            let ip = if address.ip().is_unspecified() { node } else { Some(address.ip()) };
+        let has_pod = node.is_some_and(|(name, _)| service.ready_on.iter().any(|it| it == name));
+        for address in service.ports.keys().chain(service.local_ports.iter().filter(|_| has_pod)) {
+            let ip = if address.ip().is_unspecified() {
+                node.map(|it| it.1)
+            } else {
+                Some(address.ip())
+            };
             ports.extend(ip.map(|ip| ((ip, address.port()).into(), service.name.clone())));
         }
     }
