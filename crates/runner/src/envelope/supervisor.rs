@@ -170,12 +170,24 @@ async fn verify(run: &mut Run<'_>, were_ready: &[String]) -> Result<(), Failure>
     }
 }
 
+/// The time that a host gets to respond after an interruption. It may be switched off.
+const INTERRUPTION_GRACE: Duration = Duration::from_secs(8);
+
 /// Sends one change to `host`, on a new connection if the command has rebooted it. A lock that
 /// cannot be reached expires by itself, and the command's next change notices a lost one.
 async fn send(context: &crate::RunContext<'_>, host: &mut HostRun, change: Change) {
     let user = host.writing_user();
-    if let Err(error) = host.apply_idempotent(context, user.as_deref(), vec![change]).await {
-        tracing::debug!("{}: {error}", host.name());
+    let interruption = async {
+        crate::execution::wait::pause(context, Duration::MAX).await;
+        tokio::time::sleep(INTERRUPTION_GRACE).await;
+    };
+    tokio::select! {
+        result = host.apply_idempotent(context, user.as_deref(), vec![change]) => {
+            if let Err(error) = result {
+                tracing::debug!("{}: {error}", host.name());
+            }
+        }
+        () = interruption => host.mark_lost(),
     }
 }
 
