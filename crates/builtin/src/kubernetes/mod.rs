@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_cluster::protocol::{KubernetesApi, Read};
+use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_distribution::{HostPreparation, KubernetesNode, NodeInputs, Preparation, RunState};
@@ -20,6 +21,9 @@ use serde_json::json;
 use self::release::{ReleaseResolver, ReleaseSettings};
 
 const VERSION: &str = "kubernetes_version";
+
+/// The newest series whose source has been compared with what this crate assumes.
+const NEWEST_CHECKED: (u64, u64) = (1, 37);
 
 /// The time that a node may take to start, which includes importing images on a slow host.
 const START_TIMEOUT_SECONDS: u32 = 300;
@@ -142,6 +146,7 @@ pub(crate) async fn prepare(
     let mut releases = ReleaseResolver::new(run.is_check_mode());
     let network = nodes.iter().find_map(|node| node.network.as_ref());
     let nodes_without_pods = nodes.iter().filter(|node| !node.runs_pods).count();
+    let mut planned = Vec::new();
     for node in &nodes {
         let values = json!({
             "releases_dir": releases_dir(&node.layout),
@@ -155,6 +160,7 @@ pub(crate) async fn prepare(
         let mut vars = BTreeMap::from([("kubernetes_node".to_owned(), Var::Plain(values))]);
         if let Some(choice) = versions.get(&node.name) {
             let source = releases.resolve(node, choice).await?;
+            planned.extend(source.get("version").and_then(|it| Version::parse(it.as_str()?)));
             vars.insert("kubernetes_source".to_owned(), Var::Plain(source));
         }
         if node.role == Role::Server {
@@ -167,6 +173,9 @@ pub(crate) async fn prepare(
             disables_kubelet: false,
             vars,
         });
+    }
+    if let Some(warning) = Version::unchecked_warning(&planned, "Kubernetes", NEWEST_CHECKED) {
+        run.warn(warning);
     }
     if let Some(error) = &releases.kubectl_error {
         run.warn(format!("the servers' kubectl is not installed or updated: {}", error.message));

@@ -7,6 +7,21 @@ use std::fmt;
 pub struct Version(u64, u64, u64, u64);
 
 impl Version {
+    /// Returns a warning if one of the `releases` of `product` is of a later series than `checked`.
+    pub fn unchecked_warning(
+        releases: &[Self],
+        product: &str,
+        checked: (u64, u64),
+    ) -> Option<String> {
+        releases.iter().max().filter(|it| it.major_minor() > checked).map(|newest| {
+            format!(
+                "{product} {}.{} is newer than {}.{}, the last release against which this k3sup-rs \
+                 was checked; try it in a lab first, or update k3sup-rs",
+                newest.0, newest.1, checked.0, checked.1
+            )
+        })
+    }
+
     /// Parses `0.1.0`, `v1.30.4+k3s1` or `1.2.3-rc.1`. A pre-release suffix is ignored.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim().trim_start_matches('v');

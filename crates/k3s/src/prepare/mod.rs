@@ -14,6 +14,7 @@ use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::layout::{Distribution, Role, external_installation};
 use k3sup_rs_cluster::protocol::Facts;
+use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::snapshots::endpoint;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{HostPreparation, Preparation, RunState};
@@ -27,6 +28,9 @@ pub use versions::planned_versions;
 use crate::node::configured_role;
 
 const K3S: Distribution = Distribution::K3s;
+
+/// The newest series whose source has been compared with what this crate assumes.
+const NEWEST_CHECKED: (u64, u64) = (1, 36);
 
 /// The inventory's K3s settings for a host. `secret` says whether `config` contains a secret, and
 /// `endpoint` is the external datastore's address, or empty if there is none.
@@ -96,7 +100,7 @@ impl<'a> ReleasePlanner<'a> {
         } else {
             Vec::new()
         };
-        let mut choices = choices.into_iter();
+        let (mut choices, mut planned) = (choices.into_iter(), Vec::new());
         for host in hosts {
             let mut config = flags::settings_for_role(host.role, &host.config);
             endpoint::normalize_s3_endpoint(&mut config);
@@ -123,6 +127,7 @@ impl<'a> ReleasePlanner<'a> {
                         host.name
                     ));
                 }
+                planned.extend(source.get("version").and_then(|it| Version::parse(it.as_str()?)));
                 vars.insert("k3s_source".to_owned(), Var::Plain(source));
             }
             preparation.hosts.push(HostPreparation {
@@ -131,6 +136,9 @@ impl<'a> ReleasePlanner<'a> {
                 supervisor: host.supervisor,
                 vars,
             });
+        }
+        if let Some(warning) = Version::unchecked_warning(&planned, "K3s", NEWEST_CHECKED) {
+            self.run.warn(warning);
         }
         agent_token::inherit_from_environment(self.run, &mut preparation.hosts);
         Ok(preparation)

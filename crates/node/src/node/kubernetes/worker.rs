@@ -248,6 +248,8 @@ fn kube_proxy(
         .with_path("kubeconfig", kubeconfig)
         .with("hostname-override", &node.name)
         .with("cluster-cidr", &access.certificates.network.cluster_cidr)
+        // The default is going to change, and the node installs and cleans up only iptables.
+        .with("proxy-mode", "iptables")
         .with("healthz-bind-address", "127.0.0.1:10256")
         .customized(config, KUBE_PROXY);
     let address = arguments.get("healthz-bind-address").unwrap_or_default();
