@@ -59,6 +59,8 @@ impl Provisioner for K3sProvisioner {
 
     fn firewall_needs(&self, setting: SettingLookup<'_>, _: bool) -> Result<FirewallNeeds, String> {
         let mut needs = FirewallNeeds::default();
+        // metrics-server may run on any node.
+        needs.ports.push(RequiredPort { port: k3sup_rs_core::limits::KUBELET_PORT, udp: false });
         if setting("flannel-backend")?.iter().any(|backend| backend == "wireguard-native") {
             needs.ports.extend([51820, 51821].map(|port| RequiredPort { port, udp: true }));
         }

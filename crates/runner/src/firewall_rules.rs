@@ -78,6 +78,12 @@ pub(super) fn prepare_firewall_rules(run: &mut Run<'_>) -> Result<(), Failure> {
     };
     let no_play = PlayVars::default();
     let scope = run.scope(&no_play);
+    let server = run.fleet.hosts.iter().find(|host| host.role == Some(Role::Server));
+    let server_vars =
+        server.map(|server| match run.hosts.iter().find(|it| it.name() == server.name) {
+            Some(observed) => scope.host(observed),
+            None => server.vars.clone(),
+        });
     let mut rules_by_host = BTreeMap::new();
     for host in &run.hosts {
         let (Some(role @ (Role::Server | Role::Agent)), Some(location)) =
@@ -91,7 +97,7 @@ pub(super) fn prepare_firewall_rules(run: &mut Run<'_>) -> Result<(), Failure> {
         }
         let firewall_host = FirewallHost::from_vars(
             engine,
-            &vars,
+            [&vars, server_vars.as_ref().unwrap_or(&vars)],
             host.name(),
             role,
             (location.port, location.kubernetes.is_some()),
@@ -110,19 +116,20 @@ pub(super) fn prepare_firewall_rules(run: &mut Run<'_>) -> Result<(), Failure> {
 impl<'a> FirewallHost<'a> {
     fn from_vars(
         engine: &Engine,
-        vars: &Vars,
+        [vars, server_vars]: [&Vars; 2],
         name: &'a str,
         role: Role,
         (port, has_kubernetes): (u16, bool),
         distribution: Distribution,
     ) -> Result<Self, String> {
-        let list = |expression: &str| -> Result<Vec<String>, String> {
+        let list_in = |vars: &Vars, expression: &str| -> Result<Vec<String>, String> {
             let template = json!(format!("{{{{ [{expression}] | flatten }}}}"));
             let evaluated =
                 engine.evaluate(&template, vars).map_err(|error| error.to_string())?.value;
             let items = evaluated.as_array().into_iter().flatten();
             Ok(items.flat_map(split_values).collect())
         };
+        let list = |expression: &str| list_in(vars, expression);
         let default = if role == Role::Server { format!("{port}/tcp") } else { String::new() };
         let open_ports = list(&format!("firewall_open | default('{default}')"))?;
         if let Some(invalid) = open_ports.iter().find(|port| !is_port(port)) {
@@ -130,7 +137,12 @@ impl<'a> FirewallHost<'a> {
                 "`firewall_open`: `{invalid}` is not a port such as 443/tcp or 30000-32767/tcp"
             ));
         }
-        let setting = |key: &str| list(&format!("(config | default({{}}))['{key}'] | default([])"));
+        // Agents get these settings from the servers.
+        let setting = |key: &str| {
+            let expression = format!("(config | default({{}}))['{key}'] | default([])");
+            let shared = list_in(server_vars, &expression).ok().filter(|it| !it.is_empty());
+            shared.map_or_else(|| list(&expression), Ok)
+        };
         let FirewallNeeds { ports: mut extra_ports, networks } =
             provisioner(distribution).firewall_needs(&setting, has_kubernetes)?;
         if list("cni | default('')")? == ["none"] {
@@ -206,14 +218,15 @@ mod tests {
     }
 
     fn rules(vars: &[(&str, Json)], name: &str, role: Role) -> Result<Vec<String>, String> {
-        let mut host_vars = Vars::default();
+        let (mut host_vars, mut server_vars) = (Vars::default(), Vars::default());
         for (key, value) in vars {
-            host_vars.set(*key, Var::Plain(value.clone()));
+            let vars = if *key == "config" { &mut server_vars } else { &mut host_vars };
+            vars.set(*key, Var::Plain(value.clone()));
         }
         let topology = NetworkTopology { distribution: Distribution::K3s, external: false };
         let firewall_host = FirewallHost::from_vars(
             &Engine::new(),
-            &host_vars,
+            [&host_vars, &server_vars],
             name,
             role,
             (6443, true),
@@ -232,7 +245,7 @@ mod tests {
                 "10.43.0.0/16 any any",
                 "10.0.0.2 2379,2380,6443,10250 tcp",
                 "10.0.0.2 8472 udp",
-                "10.0.0.9 6443 tcp",
+                "10.0.0.9 6443,10250 tcp",
                 "10.0.0.9 8472 udp",
                 "2001:db8::1 6443 tcp",
             ]
@@ -240,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_follows_the_settings() {
+    fn an_agent_follows_the_settings_of_the_servers() {
         let config = json!({ "flannel-backend": "wireguard-native", "embedded-registry": true,
             "cluster-cidr": "10.1.0.0/16,fd00::/56", "service-cidr": ["10.2.0.0/16"] });
         let vars = [("config", config), ("firewall_open", json!(["80/tcp", "443/tcp"]))];

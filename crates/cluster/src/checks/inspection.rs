@@ -15,6 +15,8 @@ pub type Inspections = BTreeMap<String, HostInspection>;
 pub struct HostInspection {
     /// Whether the node runs pods.
     pub has_kubelet: bool,
+    /// Whether a host of K3s cannot load the kernel module `br_netfilter`.
+    pub lacks_bridge_filter: bool,
     /// Whether the node should be a member of the store.
     pub has_store: bool,
     /// Whether another tool installed the node, so that `up` does not write its files.

@@ -81,7 +81,11 @@ fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Findi
         let mut host_findings =
             vec![machine::check(cluster, host), disks::check(host), network::check(host)];
         if let Some(inspection) = inspections.get(&host.name).filter(|it| it.has_kubelet) {
-            let kubelet = [firewall::check(inspection), disks::check_eviction(host)];
+            let kubelet = [
+                firewall::check(inspection),
+                disks::check_eviction(host),
+                inspection.lacks_bridge_filter.then(requirements::missing_bridge_filter),
+            ];
             host_findings.push(kubelet.into_iter().flatten().collect());
             host_findings.extend(
                 inspection.kubelet.as_ref().map(|it| requirements::check(cluster, host, it)),

@@ -130,6 +130,11 @@ fn containerd(kubelet: &KubeletInspection, target: Series) -> Option<Finding> {
     )))
 }
 
+/// Returns the finding for a host of K3s, which starts without the module.
+pub(super) fn missing_bridge_filter() -> Finding {
+    Finding { severity: Severity::Warning, ..missing(Prerequisite::BridgeFilter, ALWAYS) }
+}
+
 fn missing(prerequisite: Prerequisite, target: Series) -> Finding {
     let (value, message, action) = match prerequisite {
         Prerequisite::Containerd => (

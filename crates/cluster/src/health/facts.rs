@@ -67,6 +67,8 @@ pub struct HealthSettings {
     pub applies_dns: bool,
     /// Whether the user provides the pod network.
     pub has_custom_network: bool,
+    /// The UDP port through which the distribution tunnels the traffic of pods.
+    pub overlay_port: Option<u16>,
     /// Whether the distribution enforces network policies itself.
     pub enforces_policies: bool,
     /// Whether a controller runs without leader election, and so leaves its Lease alone.

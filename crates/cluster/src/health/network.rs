@@ -30,6 +30,10 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
         let found = service_rules(facts, objects, host).into_iter().chain(network);
         all.extend(found.map(|it| it.on(&host.name)));
     }
+    if objects.pod_addresses.is_empty() && facts.dns_pods().any(|(pod, _)| pod.address.is_some()) {
+        let message = "the pod network was not checked: no ready pod is free of network policies";
+        all.push(Assessment::unknown(Aspect::PodNetwork, message));
+    }
     all
 }
 
@@ -184,7 +188,7 @@ fn pod_network(
     if peers.is_empty() {
         return Some(fault.then_restart(name));
     }
-    let overlay = facts.settings.distribution.profile().overlay_port;
+    let overlay = facts.settings.overlay_port;
     let overlay = overlay.map(|port| format!(" and UDP port {port}")).unwrap_or_default();
     let step = format!(
         "in the firewalls of {name} and {}, allow the pod network's traffic (FORWARD){overlay}",

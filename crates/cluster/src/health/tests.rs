@@ -269,3 +269,10 @@ fn pods_must_reach_the_api_that_their_host_reaches() {
     objects(&mut facts).has_policy_controller = true;
     assert_eq!(assess(&facts).faults().count(), 0);
 }
+
+#[test]
+fn a_pod_network_without_pods_to_probe_is_listed_as_unchecked() {
+    let mut facts = cluster();
+    objects(&mut facts).pod_addresses.clear();
+    assert_one_problem(&timing_out(facts, |_, _| false), "", "the pod network was not checked");
+}

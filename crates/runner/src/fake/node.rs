@@ -51,7 +51,9 @@ pub(super) fn measured(what: &MeasureRequest, blocked: &[String]) -> MeasureResu
             MeasureResult::Listening(vec![ListenOutcome::Open; endpoints.len()])
         }
         MeasureRequest::StopListening => MeasureResult::Stopped,
-        MeasureRequest::Probe { door, .. } if blocked.contains(&door.address) => {
+        MeasureRequest::Probe { door, .. }
+            if blocked.contains(&door.address) || blocked.contains(&format!(":{}", door.port)) =>
+        {
             MeasureResult::Probe(ProbeOutcome::TimedOut)
         }
         MeasureRequest::Probe { .. } => MeasureResult::Probe(ProbeOutcome::Yes { rtt_us: 100 }),

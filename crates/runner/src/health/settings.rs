@@ -56,6 +56,7 @@ fn health_settings(run: &Run<'_>, server: &HostRun) -> HealthSettings {
     let is_none = |key| node_setting(run, server, key).as_deref() == Some("none");
     let mut settings = HealthSettings::default();
     settings.distribution = run.fleet.distribution;
+    settings.overlay_port = crate::survey::inspection::overlay_port(run);
     settings.domain =
         node_setting(run, server, "cluster-domain").unwrap_or_else(|| "cluster.local".into());
     settings.skips_leader_election = ["kube-controller-manager-arg", "kube-scheduler-arg"]

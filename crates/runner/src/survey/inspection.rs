@@ -3,6 +3,7 @@
 //! The functions here ask a [`Reader`] for what they need, and are run again once it has been read.
 
 use k3sup_rs_ansible::modules::HostState;
+use k3sup_rs_cluster::checks::NetworkTopology;
 use k3sup_rs_cluster::checks::{FileFault, FileKind, HostInspection, Inspections};
 use k3sup_rs_cluster::decisions::credentials::{FileStatus, is_passwd_modified};
 use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
@@ -88,6 +89,10 @@ fn inspect_host(
         inspection.cluster_networks = cluster_networks(run);
         if location.k3s.is_none() {
             inspection.kubelet = Some(inspect_kubelet(run, host, location, depth.node, reader));
+        } else {
+            let script = "[ -e /proc/sys/net/bridge ] || modprobe -n br_netfilter || echo missing";
+            inspection.lacks_bridge_filter =
+                reader.script(script, &[]).is_some_and(|it| it.contains("missing"));
         }
     }
     let is_managed = manages_firewall(&run.context.engine, &host.fleet.vars);
@@ -102,16 +107,32 @@ fn inspect_host(
 }
 
 pub(crate) fn cluster_networks(run: &Run<'_>) -> Vec<(&'static str, String)> {
-    let server = run.hosts.iter().find(|host| host.is_server());
     let mut networks = Vec::new();
     for (key, default) in NETWORKS {
-        let installed = || server?.facts()?.k3s.first()?.setting(key).map(str::to_owned);
-        let value =
-            server.and_then(|host| config_value(&run.context, host, key)).or_else(installed);
+        let value = cluster_setting(run, key);
         let cidrs = value.as_deref().unwrap_or(default).split(',');
         networks.extend(cidrs.map(|cidr| (key, cidr.to_owned())));
     }
     networks
+}
+
+/// Returns the UDP port through which the distribution tunnels the traffic of pods, if it does.
+pub(crate) fn overlay_port(run: &Run<'_>) -> Option<u16> {
+    let topology = NetworkTopology { distribution: run.fleet.distribution, external: false };
+    let default =
+        topology.required_ports(Role::Agent, Role::Agent, 0).iter().find(|it| it.udp)?.port;
+    match cluster_setting(run, "flannel-backend").as_deref() {
+        None | Some("vxlan") => Some(default),
+        Some("wireguard-native") => Some(51820),
+        Some(_) => None,
+    }
+}
+
+/// Returns a setting that all nodes get from the servers.
+fn cluster_setting(run: &Run<'_>, key: &str) -> Option<String> {
+    let server = run.hosts.iter().find(|host| host.is_server())?;
+    let installed = || server.facts()?.k3s.first()?.setting(key).map(str::to_owned);
+    config_value(&run.context, server, key).or_else(installed)
 }
 
 pub(crate) fn config_value(context: &RunContext<'_>, host: &HostRun, key: &str) -> Option<String> {

@@ -95,6 +95,7 @@ fn required_connections(run: &Run<'_>, depths: &[SurveyDepth]) -> Vec<RequiredCo
         external: run.cluster.has_external_datastore,
     };
     let is_selected = |index: usize| depths.get(index).is_some_and(|depth| depth.network);
+    let overlay_port = super::inspection::overlay_port(run);
     let mut connections = Vec::new();
     for (from, source) in run.hosts.iter().enumerate().filter(|(_, host)| !host.is_out) {
         for (to, target) in run.hosts.iter().enumerate().filter(|(_, host)| !host.is_out) {
@@ -114,6 +115,10 @@ fn required_connections(run: &Run<'_>, depths: &[SurveyDepth]) -> Vec<RequiredCo
                 continue;
             }
             let mut ports = topology.required_ports(source_role, role, location.port);
+            // The topology knows only the default backend.
+            if ports.extract_if(.., |required| required.udp).count() > 0 {
+                ports.extend(overlay_port.map(|port| RequiredPort { port, udp: true }));
+            }
             ports.extend(component_ports(source_role, location));
             ports.retain(|required| from != to || required.port == location.port);
             for RequiredPort { port, udp } in ports {

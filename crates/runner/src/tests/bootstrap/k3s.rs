@@ -230,3 +230,29 @@ fn a_fatal_setting_is_rolled_back() {
     assert_up(&cluster.stage);
     assert_eq!(cluster.stage.world.lock().configured("server1"), before);
 }
+
+#[test]
+fn preflight_probes_the_port_of_the_flannel_backend() {
+    let cluster = |backend: &str, blocked: &str| {
+        let mut cluster = K3sCluster::empty(1, 1);
+        cluster.set("config", &json!({ "flannel-backend": backend }));
+        cluster.stage.world.lock().blocked_addresses.push(blocked.to_owned());
+        cluster
+    };
+    cluster("host-gw", ":8472").play("site.yml");
+    cluster("vxlan", ":8472").assert_refused("site.yml", "8472/udp");
+    cluster("wireguard-native", ":51820").assert_refused("site.yml", "51820/udp");
+}
+
+#[test]
+fn a_release_that_was_never_checked_gets_one_warning() {
+    for (version, count) in [(VERSION, 0), ("v1.99.0+k3s1", 1)] {
+        let mut cluster = K3sCluster::empty(1, 1);
+        cluster.pin(version);
+        cluster.play("site.yml");
+        assert_eq!(
+            format!("{:?}", cluster.stage.events).matches("is newer than 1.").count(),
+            count
+        );
+    }
+}
