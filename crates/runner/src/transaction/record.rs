@@ -88,12 +88,12 @@ impl Record {
     }
 
     /// Leaves out the pods' addresses, which a reboot may change before the next run, and the
-    /// field that only Services use.
+    /// fields that only Services use.
     pub(super) fn encode(&self) -> String {
         let mut record = serde_json::json!(self);
         let workloads = record.get_mut("workloads").and_then(|it| it.as_array_mut());
         for workload in workloads.into_iter().flatten().filter_map(|it| it.as_object_mut()) {
-            workload.retain(|field, _| field != "addresses" && field != "ports");
+            workload.retain(|field, _| field != "addresses" && !field.ends_with("ports"));
         }
         record.to_string()
     }
