@@ -34,6 +34,7 @@ fn playbooks_see_what_others_have_changed() {
     crate::scenarios![
         caching_and_batching_change_no_result(&fleet),
         edits_keep_the_lines_of_a_busy_writer(&fleet),
+        a_new_mode_and_a_new_file_are_kept(&fleet),
         a_unit_whose_link_was_removed_is_enabled(&fleet),
         a_bad_signature_fails_an_update_of_the_package_lists(&fleet),
     ];
@@ -81,6 +82,14 @@ fn edits_keep_the_lines_of_a_busy_writer(fleet: &Fleet) {
     play(fleet, &["command: touch /tmp/list", edit], true);
     assert_eq!(fleet.on("web1", "grep -c ours /tmp/list"), "3");
     fleet.on("web1", "grep theirs /tmp/list | cmp - /tmp/theirs");
+}
+
+fn a_new_mode_and_a_new_file_are_kept(fleet: &Fleet) {
+    let create = r#"copy: {dest: /tmp/new, content: ours, force: false, validate: "sh -c 'echo theirs >/tmp/new' %s"}"#;
+    let edit =
+        r#"lineinfile: {path: /tmp/new, line: more, validate: "sh -c 'chmod 600 /tmp/new' %s"}"#;
+    play(fleet, &[create, edit], true);
+    assert_eq!(fleet.on("web1", "stat -c %a /tmp/new; cat /tmp/new"), "600\ntheirs\nmore");
 }
 
 fn a_unit_whose_link_was_removed_is_enabled(fleet: &Fleet) {

@@ -7,7 +7,7 @@ use futures::{StreamExt as _, stream};
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
     Change, ChangeResult, HostAnswer, HostError, HostErrorKind, PROTOCOL_VERSION, Read, ReadResult,
-    Request, Response, TaskConditions,
+    Request, Response,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -153,18 +153,18 @@ impl Host {
             _ => lock.check()?,
         }
         if let Some(conditions) = change.conditions() {
+            state.expected = files::ExpectedFile::all_in(conditions);
             for (read, expected) in &conditions.reads {
                 let result = Box::pin(self.read(node, read.clone())).await;
                 if result.ok().and_then(|it| it.fingerprint()) != Some(*expected) {
                     return Err(HostError::conflict("the host"));
                 }
             }
-            state.conditions = conditions.clone();
+            state.uses_login_umask = conditions.uses_login_umask;
             return Ok(HostAnswer::Done.into());
         }
         let runs_program = matches!(change, Change::Run(_));
-        let _umask =
-            (runs_program && state.conditions.uses_login_umask).then(umask::LoginUmask::set);
+        let _umask = (runs_program && state.uses_login_umask).then(umask::LoginUmask::set);
         self.apply(node, change, state).await
     }
 
@@ -179,8 +179,13 @@ impl Host {
         }
         match change {
             Change::PutFile { .. } | Change::PutFileOrOverwrite(_) => {
-                let bases = &mut state.conditions.edits;
-                return files::put_edit(change, &mut state.upload, &self.hashes, bases).await;
+                return files::put_edit(
+                    change,
+                    &mut state.upload,
+                    &self.hashes,
+                    &mut state.expected,
+                )
+                .await;
             }
             Change::Inspect { path } => return blocking(move || Ok(files::report(&path))).await,
             Change::MakeDirectory { path, mode, owner, group } => {
@@ -194,7 +199,10 @@ impl Host {
                 let owner = files::Owner::resolve(owner.as_deref(), group.as_deref()).await?;
                 blocking(move || files::set_attributes(&path, mode, owner)).await?;
             }
-            Change::Remove { path } => blocking(move || files::remove(&path)).await?,
+            Change::Remove { path } => {
+                state.expected.remove(&path);
+                blocking(move || files::remove(&path)).await?;
+            }
             Change::Move { from, to } => blocking(move || files::rename(&from, &to)).await?,
             Change::Run(spec) => return commands::apply_run(&spec).await.map(ChangeResult::Output),
             Change::Http(request) => return http::send(&request).await.map(ChangeResult::Http),
@@ -261,7 +269,7 @@ impl Host {
                     let has_failed = result.is_err();
                     results.push(result);
                     if has_failed {
-                        state.conditions.edits.clear();
+                        state.expected.clear();
                         break;
                     }
                 }
@@ -287,8 +295,8 @@ impl Host {
 #[derive(Default)]
 struct ExecutorState {
     lock: LockGuard,
-    /// The conditions of the current task.
-    conditions: TaskConditions,
+    expected: files::ExpectedFiles,
+    uses_login_umask: bool,
     /// The large file that is being uploaded.
     upload: Option<files::PartialFile>,
 }

@@ -1,15 +1,52 @@
 //! Keeps an edit from discarding what another process has written since the file was read.
 
+use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{EditBase, HostError};
+use k3sup_rs_cluster::protocol::{EditBase, HostError, Read, TaskConditions};
 use rustix::fs::OFlags;
 
 use super::io_error;
+
+/// What the files of a task must still be like when they are replaced, by path. An upload or a
+/// validation may come between the task's conditions and that moment.
+pub(crate) type ExpectedFiles = HashMap<String, ExpectedFile>;
+
+pub(crate) struct ExpectedFile {
+    attributes: Option<[u32; 3]>,
+    base: Option<EditBase>,
+}
+
+impl ExpectedFile {
+    /// Records the files in `conditions`, which must be verified afterwards.
+    pub(crate) fn all_in(conditions: &TaskConditions) -> ExpectedFiles {
+        let read = conditions.reads.iter().filter_map(|(read, _)| match read {
+            Read::Path { path, .. } => Some((path, None)),
+            _ => None,
+        });
+        read.chain(conditions.edits.iter().map(|base| (&base.path, Some(base.clone()))))
+            .map(|(path, base)| {
+                (path.clone(), Self { attributes: attributes(path.as_ref()), base })
+            })
+            .collect()
+    }
+
+    /// Fails if the file at `path` must not be replaced with `new`.
+    pub(super) fn compare(self, path: &Path, new: &Path) -> HostResult<Option<ReplacedFile>> {
+        if attributes(path) != self.attributes {
+            return Err(HostError::conflict(&path.to_string_lossy()));
+        }
+        self.base.map_or(Ok(None), |base| ReplacedFile::compare(&base, new))
+    }
+}
+
+fn attributes(path: &Path) -> Option<[u32; 3]> {
+    fs::symlink_metadata(path).ok().map(|it| [it.mode(), it.uid(), it.gid()])
+}
 
 /// The file that an edit replaces. It stays open, because a process may write to it up to the rename.
 pub(super) struct ReplacedFile {
@@ -20,7 +57,7 @@ pub(super) struct ReplacedFile {
 
 impl ReplacedFile {
     /// Compares the file with `base`, and adds what may be kept to the file `new`.
-    pub(super) fn compare(base: &EditBase, new: &Path) -> HostResult<Option<Self>> {
+    fn compare(base: &EditBase, new: &Path) -> HostResult<Option<Self>> {
         let path = Path::new(&base.path);
         let mut old = match Self::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,

@@ -23,6 +23,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(crate) use details::{details, report};
+pub(crate) use edit::{ExpectedFile, ExpectedFiles};
 pub use hashes::HashCache;
 pub(crate) use inspect::{
     Digester, digest, free_space, glob, hash_file, list_names, part, read_file, stat,

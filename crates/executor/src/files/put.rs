@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, CommandSpec, EditBase, FileContent, HostError, HostErrorKind,
+    Change, ChangeResult, CommandSpec, FileContent, HostError, HostErrorKind,
 };
 use k3sup_rs_core::digest::Sha256;
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-use super::edit::ReplacedFile;
+use super::edit::ExpectedFiles;
 use super::upload::{PART_SUFFIX, PartialFile};
 use super::{
     HashCache, MODE_BITS, Owner, absolute, apply_mode_and_owner, create_private, io_error, lstat,
@@ -36,15 +36,15 @@ pub(crate) async fn put(
     partial: &mut Option<PartialFile>,
     hashes: &HashCache,
 ) -> HostResult<ChangeResult> {
-    put_edit(change, partial, hashes, &mut Vec::new()).await
+    put_edit(change, partial, hashes, &mut ExpectedFiles::new()).await
 }
 
-/// Like [`put`], but first compares the file with its entry in `bases`, which it takes.
+/// Like [`put`], but first compares the file with its entry in `expected`, which it takes.
 pub(crate) async fn put_edit(
     change: Change,
     partial: &mut Option<PartialFile>,
     hashes: &HashCache,
-    bases: &mut Vec<EditBase>,
+    expected: &mut ExpectedFiles,
 ) -> HostResult<ChangeResult> {
     let (change, may_overwrite) = match change {
         Change::PutFileOrOverwrite(change) => (*change, true),
@@ -53,7 +53,7 @@ pub(crate) async fn put_edit(
     let Change::PutFile { path, content, mode, owner, group, backup, validate } = change else {
         return Err(HostError::other("expected a `PutFile` change"));
     };
-    let base = bases.extract_if(.., |base| base.path == path).last();
+    let expected = expected.remove(&path);
     let owner = Owner::resolve(owner.as_deref(), group.as_deref()).await?;
     let destination = path.clone();
     let sha256 = match &content {
@@ -80,8 +80,7 @@ pub(crate) async fn put_edit(
     let backup_path = blocking(move || {
         let path = absolute(&path)?;
         let overwrite_with = may_overwrite.then_some((mode, owner));
-        let replaced =
-            base.map(|base| ReplacedFile::compare(&base, &temporary.path)).transpose()?;
+        let replaced = expected.map(|file| file.compare(path, &temporary.path)).transpose()?;
         let backup_path = move_into_place(temporary, path, backup, overwrite_with)?;
         if let Some(replaced) = replaced.flatten() {
             replaced.finish(path).map_err(io_error("write", path))?;
