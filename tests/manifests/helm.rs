@@ -3,7 +3,7 @@
 use serde_json::{Value as Json, json};
 
 use super::releases::{chart, shell, up_online};
-use super::{assert_contains, config_map, get, object, up, write};
+use super::{assert_contains, claim, config_map, get, object, up, write};
 use crate::support::kubernetes::kubectl;
 use crate::support::mirror::Mirror;
 use crate::support::{Lab, prerequisites};
@@ -143,4 +143,14 @@ pub(super) fn a_release_with_foreign_data_is_kept(lab: &Lab) {
     kubectl(lab, r#"-n charts patch secret vault -p '{"stringData":{"key":"b"}}'"#);
     assert_contains(&up(lab, "charts: []", &[], 0), "data that kubectl-patch has written");
     get(lab, "-n charts secret vault");
+}
+
+pub(super) fn a_claim_that_is_a_hook_is_not_recreated(lab: &Lab) {
+    let mut hook = claim("hooked");
+    hook["metadata"]["annotations"] = json!({ "helm.sh/hook": "pre-install,pre-upgrade" });
+    write_chart(lab, "hooked", &hook.to_string());
+    shell(lab, "./helm install hooked hooked -n kube-system");
+    let output =
+        up(lab, "helm_binary: helm, charts: [{name: hooked, chart: hooked, adopt: true}]", &[], 2);
+    assert_contains(&output, "would delete PersistentVolumeClaim kube-system/hooked");
 }

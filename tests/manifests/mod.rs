@@ -81,6 +81,7 @@ fn charts_behave_as_with_helm() {
         helm::an_upgrade_names_what_its_entry_does_not_show(fresh()),
         helm::errors_have_a_remedy(fresh()),
         helm::a_release_with_foreign_data_is_kept(fresh()),
+        helm::a_claim_that_is_a_hook_is_not_recreated(fresh()),
         collection::the_modules_of_kubernetes_core_work(fresh()),
     ];
 }

@@ -143,10 +143,12 @@ impl<'a> Releases<'a> {
         }
         let mut next =
             NextRevision::prepare(self.client, &helm, release, &history, warnings).await?;
+        // The dry run of an installation fails if the chart defines kinds that it uses.
+        let new = next.render().await;
         if next.is_upgrade() {
-            let new = next.render().await?;
-            self.check_upgrade(&name, (&next.old_objects, &new), staying).await?;
+            self.check_upgrade(&name, (&next.old_objects, &new?), staying).await?;
         }
+        next.check_hooks(self.client).await?;
         next.deploy().await
     }
 

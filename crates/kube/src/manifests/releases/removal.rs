@@ -15,6 +15,9 @@ use crate::manifests::pruning::{Fate, StaleObject, fate_of_owner, reason_to_keep
 use crate::manifests::references::pod_that_needs;
 use crate::manifests::{FIELD_MANAGER, find, uid};
 
+/// The field managers that write for the inventory. An object may have moved from the manifests.
+const OUR_MANAGERS: [&str; 2] = ["helm", FIELD_MANAGER];
+
 impl Releases<'_> {
     /// Decides about each release that has left the inventory. `staying` has the UIDs of the
     /// manifests' objects.
@@ -77,6 +80,7 @@ impl Releases<'_> {
         let owned = dependents::list_owned(self.client, &live.iter().collect::<Vec<_>>()).await?;
         for object in &live {
             if let Fate::Keep(reason) = fate(name, object, &owned, staying) {
+                let reason = reason_to_keep(object, &OUR_MANAGERS).unwrap_or(reason);
                 return Err(ApiError::other(format!(
                     "the upgrade would delete {}, which pruning would keep ({reason}); correct the \
                      entry, delete the object yourself, or annotate it with {HELM_POLICY}=keep",
@@ -138,7 +142,7 @@ fn fate(
         return Fate::Keep(format!("the metadata of {name} cannot be read"));
     };
     let fate = fate_of_owner(&[vec![&own], dependents::of(object, owned)].concat(), staying);
-    match (fate, reason_to_keep(object, &["helm", FIELD_MANAGER])) {
+    match (fate, reason_to_keep(object, &OUR_MANAGERS)) {
         (Fate::Delete(_), Some(reason)) => Fate::Keep(format!("{name}: {reason}")),
         (fate, _) => fate,
     }

@@ -10,6 +10,9 @@ use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
 use crate::manifests::{apply_path, find, items, text};
 
+/// The kinds of hooks that hold data. Helm itself spares definitions.
+const KINDS_WITH_DATA: [&str; 3] = ["Namespace", "PersistentVolume", "PersistentVolumeClaim"];
+
 /// An installation or upgrade that is due.
 pub(super) struct NextRevision<'a> {
     helm: &'a Helm<'a>,
@@ -23,6 +26,8 @@ pub(super) struct NextRevision<'a> {
     base: Option<Json>,
     /// The objects of that revision.
     pub(super) old_objects: Vec<Json>,
+    /// The hooks that Helm deletes and creates again, once the chart has been rendered.
+    recreated_hooks: Vec<Json>,
     warnings: &'a mut Vec<String>,
 }
 
@@ -43,6 +48,7 @@ impl<'a> NextRevision<'a> {
             labels: format!("--labels={}", history.next_labels(release)),
             base: None,
             old_objects: Vec::new(),
+            recreated_hooks: Vec::new(),
             warnings,
         };
         if let Some(revision) = history.base_revision(release) {
@@ -119,20 +125,45 @@ impl<'a> NextRevision<'a> {
         {
             self.warn(&format!("its chart changes from version {old} to {new}"));
         }
-        let is_for_installation = |hook: &&Json| {
-            let has = |end| items(hook, "/events").iter().any(|it| text(it, "").ends_with(end));
-            has("install") && !has("upgrade")
-        };
-        if self.is_upgrade() && self.history.deployed_revision().is_none() {
-            for hook in items(&result, "/hooks").iter().filter(is_for_installation) {
-                self.warn(&format!(
-                    "after a failed installation, Helm does not run the hook {}; if it is needed, \
-                     run `helm uninstall` and then `up`",
-                    text(hook, "/name")
-                ));
-            }
+        if !self.is_upgrade() && self.release.version.is_none() && self.release.files.is_empty() {
+            self.warn(&format!("its entry has no `version`, so it gets {new}"));
+        }
+        for hook in items(&result, "/hooks") {
+            self.inspect_hook(hook)?;
         }
         parse(&name_of(&self.release), text(&result, "/manifest"))
+    }
+
+    fn inspect_hook(&mut self, hook: &Json) -> Result<(), ApiError> {
+        let runs_on = |end| items(hook, "/events").iter().any(|it| text(it, "").ends_with(end));
+        if runs_on(if self.is_upgrade() { "upgrade" } else { "install" }) {
+            let policies = items(hook, "/delete_policies");
+            let is_deleted = policies.is_empty() || policies.iter().any(|it| it != "hook-failed");
+            if is_deleted && KINDS_WITH_DATA.contains(&text(hook, "/kind")) {
+                self.recreated_hooks
+                    .extend(parse(&name_of(&self.release), text(hook, "/manifest"))?);
+            }
+        } else if runs_on("install") && self.history.deployed_revision().is_none() {
+            self.warn(&format!(
+                "after a failed installation, Helm does not run the hook {}; if it is needed, run \
+                 `helm uninstall` and then `up`",
+                text(hook, "/name")
+            ));
+        }
+        Ok(())
+    }
+
+    /// Refuses hooks that would delete data. Helm ignores their resource policy.
+    pub(super) async fn check_hooks(&self, client: &Client) -> Result<(), ApiError> {
+        for name in self.recreated_hooks.iter().map(ObjectName::of) {
+            if find(client, &mut Discovery::new(client), &name).await?.is_some() {
+                return Err(ApiError::other(format!(
+                    "Helm would delete {name} and create it again, because it is a hook; change \
+                     the chart, or delete the object yourself"
+                )));
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn deploy(&mut self) -> Result<(), ApiError> {
