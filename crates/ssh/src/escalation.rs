@@ -368,7 +368,7 @@ pub(super) async fn launch_error(
             "the binary or its loader was not found",
             Some("use a statically linked executor, which does not depend on the host's C library"),
         ),
-        Some(_) | None => ("it exited immediately", None),
+        Some(_) | None => ("it exited immediately", Some("does the user have a login shell?")),
     };
     let text = if text.is_empty() { String::new() } else { format!(": {text}") };
     RemoteError::Executor {

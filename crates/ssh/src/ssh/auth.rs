@@ -88,7 +88,9 @@ impl LoginAttempt<'_> {
             }
         }
         if self.handle.is_closed() {
-            self.tried.push("(the server allows no more attempts)".to_owned());
+            self.tried.push(
+                "(the server allows no more attempts, or the account has expired)".to_owned(),
+            );
             return Ok(false);
         }
         if let Some(password) = &self.target.password {
