@@ -35,6 +35,7 @@ fn playbooks_see_what_others_have_changed() {
         caching_and_batching_change_no_result(&fleet),
         edits_keep_the_lines_of_a_busy_writer(&fleet),
         a_new_mode_and_a_new_file_are_kept(&fleet),
+        a_registered_result_is_current(&fleet),
         a_unit_whose_link_was_removed_is_enabled(&fleet),
         a_bad_signature_fails_an_update_of_the_package_lists(&fleet),
     ];
@@ -90,6 +91,18 @@ fn a_new_mode_and_a_new_file_are_kept(fleet: &Fleet) {
         r#"lineinfile: {path: /tmp/new, line: more, validate: "sh -c 'chmod 600 /tmp/new' %s"}"#;
     play(fleet, &[create, edit], true);
     assert_eq!(fleet.on("web1", "stat -c %a /tmp/new; cat /tmp/new"), "600\ntheirs\nmore");
+}
+
+/// Reading the pipe makes its writer create the file, which nothing tells the run.
+fn a_registered_result_is_current(fleet: &Fleet) {
+    let pipe = fleet.machine("web1").root.join("opt/pipe");
+    let tasks = [
+        "shell: mkfifo /opt/pipe; (touch /opt/late >/opt/pipe) >/dev/null 2>&1 &",
+        "stat: {path: /opt/late}",
+        &format!("debug: {{msg: \"{{{{ lookup('file', '{}') }}}}\"}}", pipe.display()),
+        "stat: {path: /opt/late}, register: late, failed_when: not late.stat.exists",
+    ];
+    play(fleet, &tasks, true);
 }
 
 fn a_unit_whose_link_was_removed_is_enabled(fleet: &Fleet) {

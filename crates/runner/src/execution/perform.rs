@@ -6,6 +6,8 @@ mod prediction;
 mod time_limits;
 mod together;
 
+use std::collections::HashSet;
+
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::modules::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError};
 use k3sup_rs_ansible::plan::{PlannedTask, affects};
@@ -36,6 +38,15 @@ pub(crate) async fn plan_job(
     step: &TaskStep,
 ) {
     job.log_in(context, host);
+    // Later tasks decide by a registered result, and their changes do not carry its reads.
+    let (spec, mut reads) = (step.task.module, HashSet::new());
+    for input in job.items.iter().filter_map(|it| it.stage.input()).filter(|it| it.is_registered) {
+        reads.extend(host.host_state.track_reads(|state| modules::plan(spec, input, state)).1);
+        reads.extend((spec.observe)(&input.args));
+    }
+    if !reads.is_empty() {
+        host.expire(&reads);
+    }
     let mut runner = ItemRunner { context, host, user: job.user.as_deref(), step };
     if let Err(error) = runner.plan_items(&mut job.items).await {
         job.abort(context, error);

@@ -98,6 +98,11 @@ impl HostRun {
         }
     }
 
+    /// Invalidates `reads`, unless they have rules of their own.
+    pub(crate) fn expire(&mut self, reads: &HashSet<Read>) {
+        self.invalidate_where(|read| reads.contains(read) && !is_refreshed_on_demand(read));
+    }
+
     fn invalidate_all(&mut self) {
         self.invalidate_where(|read| !is_refreshed_on_demand(read));
     }
