@@ -7,7 +7,8 @@ use serde::Deserialize as _;
 use serde_json::Value as Json;
 
 use super::name_of;
-use crate::objects::{Node, PersistentVolume, Pod, Taint, Toleration, has_labels};
+use crate::health::{list, text};
+use crate::objects::{Affinity, Node, PersistentVolume, Pod, Taint, Toleration, has_labels};
 use crate::{Client, node_metadata};
 
 /// Returns the effect on each node whose labels or taints differ from those `desired`.
@@ -15,12 +16,25 @@ pub(crate) async fn effects(
     client: &Client,
     desired: &[NodeMetadata],
 ) -> Result<Vec<NodeEffect>, ApiError> {
-    let (nodes, pods, volumes) = futures::try_join!(
+    let (nodes, mut pods, daemons, volumes) = futures::try_join!(
         client.list::<Json>("/api/v1/nodes"),
         client.list::<Pod>("/api/v1/pods"),
+        list(client, "/apis/apps/v1/daemonsets"),
         client.list::<PersistentVolume>("/api/v1/persistentvolumes"),
     )?;
+    restore_affinities(&mut pods, &daemons);
     Ok(predict(&nodes, desired, &pods, &volumes))
+}
+
+/// Gives the pods of `daemons` the affinity of their templates. Their own names only their node.
+fn restore_affinities(pods: &mut [Pod], daemons: &[Json]) {
+    for pod in pods.iter_mut().filter(|pod| pod.belongs_to_node()) {
+        let owner = pod.metadata.controller().map(|it| it.uid.as_str());
+        let daemon = daemons.iter().find(|it| Some(text(it, "/metadata/uid")) == owner);
+        let affinity = daemon.and_then(|it| it.pointer("/spec/template/spec/affinity"));
+        pod.spec.affinity =
+            affinity.and_then(|it| Affinity::deserialize(it).ok()).unwrap_or_default();
+    }
 }
 
 fn predict(
@@ -83,10 +97,9 @@ fn tolerates_all(pod: &Pod, node: &Node, effect: &str) -> bool {
     taints.all(|taint| pod.spec.tolerations.iter().any(|it| tolerates(it, taint)))
 }
 
-/// The affinity of a daemon's pod names only its own node.
 fn selects(pod: &Pod, node: &Node) -> bool {
     has_labels(&node.metadata.labels, &pod.spec.node_selector)
-        && (pod.belongs_to_node() || pod.spec.affinity.node_affinity.required.admits(node))
+        && pod.spec.affinity.node_affinity.required.admits(node)
 }
 
 /// Returns whether `pod` keeps running on `node`. Only a daemon's selector applies after its start.
@@ -128,6 +141,23 @@ mod tests {
             });
             assert_eq!(predict(&nodes, &desired, &pods, &[])[0].unselected.len(), expected);
         }
+    }
+
+    #[test]
+    fn a_daemon_needs_a_node_that_its_template_admits() {
+        let nodes = ["a", "b"].map(|name| json!({ "metadata": { "name": name }, "spec": {} }));
+        let term = json!({ "matchExpressions": [{ "key": "quiet", "operator": "DoesNotExist" }] });
+        let required = json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } });
+        let template = json!({ "spec": { "affinity": { "nodeAffinity": required } } });
+        let mut pods = [pod("log-1", "a", Some("DaemonSet"))];
+        restore_affinities(
+            &mut pods,
+            &[json!({ "metadata": { "uid": "log" }, "spec": { "template": template } })],
+        );
+        let desired = ["a", "b"]
+            .map(|name| parse(json!({ "name": name, "labels": { "quiet": "1" }, "taints": [] })));
+        assert!(predict(&nodes, &desired[..1], &pods, &[])[0].stranded.is_empty());
+        assert!(predict(&nodes, &desired, &pods, &[])[0].stranded.contains("DaemonSet shop/log"));
     }
 
     #[test]
