@@ -55,7 +55,7 @@ pub(crate) async fn read_with(
         let objects = list(client, &format!("/apis/apps/v1/{}s", kind.to_lowercase())).await?;
         controllers.extend(objects.iter().map(|object| without_pods(kind, object, desired)));
     }
-    let needs_events = pods.iter().any(|pod| pod.status.phase == "Pending");
+    let needs_events = pods.iter().any(|pod| !pod.is_ready() && !pod.has_finished());
     let events = if needs_events { list(client, WARNINGS).await? } else { Vec::new() };
     let mut all = with_pods(controllers, pods, nodes, &events);
     all.retain(|it| it.name != crate::deployment_probe::WORKLOAD);

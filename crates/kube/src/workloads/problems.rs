@@ -51,23 +51,29 @@ pub(super) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Json]) -> (Workl
         return (Application, describe(&state.reason, &state.message));
     }
     if pod.status.phase != "Pending" {
-        return (Starting, "a pod has not passed its readiness probe".to_owned());
+        let message =
+            latest_event(pod, events, &["Unhealthy"]).map_or("", |it| text(it, "/message"));
+        return (Starting, describe("a pod has not passed its readiness probe", message));
     }
     setup_failure(pod, events).unwrap_or_else(|| (Starting, "a pod is starting".to_owned()))
 }
 
 fn setup_failure(pod: &Pod, events: &[Json]) -> Option<(WorkloadCause, String)> {
     let is_overdue = age(pod.metadata.creation_timestamp.as_ref()?) > SETUP_TIME;
-    let failures = events.iter().filter(|event| {
-        text(event, "/involvedObject/uid") == pod.metadata.uid
-            && SETUP_FAILURES.contains(&text(event, "/reason"))
-    });
-    let latest = failures.max_by_key(|event| text(event, "/lastTimestamp"));
+    let latest = latest_event(pod, events, &SETUP_FAILURES);
     let latest = latest.filter(|_| is_overdue && !pod.has_sandbox())?;
     let message = text(latest, "/message");
     let lacks_own_object = [": configmap ", ": secret "].iter().any(|it| message.contains(it));
     let cause = if lacks_own_object { Application } else { Cluster };
     Some((cause, describe(text(latest, "/reason"), message)))
+}
+
+fn latest_event<'a>(pod: &Pod, events: &'a [Json], reasons: &[&str]) -> Option<&'a Json> {
+    let matching = events.iter().filter(|event| {
+        text(event, "/involvedObject/uid") == pod.metadata.uid
+            && reasons.contains(&text(event, "/reason"))
+    });
+    matching.max_by_key(|event| text(event, "/lastTimestamp"))
 }
 
 fn describe(reason: &str, message: &str) -> String {
