@@ -7,7 +7,7 @@ use crate::pods::IMAGE;
 use crate::support::kubernetes::VERSION;
 
 /// Each edit is a variable, or entries of `config` in braces.
-const HARMFUL: [&str; 14] = [
+const HARMFUL: [&str; 16] = [
     "node_taints: ['CriticalAddonsOnly=true:NoExecute']",
     "dedicated_control_plane: true",
     "{kubelet-arg: [max-pods=1]}",
@@ -22,6 +22,8 @@ const HARMFUL: [&str; 14] = [
     "kubelet_config: {cgroupDriver: systemd}",
     "{kube-proxy-arg: [conntrack-max-per-core=0, nodeport-addresses=10.78.0.0/24]}",
     "{kube-controller-manager-arg: [controllers=bootstrapsigner]}",
+    "{kube-apiserver-arg: [api-audiences=vault]}",
+    "{kube-apiserver-arg: ['service-account-issuer=https://issuer.test']}",
 ];
 
 const HARMLESS: [&str; 12] = [

@@ -41,8 +41,17 @@ pub(crate) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer,
 }
 
 pub(super) async fn perform(run: &mut Run<'_>, action: ApiAction) -> Result<ApiAnswer, String> {
+    perform_on(run, None, action).await
+}
+
+/// Like [`perform`], but tries only the server with the index `only`, if that is given.
+pub(super) async fn perform_on(
+    run: &mut Run<'_>,
+    only: Option<usize>,
+    action: ApiAction,
+) -> Result<ApiAnswer, String> {
     let mut reason = NO_SERVER.to_owned();
-    for (index, api) in servers(run) {
+    for (index, api) in servers(run).into_iter().filter(|it| only.is_none_or(|only| it.0 == only)) {
         let Some(host) = run.hosts.get_mut(index) else { continue };
         let (user, changes) =
             (host.writing_user(), vec![Change::Kubernetes { api, action: action.clone() }]);

@@ -11,7 +11,7 @@ use k3sup_rs_distribution::settings::eval_host_var;
 use super::planner::{self, Policy, RECOVERY_TIME, Step, Verification};
 use super::ports::{self, Ports};
 use super::record::{self, Record};
-use super::{Transaction, api, keeps_changes};
+use super::{Transaction, api, keeps_changes, tokens};
 use crate::Run;
 use crate::health::observe_health;
 use crate::hosts::host::HostRun;
@@ -119,7 +119,8 @@ pub(super) async fn begin(run: &mut Run<'_>, index: usize, changes_files: bool) 
         Some(it) => {
             (record.starts_pods, record.cordons, record.metadata) =
                 (it.starts_pods, it.cordons, it.metadata);
-            (record.replaces_pods, record.ports) = (it.replaces_pods, it.ports);
+            (record.replaces_pods, record.ports, record.token) =
+                (it.replaces_pods, it.ports, it.token);
         }
         None => {}
     }
@@ -130,6 +131,12 @@ pub(super) async fn begin(run: &mut Run<'_>, index: usize, changes_files: bool) 
         if run.hosts.get(index).is_some_and(HostRun::is_server) {
             record.replaces_pods |= replaces_pods(run).await;
         }
+    }
+    // Other commands may replace the signing key on purpose.
+    if !changes_files {
+        record.token = None;
+    } else if record.token.is_none() {
+        record.token = tokens::issue(run, index).await;
     }
     run.transactions
         .open
@@ -194,12 +201,21 @@ pub(super) async fn verify(
     let mut waiter = Waiter::new(&names, timeout.max(RECOVERY_TIME), POLL_INTERVAL);
     loop {
         let mut harms = Vec::new();
-        for (record, policy, _) in cases.iter_mut().filter(|it| it.0.starts_pods) {
+        for (record, policy, index) in cases.iter().filter(|_| subject == Subject::Settings) {
+            if let Some(token) = &record.token
+                && let Some(reason) = tokens::rejection(run, *index, token).await
+            {
+                harms.push(policy.token_harm(&record.node, &reason));
+            }
+        }
+        // While requests of pods fail, the slow probes must not delay the rollback.
+        let has_time = harms.is_empty();
+        for (record, policy, _) in cases.iter_mut().filter(|it| has_time && it.0.starts_pods) {
             let result = probe(run, &record.node, PROBE_TIMEOUT + waiter.elapsed() / 4).await;
             record.starts_pods = result != PodProbe::Started;
             harms.extend(policy.probe_harm(&record.node, &result));
         }
-        for (record, policy, _) in cases.iter_mut().filter(|it| it.0.replaces_pods) {
+        for (record, policy, _) in cases.iter_mut().filter(|it| has_time && it.0.replaces_pods) {
             record.replaces_pods = !replaces_pods(run).await;
             harms.extend(record.replaces_pods.then(|| policy.deployment_harm()));
         }

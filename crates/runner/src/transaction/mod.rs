@@ -23,6 +23,7 @@ mod ports;
 mod record;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

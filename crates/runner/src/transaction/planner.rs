@@ -81,6 +81,13 @@ impl Policy {
         self.harm(message, RECOVERY_TIME, Some(FAULT_TIME))
     }
 
+    /// Judges an API server that rejects an earlier token. A second look rules out a passing error.
+    pub(super) fn token_harm(self, node: &str, reason: &str) -> Harm {
+        let message =
+            format!("{node} rejects the ServiceAccount tokens of running pods ({reason})");
+        self.harm(message, RECOVERY_TIME, Some(Duration::from_secs(2)))
+    }
+
     /// Judges a test Deployment without a pod. The controllers first have to elect a leader.
     pub(super) fn deployment_harm(self) -> Harm {
         let message =

@@ -3,7 +3,7 @@
 use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, WorkloadState};
 use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{NodeMetadata, Read};
+use k3sup_rs_cluster::protocol::{ApiBody, NodeMetadata, Read};
 use serde::{Deserialize, Serialize};
 
 use super::ports::Ports;
@@ -32,6 +32,9 @@ pub(super) struct Record {
     /// The ports of Services that have accepted a connection from the node.
     #[serde(default, skip_serializing_if = "Ports::is_empty")]
     pub(super) ports: Ports,
+    /// A service account's token that the node's API server has accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) token: Option<ApiBody>,
     /// Whether the transaction may have cordoned the node.
     pub(super) cordons: bool,
     /// The previous labels and taints, if the transaction changes them.
@@ -78,6 +81,7 @@ impl Record {
             starts_pods: false,
             replaces_pods: false,
             ports: Ports::new(),
+            token: None,
             cordons: false,
             metadata: None,
         }
