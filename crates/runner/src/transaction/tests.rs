@@ -133,3 +133,9 @@ fn the_final_comparison_also_names_what_the_command_itself_has_edited() {
         assert_eq!([failed.len(), starting.len(), others.len()], expected, "{now}");
     }
 }
+
+#[test]
+fn the_optional_fields_of_a_record_are_kept() {
+    let stored = include_str!("fixtures/optional-fields.json");
+    assert_eq!(Record::decode(stored.as_bytes()).unwrap().encode(), stored.trim_end());
+}
