@@ -227,6 +227,8 @@ pub(crate) async fn after_plays(
             if plays.is_ok() && run.changed {
                 let is_complete = run.hosts.iter().all(|host| !host.is_out);
                 plays = crate::transaction::compare(run, &workloads, is_complete).await;
+            } else if run.changed {
+                crate::transaction::report_losses(run, &workloads).await;
             }
             recording::finish_playbook(run, envelope, plays.as_ref().err()).await;
             plays.map_err(|failure| envelope.explain(failure))

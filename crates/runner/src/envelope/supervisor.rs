@@ -109,9 +109,11 @@ impl<'a> Supervision<'a> {
             if result.is_ok() && has_changed && envelope.spec.verify == Step::Always {
                 result = verify(&mut run, &were_ready).await;
             }
+            let workloads = std::mem::take(&mut envelope.state.lock().workloads);
             if result.is_ok() && has_changed {
-                let workloads = std::mem::take(&mut envelope.state.lock().workloads);
                 result = crate::transaction::compare(&mut run, &workloads, false).await;
+            } else if has_changed {
+                crate::transaction::report_losses(&mut run, &workloads).await;
             }
             if has_started {
                 let exit = result.as_ref().map_or_else(|failure| failure.code, |()| ExitCode::Ok);

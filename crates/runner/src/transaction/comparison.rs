@@ -97,6 +97,26 @@ pub(crate) async fn baseline(run: &mut Run<'_>) -> Vec<WorkloadState> {
     workloads
 }
 
+/// Like [`compare`], for a command that has failed. It looks once, so that the error is not delayed.
+pub(crate) async fn report_losses(run: &mut Run<'_>, before: &[WorkloadState]) {
+    if run.context.is_interrupted() || before.iter().all(|it| it.ready_on.is_empty()) {
+        return;
+    }
+    match api::workloads(run).await {
+        Ok(after) => {
+            let Losses { failed, starting, others, .. } = Losses::between(before, &after);
+            warn(run, &[failed, starting, others].concat());
+        }
+        Err(reason) => run.context.warn(format!("the applications were not checked: {reason}")),
+    }
+}
+
+fn warn(run: &Run<'_>, losses: &[String]) {
+    for loss in losses {
+        run.context.warn(format!("since the start of this command, {loss}"));
+    }
+}
+
 /// Names what served `before` and does not serve now.
 ///
 /// # Errors
@@ -135,9 +155,7 @@ pub(crate) async fn compare(
     }
     let fatal =
         if is_strict && !keeps_changes(run) { std::mem::take(&mut failed) } else { Vec::new() };
-    for loss in [failed, starting, others].concat() {
-        run.context.warn(format!("since the start of this command, {loss}"));
-    }
+    warn(run, &[failed, starting, others].concat());
     if fatal.is_empty() {
         return Ok(());
     }

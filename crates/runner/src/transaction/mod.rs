@@ -28,7 +28,7 @@ mod tokens;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-pub(crate) use comparison::{baseline, compare};
+pub(crate) use comparison::{baseline, compare, report_losses};
 pub(crate) use domain::check_domain;
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::plan::QuorumHazard;
