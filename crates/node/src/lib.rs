@@ -6,3 +6,4 @@
 mod compat;
 pub mod etcd;
 pub mod node;
+mod standing;

@@ -6,3 +6,4 @@ mod compat;
 pub mod raft;
 pub mod rpc;
 pub mod store;
+mod timer;

@@ -170,6 +170,7 @@ impl Server {
     /// Waits until the member stops permanently, and returns the reason.
     pub async fn ended(&self) -> Failure {
         let mut status = self.consensus.status();
+        crate::standing::wait_until_lost(status.clone()).await;
         loop {
             if let Err(failure) = self.check_alive() {
                 return failure;

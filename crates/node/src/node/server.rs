@@ -197,6 +197,7 @@ impl Server {
     /// member writes its tombstone and waits to be restarted.
     pub async fn wait_for_failure(&self) -> Failure {
         let mut status = self.context.consensus.status();
+        crate::standing::wait_until_lost(status.clone()).await;
         let mut tombstone_written = false;
         loop {
             if status.borrow_and_update().removed && !tombstone_written {

@@ -243,8 +243,9 @@ impl CheckpointUpdater {
     async fn wait_for_next_batch(&mut self) -> Option<CatchUp> {
         let end = tokio::time::Instant::now() + INTERVAL;
         while tokio::time::Instant::now() < end && self.state.unsaved_bytes() < CHANGES_BYTES_MAX {
-            if let Ok(request) = timeout(POLL_INTERVAL, self.catch_up.1.recv()).await {
-                return request;
+            tokio::select! {
+                request = self.catch_up.1.recv() => return request,
+                () = crate::timer::aligned_sleep(POLL_INTERVAL) => {}
             }
         }
         None

@@ -114,9 +114,12 @@ impl RaftOptions {
     /// Builds the openraft configuration.
     pub(crate) fn raft_config(&self) -> Result<Config, ConfigError> {
         let Timing { heartbeat_ms, election_ms } = self.timing;
+        // Replication serves as a heartbeat, if the longer gap stays below the election timeout.
+        let skips_heartbeats = heartbeat_ms <= election_ms / 10;
         Config {
             cluster_name: format!("{:x}", self.cluster),
             heartbeat_interval: heartbeat_ms,
+            heartbeat_min_interval: skips_heartbeats.then_some(heartbeat_ms * 4 / 5),
             // A follower waits for the leader lease, which equals the maximum, and then for a
             // random time between the minimum and the maximum.
             election_timeout_min: election_ms * 3 / 10,

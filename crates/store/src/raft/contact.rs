@@ -57,6 +57,11 @@ impl LeaderContact {
         self.last.lock().is_some_and(|last| last.term >= term && !self.is_expired(last))
     }
 
+    /// Returns the time of the last contact with the leader of `term`.
+    pub(crate) fn latest(&self, term: u64) -> Option<Instant> {
+        self.last.lock().filter(|last| last.term == term).map(|last| last.at)
+    }
+
     fn is_expired(&self, contact: LastContact) -> bool {
         contact.at.elapsed() >= self.timeout
     }

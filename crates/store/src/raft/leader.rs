@@ -6,12 +6,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use super::api::{ConsensusError, RaftStatus};
 use super::shared::RaftShared;
 use super::status::refresh_status;
 use crate::store::types::{Command, MemberId, MemberRecord};
+use crate::timer::aligned_sleep;
 
 /// The interval between checks of learners and member records.
 const TICK: Duration = Duration::from_millis(250);
@@ -42,15 +43,15 @@ pub(crate) async fn campaign_at_startup(shared: Arc<RaftShared>) {
 
 /// Runs for the lifetime of the member and performs housekeeping while it is the leader.
 pub(crate) async fn run_leader_tasks(shared: Arc<RaftShared>) {
-    let mut tick = interval(TICK);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut progress = Progress::new();
     let mut status_receiver = shared.status.subscribe();
     let has_pending_voter = |status: &RaftStatus| !status.voters_to_be.is_empty();
     let mut had_pending_voter = false;
     loop {
+        // A joining server is waiting for its promotion.
+        let period = if had_pending_voter { TICK / 10 } else { TICK };
         tokio::select! {
-            _ = tick.tick() => {}
+            () = aligned_sleep(period) => {}
             _ = status_receiver.wait_for(has_pending_voter), if !had_pending_voter => {}
         }
         let status = shared.status.borrow().clone();
@@ -58,10 +59,6 @@ pub(crate) async fn run_leader_tasks(shared: Arc<RaftShared>) {
         if !status.is_leader() || shared.is_closing() {
             progress.clear();
             continue;
-        }
-        if had_pending_voter {
-            // Poll faster: a joining server is waiting for its promotion.
-            tick.reset_after(TICK / 10);
         }
         if let Err(error) = housekeep(&shared, &status, &mut progress).await {
             tracing::debug!(%error, "leader housekeeping postponed");
@@ -151,7 +148,7 @@ pub(crate) async fn publish_member_record(shared: Arc<RaftShared>) {
         if !is_up_to_date && let Err(error) = publish_once(&shared).await {
             tracing::debug!(%error, "cannot publish this member's URLs yet");
         }
-        tokio::time::sleep(TICK).await;
+        aligned_sleep(TICK).await;
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use openraft::LinearizerOption;
 use parking_lot::Mutex;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 
 use super::api::{ConsensusError, LeaseView};
 use super::shared::RaftShared;
@@ -78,8 +78,7 @@ impl LeaseKeeper {
 impl RaftShared {
     /// Runs the clock while this member leads.
     pub(crate) async fn run_lease_clock(self: Arc<Self>) {
-        let mut tick = interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = crate::timer::aligned_interval(TICK);
         let mut status = self.status.subscribe();
         loop {
             tokio::select! {

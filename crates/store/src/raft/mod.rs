@@ -23,6 +23,7 @@ mod machine;
 mod members;
 mod net;
 mod node;
+mod pacing;
 mod read;
 mod relocation;
 pub mod reset;

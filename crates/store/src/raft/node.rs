@@ -12,7 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::InitializeError;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{interval, timeout};
+use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::api::{AppliedCommand, Consensus, ConsensusError, LeaseView, RaftStatus};
@@ -369,6 +369,7 @@ fn spawn_tasks(
         tasks.push(tokio::spawn(server::serve(listener, shared.clone())));
     }
     tasks.push(tokio::spawn(status::track_status(shared.clone())));
+    tasks.push(tokio::spawn(super::pacing::pace(shared.clone())));
     tasks.push(tokio::spawn(shared.clone().serve_reads()));
     tasks.push(tokio::spawn(shared.clone().serve_writes(proposal_queue)));
     tasks.push(tokio::spawn(leader::campaign_at_startup(shared.clone())));
@@ -377,10 +378,9 @@ fn spawn_tasks(
     tasks.push(tokio::spawn(shared.clone().run_lease_clock()));
     let links = shared.links.clone();
     tasks.push(tokio::spawn(async move {
-        let mut tick = interval(LINK_MAINTENANCE_INTERVAL);
         loop {
-            tick.tick().await;
             links.maintain();
+            crate::timer::aligned_sleep(LINK_MAINTENANCE_INTERVAL).await;
         }
     }));
     tasks.into_iter().map(AbortOnDropHandle::new).collect()

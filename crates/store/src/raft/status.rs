@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::api::RaftStatus;
 use super::contact::LeaderContact;
@@ -44,7 +44,7 @@ pub(crate) async fn track_status(shared: Arc<RaftShared>) {
             tracing::error!(reason, "this member has stopped");
             return;
         }
-        sleep(METRICS_INTERVAL).await;
+        let next_read = Instant::now() + METRICS_INTERVAL;
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() {
                 shared.status.send_modify(|status| {
@@ -57,6 +57,9 @@ pub(crate) async fn track_status(shared: Arc<RaftShared>) {
             _ = removed.changed() => {}
             _ = superseded.changed() => {}
             () = sleep(SPACE_CHECK_INTERVAL) => {}
+        }
+        if Instant::now() < next_read {
+            sleep_until(next_read).await;
         }
     }
 }

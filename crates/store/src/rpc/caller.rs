@@ -177,7 +177,7 @@ impl Member {
     pub(crate) async fn expire_tokens(self) {
         loop {
             tokio::select! {
-                () = tokio::time::sleep(SWEEP_INTERVAL) => {}
+                () = crate::timer::aligned_sleep(SWEEP_INTERVAL) => {}
                 () = self.stop.cancelled() => return,
             }
             let tokens: Vec<TokenHash> =

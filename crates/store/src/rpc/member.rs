@@ -245,7 +245,7 @@ impl Member {
     pub(crate) async fn watch_space(self) {
         loop {
             tokio::select! {
-                () = tokio::time::sleep(SPACE_CHECK_INTERVAL) => {}
+                () = crate::timer::aligned_sleep(SPACE_CHECK_INTERVAL) => {}
                 () = self.stop.cancelled() => return,
             }
             let Some(reason) = self.status.borrow().low_space.clone() else { continue };

@@ -17,7 +17,7 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::codec::FramedRead;
@@ -31,6 +31,7 @@ use super::wire::{
     self, ClusterInfo, Frame, HandshakeRefusal, Lane, PeerFrameKind, VERSION, Welcome,
 };
 use crate::store::types::MemberId;
+use crate::timer::{aligned_interval, aligned_sleep};
 
 /// The total timeout for connecting, TLS and the peer handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -425,9 +426,7 @@ async fn write(
     pending: &PendingCalls,
     on_sent: impl Fn(usize),
 ) -> io::Result<()> {
-    let mut ping = interval(PING_INTERVAL);
-    ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ping.reset();
+    let mut ping = aligned_interval(PING_INTERVAL);
     let mut next = Some(first);
     let mut outbox = Outbox::new(writer);
     loop {
@@ -462,6 +461,6 @@ async fn write(
 async fn wait_for_silence(silence: impl Fn() -> u64) {
     let limit = u64::try_from(SILENCE_MAX.as_millis()).unwrap_or(u64::MAX);
     while silence() < limit {
-        sleep(PING_INTERVAL / 2).await;
+        aligned_sleep(PING_INTERVAL / 2).await;
     }
 }
