@@ -1,4 +1,4 @@
-//! A small HTTP client for the supervisor: one request per connection, bounded in time and size.
+//! A small HTTP client for the supervisor and for health checks, bounded in time and size.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,13 +8,16 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderValue, Request, header};
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use k3sup_rs_core::secret::Secret;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
 use zeroize::Zeroizing;
 
 #[doc(hidden)]
@@ -92,25 +95,44 @@ impl Connector {
         authorization: Option<&HeaderValue>,
         body: &[u8],
     ) -> Result<SupervisorResponse, HttpError> {
+        let mut request = request(authority, method, path, authorization, body)?;
+        request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        let round_trip = async { self.connect(authority).await?.send(request).await };
+        timeout(self.timeout, round_trip).await.map_err(|_| HttpError::Timeout(self.timeout))?
+    }
+
+    /// Sends a GET request on the `kept` connection if that still works, and otherwise on a new one.
+    /// Only a connection that has responded is kept for the next call.
+    pub(crate) async fn get_reusing(
+        &self,
+        kept: &mut Option<Connection>,
+        authority: &str,
+        path: &str,
+    ) -> Result<SupervisorResponse, HttpError> {
+        let request = request(authority, "GET", path, None, b"")?;
         let round_trip = async {
-            let stream = TcpStream::connect(authority).await.map_err(HttpError::Connect)?;
-            // Otherwise the request waits 40 ms for the acknowledgement of the last handshake
-            // message.
-            stream.set_nodelay(true).map_err(HttpError::Connect)?;
-            let request = request(authority, method, path, authorization, body)?;
-            match &self.tls {
-                None => exchange(stream, request).await,
-                Some(config) => {
-                    let name = server_name(authority)?;
-                    let connector = TlsConnector::from(Arc::clone(config));
-                    let stream = connector.connect(name, stream).await.map_err(HttpError::Tls)?;
-                    exchange(stream, request).await
-                }
+            if let Some(mut connection) = kept.take()
+                && let Ok(response) = connection.send(request.clone()).await
+            {
+                *kept = Some(connection);
+                return Ok(response);
             }
+            let mut connection = self.connect(authority).await?;
+            let response = connection.send(request).await?;
+            *kept = Some(connection);
+            Ok(response)
         };
-        tokio::time::timeout(self.timeout, round_trip)
-            .await
-            .map_err(|_| HttpError::Timeout(self.timeout))?
+        timeout(self.timeout, round_trip).await.map_err(|_| HttpError::Timeout(self.timeout))?
+    }
+
+    async fn connect(&self, authority: &str) -> Result<Connection, HttpError> {
+        let stream = TcpStream::connect(authority).await.map_err(HttpError::Connect)?;
+        // Otherwise the request waits 40 ms for the acknowledgement of the last handshake message.
+        stream.set_nodelay(true).map_err(HttpError::Connect)?;
+        let Some(config) = &self.tls else { return Connection::open(stream).await };
+        let handshake =
+            TlsConnector::from(Arc::clone(config)).connect(server_name(authority)?, stream);
+        Connection::open(handshake.await.map_err(HttpError::Tls)?).await
     }
 }
 
@@ -143,8 +165,7 @@ fn request(
         .method(method)
         .uri(path)
         .header(header::HOST, authority)
-        .header(header::CONTENT_TYPE, "application/json")
-        .header(header::CONNECTION, "close");
+        .header(header::CONTENT_TYPE, "application/json");
     if let Some(value) = authorization {
         request = request.header(header::AUTHORIZATION, value);
     }
@@ -152,30 +173,37 @@ fn request(
     request.body(body).map_err(|error| HttpError::Broken(error.to_string()))
 }
 
-async fn exchange<S>(
-    stream: S,
-    request: Request<Full<Bytes>>,
-) -> Result<SupervisorResponse, HttpError>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let to_http_error =
-        |error: hyper::Error| HttpError::Broken(k3sup_rs_core::error::chain(&error));
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(to_http_error)?;
-    let driver = tokio::spawn(connection);
-    let result = async {
-        let response = sender.send_request(request).await.map_err(to_http_error)?;
+/// An HTTP connection, which closes when it is dropped.
+pub(crate) struct Connection {
+    sender: http1::SendRequest<Full<Bytes>>,
+    _driver: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+impl Connection {
+    async fn open(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ) -> Result<Self, HttpError> {
+        let (sender, driver) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(|it| broken(&it))?;
+        Ok(Self { sender, _driver: AbortOnDropHandle::new(tokio::spawn(driver)) })
+    }
+
+    async fn send(
+        &mut self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<SupervisorResponse, HttpError> {
+        let response = self.sender.send_request(request).await.map_err(|it| broken(&it))?;
         let status = response.status().as_u16();
         let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
             .collect()
             .await
             .map_err(|error| HttpError::Broken(error.to_string()))?;
         Ok(SupervisorResponse { status, body: body.to_bytes() })
-    };
-    let result = result.await;
-    driver.abort();
-    result
+    }
+}
+
+fn broken(error: &hyper::Error) -> HttpError {
+    HttpError::Broken(k3sup_rs_core::error::chain(error))
 }
 
 /// Returns the host of `host:port` as a TLS server name.
@@ -183,4 +211,34 @@ fn server_name(authority: &str) -> Result<ServerName<'static>, HttpError> {
     let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host.to_owned()).map_err(|_| HttpError::Name(host.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_is_reused_until_the_server_closes_it() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let authority = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            for name in ["a", "b"] {
+                let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+                for _ in 0..2 {
+                    while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+                    let response = format!("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n{name}");
+                    lines.get_mut().write_all(response.as_bytes()).await.unwrap();
+                }
+            }
+        });
+        let (connector, mut kept) = (Connector::plain(Duration::from_secs(60)), None);
+        for name in ["a", "a", "b", "b"] {
+            assert_eq!(
+                connector.get_reusing(&mut kept, &authority, "/").await.unwrap().text(),
+                name
+            );
+        }
+    }
 }

@@ -176,7 +176,7 @@ impl<'a> ControlPlane<'a> {
         let probe = |address: SocketAddr| {
             let endpoint = SocketAddr::new(address.ip(), API_SERVER_PORT).to_string();
             Box::pin(async move {
-                self.check(endpoint.clone(), "/readyz").run().await.map(|()| endpoint)
+                self.check(endpoint.clone(), "/readyz").run(&mut None).await.map(|()| endpoint)
             })
         };
         let probes: Vec<_> = addresses.map(probe).collect();
@@ -278,6 +278,9 @@ impl<'a> ControlPlane<'a> {
             .with_path("root-ca-file", &self.server_cas_file)
             .with_path("service-account-private-key-file", &self.service_account_file)
             .with_path("flex-volume-plugin-dir", self.files.path("volume-plugins"))
+            // A new leader requests credentials for about 40 controllers. The default of 30 requests
+            // at once would delay all of them by seconds.
+            .with("kube-api-burst", 150)
             .with("use-service-account-credentials", true);
         let (client_ca, kubelet_ca) =
             (self.context.keys.authorities().client.pair().clone(), self.keys.kubelet_ca.pair());

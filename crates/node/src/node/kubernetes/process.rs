@@ -15,7 +15,7 @@ use super::cri;
 use super::health::Health;
 use super::http_proxy::Environment;
 use super::liveness::{CheckOutcome, HangDetector, ProcessActivity};
-use crate::node::http::{Connector, HttpError};
+use crate::node::http::{Connection, Connector, HttpError};
 
 /// Starts a program so that it is killed if the node dies, which closes the pipe on its standard
 /// input. The service manager cannot do that, because it must leave containers running. The node's
@@ -80,11 +80,15 @@ pub(super) enum HealthCheck {
 }
 
 impl HealthCheck {
-    pub(super) async fn run(&self) -> Result<(), CheckFailure> {
+    /// Runs the check. `connection` carries over to the next one, which then needs no TLS handshake.
+    pub(super) async fn run(
+        &self,
+        connection: &mut Option<Connection>,
+    ) -> Result<(), CheckFailure> {
         match self {
             Self::Http { connector, authority, path } => {
                 let response =
-                    connector.ask(authority, "GET", path, None, b"").await.map_err(|error| {
+                    connector.get_reusing(connection, authority, path).await.map_err(|error| {
                         CheckFailure {
                             has_responded: !matches!(
                                 error,
@@ -195,10 +199,10 @@ impl Component {
         health: &Health,
         mut last_exit: Option<String>,
     ) -> &'static str {
-        let mut detector = HangDetector::default();
+        let (mut detector, mut connection) = (HangDetector::default(), None);
         let (mut checked_at, mut failed_at) = (Instant::now(), Instant::now());
         loop {
-            let result = self.check.run().await;
+            let result = self.check.run(&mut connection).await;
             let outcome = match &result {
                 Ok(()) => CheckOutcome::Passed,
                 Err(_) if self.is_blocked(health) => CheckOutcome::Blocked,
@@ -206,7 +210,11 @@ impl Component {
                 Err(_) => CheckOutcome::Silent,
             };
             let elapsed = std::mem::replace(&mut checked_at, Instant::now()).elapsed();
-            let hung = detector.observe(outcome, ProcessActivity::read(pid), elapsed);
+            // Reading the state of every thread costs more than the check, and a response says enough.
+            let has_responded = result.is_ok() && !matches!(self.check, HealthCheck::Running);
+            let activity =
+                if has_responded { ProcessActivity::default() } else { ProcessActivity::read(pid) };
+            let hung = detector.observe(outcome, activity, elapsed);
             if let Some(reason) = health.take_restart_request(self.name).or(hung) {
                 return reason;
             }
