@@ -38,8 +38,11 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(240);
 /// The path, size and modification time of an archive.
 type ArchiveVersion = (PathBuf, u64, SystemTime);
 
+/// The digest of each image, by its name.
+type Digests = BTreeMap<String, String>;
+
 enum ImportOutcome {
-    Images(BTreeSet<String>),
+    Images(Digests),
     Failed { warning: String, retry_at: Instant },
 }
 
@@ -61,7 +64,8 @@ impl ImageImporter {
     }
 
     async fn follow(&self, health: &Health) -> String {
-        let mut outcomes = BTreeMap::new();
+        health.wait_until(containerd::NAME, true).await;
+        let mut outcomes = self.earlier_imports().await.unwrap_or_default();
         loop {
             health.wait_until(containerd::NAME, true).await;
             let archives = self.archives();
@@ -69,7 +73,7 @@ impl ImageImporter {
             let (mut images, mut warnings) = (BTreeSet::new(), Vec::new());
             for outcome in outcomes.values() {
                 match outcome {
-                    ImportOutcome::Images(names) => images.extend(names.iter().cloned()),
+                    ImportOutcome::Images(names) => images.extend(names.keys().cloned()),
                     ImportOutcome::Failed { warning, .. } => warnings.push(warning.clone()),
                 }
             }
@@ -110,10 +114,17 @@ impl ImageImporter {
         outcomes.retain(|archive, _| archives.contains(archive));
         let present = if outcomes.is_empty() { None } else { list("name").await.ok() };
         outcomes.retain(|_, outcome| match outcome {
-            ImportOutcome::Images(names) => present.as_ref().is_none_or(|it| names.is_subset(it)),
+            ImportOutcome::Images(names) => {
+                present.as_ref().is_none_or(|it| names.keys().all(|name| it.contains(name)))
+            }
             ImportOutcome::Failed { retry_at, .. } => Instant::now() < *retry_at,
         });
         let missing: Vec<_> = archives.iter().filter(|it| !outcomes.contains_key(*it)).collect();
+        if missing.is_empty() {
+            return;
+        }
+        // An import that is cut off may leave an image without its layers.
+        let _ = std::fs::remove_file(self.cache_file());
         for archive in missing {
             let started_at = Instant::now();
             let outcome = match self.import(&archive.0).await {
@@ -129,10 +140,34 @@ impl ImageImporter {
             };
             outcomes.insert(archive.clone(), outcome);
         }
+        let imported = outcomes.iter().filter_map(|(archive, outcome)| match outcome {
+            ImportOutcome::Images(digests) => Some((archive, digests)),
+            ImportOutcome::Failed { .. } => None,
+        });
+        // Without the file, the next start imports everything again.
+        let text = serde_json::to_vec(&imported.collect::<Vec<_>>()).unwrap_or_default();
+        let _ = std::fs::write(self.cache_file(), text);
     }
 
-    /// Imports an archive, and returns the names of its images.
-    async fn import(&self, archive: &Path) -> io::Result<BTreeSet<String>> {
+    /// The file does not outlast a reboot, so that images which a power cut has damaged are repaired.
+    fn cache_file(&self) -> PathBuf {
+        Path::new(SOCKET).with_file_name(format!("imported-{}.json", self.snapshotter))
+    }
+
+    /// Returns the imports from before the node's restart, if all their archives and images are
+    /// unchanged. Archives may share names, so otherwise all are imported again in order.
+    async fn earlier_imports(&self) -> Option<BTreeMap<ArchiveVersion, ImportOutcome>> {
+        let earlier: Vec<(ArchiveVersion, Digests)> =
+            serde_json::from_slice(&std::fs::read(self.cache_file()).ok()?).ok()?;
+        let present = listed_digests(&ctr(&["list"]).await.ok()?);
+        let is_unchanged = earlier.iter().map(|it| &it.0).eq(&self.archives())
+            && earlier.iter().flat_map(|it| &it.1).all(|(name, it)| present.get(name) == Some(it));
+        is_unchanged
+            .then(|| earlier.into_iter().map(|it| (it.0, ImportOutcome::Images(it.1))).collect())
+    }
+
+    /// Imports an archive, and returns its images.
+    async fn import(&self, archive: &Path) -> io::Result<Digests> {
         // Since 2.0, the default is the transfer service, which unpacks only for the default
         // snapshotter and abbreviates names. 1.6 lacks the flag.
         let has_local = ctr(&["import", "--help"]).await?.contains("--local");
@@ -158,7 +193,7 @@ impl ImageImporter {
             };
             return Err(unreadable.unwrap_or_else(|| io::Error::other(message)));
         }
-        let names = imported_names(&String::from_utf8_lossy(&output.stdout));
+        let names = imported_digests(&String::from_utf8_lossy(&output.stdout));
         if names.is_empty() {
             return Err(io::Error::other("it contains no image with a name"));
         }
@@ -192,10 +227,19 @@ async fn list(filter: &str) -> io::Result<BTreeSet<String>> {
     Ok(ctr(&["list", "--quiet", filter]).await?.lines().map(str::to_owned).collect())
 }
 
-fn imported_names(output: &str) -> BTreeSet<String> {
-    let names =
-        output.lines().filter_map(|line| line.strip_prefix("unpacking ")?.split(' ').next());
-    names.map(str::to_owned).collect()
+/// Reads lines of the form `unpacking NAME (DIGEST)...done`.
+fn imported_digests(output: &str) -> Digests {
+    let image = |line: &str| {
+        let name = line.strip_prefix("unpacking ")?.split(' ').next()?;
+        Some((name.to_owned(), line.split(['(', ')']).nth(1).unwrap_or_default().to_owned()))
+    };
+    output.lines().filter_map(image).collect()
+}
+
+/// Reads a table that starts with the columns `REF`, `TYPE` and `DIGEST`.
+fn listed_digests(output: &str) -> Digests {
+    let rows = output.lines().map(str::split_whitespace);
+    rows.filter_map(|mut row| Some((row.next()?.to_owned(), row.nth(1)?.to_owned()))).collect()
 }
 
 /// Opens an archive. Its first bytes tell the compression.
