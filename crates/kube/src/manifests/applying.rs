@@ -12,6 +12,7 @@ use super::planning::{is_partial, unknown_kind, validate_alone};
 use super::pruning::{StaleObject, stale_objects};
 use super::releases::Releases;
 use super::resolving::resolve;
+use super::unchanged::is_applied;
 use super::{Desired, FIELD_MANAGER, apply_path, find, is_invalid, ownership, services, uid};
 use crate::Client;
 use crate::client::{POLL_INTERVAL, retry};
@@ -176,7 +177,13 @@ impl Applier<'_> {
         let job =
             if is_chart && !live.is_null() { charts::job(client, &live).await? } else { None };
         prepare(client, &path, &live, desired).await?;
-        let (applied, warnings) = client.apply(&apply_path(&path), &desired.object).await?;
+        let (applied, warnings) = if is_applied(&desired.object, &live)
+            && ownership::prepared(&live, &desired.object).is_none()
+        {
+            (live.clone(), Vec::new())
+        } else {
+            client.apply(&apply_path(&path), &desired.object).await?
+        };
         self.warnings.extend(desired.all_warnings(&warnings));
         // Only now does k3sup-rs share the fields that kubectl had set to the same values.
         prepare(client, &path, &applied, desired).await?;

@@ -9,6 +9,7 @@ mod charts;
 mod dependents;
 mod display;
 mod ledger;
+mod listing;
 mod normalizing;
 mod ownership;
 mod parsing;
@@ -19,6 +20,7 @@ mod releases;
 mod resolving;
 mod services;
 mod successors;
+mod unchanged;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -11,9 +11,11 @@ use serde_json::Value as Json;
 use super::charts::{self, JobState};
 use super::display::{comparable, sides};
 use super::ledger::{self, Ledger};
+use super::listing::prefetch;
 use super::pruning::{StaleObject, stale_objects};
 use super::releases::Releases;
 use super::resolving::resolve;
+use super::unchanged::is_applied;
 use super::{Desired, apply_path, is_immutable, is_invalid, ownership, services, text, uid};
 use crate::discovery::Discovery;
 use crate::{Client, escape};
@@ -42,13 +44,7 @@ struct Comparison<'a> {
 /// Returns the objects that differ from the manifests, or have left them.
 pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestReport, ApiError> {
     let (desired, ledger) = resolve(client, &set.manifests).await?;
-    let mut discovery = Discovery::new(client);
-    let mut requests = Vec::new();
-    for desired in &desired {
-        requests.push(compare(client, desired, discovery.path(&desired.name).await?));
-    }
-    let mut comparisons: Vec<Comparison<'_>> =
-        futures::stream::iter(requests).buffered(CONCURRENCY).try_collect().await?;
+    let mut comparisons = compare_all(client, &desired).await?;
     let uids = comparisons.iter().filter_map(|it| it.live.as_ref().map(uid)).collect();
     let releases = plan_releases(client, set, &comparisons, &uids).await?;
     let installs_charts = releases.changes.iter().any(|change| change.after.is_some());
@@ -157,7 +153,8 @@ impl Comparison<'_> {
             (None, _) if ledger.has_started(desired) => return None,
             (None, _) => ObjectChangeKind::Create,
             (Some(live), Ok((applied, _)))
-                if replaced.is_none() && comparable(live) == comparable(applied) =>
+                if replaced.is_none()
+                    && (live == applied || comparable(live) == comparable(applied)) =>
             {
                 if ledger.has(desired) && !self.needs_preparation {
                     return None;
@@ -189,10 +186,27 @@ impl Comparison<'_> {
     }
 }
 
+async fn compare_all<'a>(
+    client: &Client,
+    all: &'a [Desired<'a>],
+) -> Result<Vec<Comparison<'a>>, ApiError> {
+    let (mut discovery, mut paths) = (Discovery::new(client), Vec::new());
+    for desired in all {
+        paths.push(discovery.path(&desired.name).await?);
+    }
+    let (mut listed, mut requests) = (prefetch(client, &paths).await, Vec::new());
+    for (desired, path) in all.iter().zip(paths) {
+        let live = path.as_ref().and_then(|path| listed.remove(path));
+        requests.push(compare(client, desired, path, live));
+    }
+    futures::stream::iter(requests).buffered(CONCURRENCY).try_collect().await
+}
+
 async fn compare<'a>(
     client: &Client,
     desired: &'a Desired<'a>,
     path: Option<String>,
+    listed: Option<Json>,
 ) -> Result<Comparison<'a>, ApiError> {
     let (mut needs_preparation, mut lacks_namespace) = (false, false);
     let Some(path) = path else {
@@ -206,8 +220,11 @@ async fn compare<'a>(
             lacks_namespace,
         });
     };
-    let live: Option<Json> = client.find(&path).await?;
-    let mut result = dry_run(client, &path, &desired.object).await;
+    let live = if listed.is_some() { listed } else { client.find(&path).await? };
+    let mut result = match &live {
+        Some(live) if is_applied(&desired.object, live) => Ok((live.clone(), Vec::new())),
+        _ => dry_run(client, &path, &desired.object).await,
+    };
     if result.as_ref().is_err_and(|error| error.is("NotFound"))
         && !desired.name.namespace.is_empty()
     {
