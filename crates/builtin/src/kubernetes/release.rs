@@ -9,8 +9,8 @@ use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_distribution::release::{
-    DownloadError, ReleaseDownloader, check_architecture, check_image_archives, expand_path,
-    program_version,
+    DownloadError, ReleaseDownloader, check_architecture, check_image_archives, check_once,
+    expand_path, program_version,
 };
 use serde_json::{Value as Json, json};
 
@@ -201,7 +201,12 @@ fn is_executable(path: &Path) -> bool {
 /// Checks a program's architecture, its checksum if a `.sha256` file is next to it, and its version.
 fn check_program(path: &Path, version: &str, architecture: &str) -> Result<(), String> {
     check_architecture(path, architecture)?;
-    if let Ok(text) = std::fs::read_to_string(path.with_extension("sha256")) {
+    let checksum = std::fs::read_to_string(path.with_extension("sha256")).ok();
+    check_once(path, (version, &checksum), || check_content(path, version, checksum.as_deref()))
+}
+
+fn check_content(path: &Path, version: &str, checksum: Option<&str>) -> Result<(), String> {
+    if let Some(text) = checksum {
         let expected = text.split_whitespace().next().unwrap_or_default();
         let found = std::fs::File::open(path)
             .and_then(Sha256::of_all)

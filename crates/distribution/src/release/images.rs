@@ -1,19 +1,14 @@
 //! Checks archives of container images before any host gets them.
 
-use std::fs::{self, File};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read};
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::ReleaseDownloader;
+use super::check_once;
 
 const BLOCK_BYTES: u64 = 512;
-
-/// The size from which the result of a check is cached, because decompression takes seconds.
-const CACHED_BYTES_MIN: u64 = 1 << 20;
 
 /// Checks that `paths`, the value of `variable`, are complete image archives with distinct names.
 /// They may be compressed with gzip or zstd.
@@ -29,30 +24,13 @@ pub fn check_image_archives(paths: &[PathBuf], variable: &str) -> Result<(), Fai
             let reason = format!("and {} would have the same name on a host", other.display());
             return Err(refusal(reason, "rename one of them"));
         }
-        check_file(path).map_err(|error| {
+        check_once(path, "images", || check_content(&mut File::open(path)?)).map_err(|error| {
             refusal(
                 format!("is not a usable image archive: {error}"),
                 "create it with `docker save` or `ctr images export`, and compress it with gzip or \
                  zstd if at all",
             )
         })?;
-    }
-    Ok(())
-}
-
-fn check_file(path: &Path) -> io::Result<()> {
-    let file = File::open(path)?;
-    let (metadata, mut hasher) = (file.metadata()?, DefaultHasher::new());
-    (path, metadata.len(), metadata.ctime(), metadata.ctime_nsec()).hash(&mut hasher);
-    let cache = ReleaseDownloader::cache_dir("checked-images").ok();
-    let Some(cache) = cache.filter(|_| metadata.len() >= CACHED_BYTES_MIN) else {
-        return check_content(&mut &file);
-    };
-    let marker = cache.join(format!("{:016x}", hasher.finish()));
-    if !marker.exists() {
-        check_content(&mut &file)?;
-        // Without the marker, the next run checks again.
-        let _ = fs::create_dir_all(cache).and_then(|()| fs::write(marker, ""));
     }
     Ok(())
 }
@@ -126,7 +104,7 @@ mod tests {
 
     fn tar(options: &str, name: &str) -> Vec<u8> {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(name), "[]".repeat(9000)).unwrap();
+        std::fs::write(dir.path().join(name), "[]".repeat(9000)).unwrap();
         Command::new("tar").args([options, "-", "."]).current_dir(&dir).output().unwrap().stdout
     }
 

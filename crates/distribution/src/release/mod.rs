@@ -1,5 +1,6 @@
 //! Finds the files of a release on the control node, or downloads them.
 
+mod checked;
 mod download;
 mod elf;
 mod images;
@@ -9,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::fs::expand_home;
 
+pub use checked::check_once;
 pub use download::{DownloadError, ReleaseDownloader};
 pub use images::check_image_archives;
 
