@@ -151,11 +151,23 @@
           service:
             name: "{{ layout.service }}"
             enabled: true
+        # On a new cluster, the next server needs only this one's vote, so Kubernetes starts on all in parallel.
+        - name: Ask whether the new server votes
+          uri:
+            url: "https://{{ k3sup_node.supervisor }}/readyz"
+            ca_path: "{{ layout.data_dir }}/server/tls/server-ca-bundle.crt"
+            use_proxy: false
+          register: k3sup_vote
+          failed_when: false
+          when:
+            - kubernetes_node is defined and not k3sup_ready_servers and not run.past_fence and not ansible_check_mode
+            - started.changed and k3sup_bootstrap.action in ['init', 'join']
         - name: Wait until the server is a ready voter
           ready:
             timeout: "{{ k3sup_timeout('ready') }}"
             fail_on_crash: true
           register: k3sup_start
+          when: k3sup_vote.status | default(0) != 200
         # The runner allows this only once everything that worked before works again.
         - &commit
           name: Verify and commit the new files
@@ -205,6 +217,16 @@
       listen: restart the node
       include_tasks: maintenance-finish.yml
       when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+
+- name: Start Kubernetes on the new servers
+  hosts: servers
+  any_errors_fatal: true
+  tasks:
+    - name: Wait until the server is ready
+      ready:
+        timeout: "{{ k3sup_timeout('ready') }}"
+        fail_on_crash: true
+      when: k3sup_vote.status | default(0) == 200
 
 - import_playbook: plays/virtual-ip.yml
 

@@ -120,7 +120,7 @@ impl PodNetwork {
     ) -> String {
         let (mut nodes, mut last_seen) = (NodeWatch::default(), Instant::now());
         loop {
-            let seconds = if health.is_healthy(REGISTERED) { WATCH_SECONDS } else { 1 };
+            let seconds = if health.is_healthy(NAME) { WATCH_SECONDS } else { 1 };
             let result = nodes.advance(client, seconds).await;
             let is_registered = nodes.topology.contains_key(&self.name);
             if *topology.borrow() != nodes.topology {
