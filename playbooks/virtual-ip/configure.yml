@@ -91,10 +91,25 @@
           the network lets a machine use a second address
     # A server that hears no advertisement takes the address within two seconds.
     - name: Find the holders of the virtual IP
-      command: *find_holders
+      command:
+        argv:
+          - sh
+          - -c
+          - PATH=$PATH:/usr/sbin:/sbin; sleep 3; ip -o addr | grep -qF " $0/" || exit 0; echo held
+          - "{{ k3sup_vip.address }}"
+        expand_argument_vars: false
       changed_when: false
       register: vip_holding
       when: ansible_play_hosts | map('extract', hostvars) | selectattr('vip_service', 'defined') | selectattr('vip_service.changed') | list | length > 0
+    - name: Count the holders of the virtual IP
+      set_fact:
+        k3sup_vip_is_contested: "{{ vip_holders | length > 1 }}"
+      vars: *holders
+    - name: Wait for a takeover to end
+      command: *find_holders
+      changed_when: false
+      register: vip_holding
+      when: k3sup_vip_is_contested | bool
     - name: Refuse several holders of the virtual IP
       fail:
         msg: >-
