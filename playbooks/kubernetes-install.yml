@@ -7,7 +7,7 @@
   block:
     # A package is not installed if its program is there, which may come from another package, such as containerd.io.
     - name: Look for missing programs
-      command:
+      k3sup_query:
         argv:
           - /bin/sh
           - -c
@@ -27,8 +27,6 @@
             if has apt-get || has dnf; then echo containernetworking-plugins; else echo cni-plugins; fi
           - "{{ 'own' if 'container-runtime-endpoint' in config | default({}) else 'containerd' }}"
           - "{{ kubernetes_source.images | length | string }}"
-      changed_when: false
-      check_mode: false
       register: missing_packages
     - name: Install the missing packages
       package:
@@ -94,9 +92,8 @@
   when: kubernetes_source.programs | length > 0 and kubernetes_source.version != kubernetes_source.current and not ansible_check_mode
 # With `--version`, a program parses its flags and exits. The release of an upgrade may have dropped a flag.
 - name: Check the arguments of the programs
-  command:
+  k3sup_query:
     argv: "{{ ['/bin/sh', '-c', k3sup_probe, k3sup_program] + k3sup_flags + ['--version'] }}"
-    expand_argument_vars: false
   vars:
     k3sup_program: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}/{{ item }}"
     # The node also accepts `name`, `name+=value` and `name-=value`.
@@ -111,6 +108,4 @@
       echo "correct ${0##*/}-arg in the variable config; no node was reconfigured or restarted" >&2
       exit 1
   loop: "{{ kubernetes_source.programs | map(attribute='name') | list }}"
-  changed_when: false
-  check_mode: false
   when: config is defined and item ~ '-arg' in config

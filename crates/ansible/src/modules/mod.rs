@@ -91,6 +91,7 @@ static BUILT_IN_MODULES: &[&ModuleSpec] = &[
     &control::meta::PAUSE,
     &system::setup::PING,
     &cluster::pod_probe::POD_PROBE,
+    &cluster::query::QUERY,
     &control::command::RAW,
     &cluster::ready::READY,
     &system::reboot::REBOOT,

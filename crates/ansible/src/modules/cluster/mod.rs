@@ -10,6 +10,7 @@ pub(crate) mod kube_object;
 pub(crate) mod labels;
 pub(crate) mod member;
 pub(crate) mod pod_probe;
+pub(crate) mod query;
 pub(crate) mod ready;
 pub(crate) mod token;
 
