@@ -138,6 +138,13 @@ pub(crate) async fn read(host: &Host, names: &[String]) -> HostResult<PackageFac
         return Ok(PackageFacts { manager: Some("lab".to_owned()), installed });
     }
     let Some(manager) = PackageManager::detect() else { return Ok(PackageFacts::default()) };
+    // Without a name, the query would list all packages.
+    if names.is_empty() {
+        return Ok(PackageFacts {
+            manager: Some(manager.name().to_owned()),
+            installed: Vec::new(),
+        });
+    }
     let spec = spec(manager.query_argv(names), QUERY_TIMEOUT_MS);
     let output = commands::run(&spec).await?;
     let installed = manager.parse_installed(names, &String::from_utf8_lossy(&output.stdout));

@@ -24,17 +24,15 @@ fn input() -> impl tokio::io::AsyncRead + Unpin {
     let (sender, receiver) = tokio::sync::mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
         let mut input = std::io::stdin().lock();
+        // Most reads are short, so copying them costs less than zeroing a buffer for each.
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            let mut chunk = vec![0; CHUNK_BYTES];
             let read = match input.read(&mut chunk) {
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
                 read => read,
             };
             let is_finished = matches!(read, Ok(0) | Err(_));
-            let read = read.map(|length| {
-                chunk.truncate(length);
-                Bytes::from(chunk)
-            });
+            let read = read.map(|length| Bytes::copy_from_slice(chunk.split_at(length).0));
             // A dropped receiver means that the executor has finished.
             if sender.blocking_send(read).is_err() || is_finished {
                 return;

@@ -241,7 +241,10 @@ pub(super) fn similar_variable(name: &str) -> Option<&'static str> {
         let has_other_word = |known: &str| {
             name.split('_').any(|word| OTHER_WORDS.contains(&word) && !known.contains(word))
         };
-        did_you_mean(name, known())
+        // Each missing letter takes an edit, and counting those is much faster than the distance.
+        let lacks_few =
+            |from: &str, to: &str| from.chars().filter(|it| !to.contains(*it)).count() <= edits_max;
+        did_you_mean(name, known().filter(|it| lacks_few(name, it) && lacks_few(it, name)))
             .filter(|known| edit_distance(name, known) <= edits_max && !has_other_word(known))
     })
 }

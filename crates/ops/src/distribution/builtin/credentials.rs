@@ -29,12 +29,15 @@ impl Credentials for Builtin {
         outcome: &PlaybookOutcome,
     ) -> Result<ClientCredentials, Failure> {
         // Even if nothing changed: the stored bundle may predate another operator's rotation.
-        bundle::refresh(&outcome.inventory, &outcome.reach).await?;
-        if kubernetes::is_enabled(&outcome.inventory) {
-            let path = kubeconfig::save_to_state_dir(&outcome.inventory, &outcome.reach).await?;
-            return Ok(ClientCredentials::Kubeconfig(path));
+        let bundle = bundle::refresh(&outcome.inventory, &outcome.reach);
+        if !kubernetes::is_enabled(&outcome.inventory) {
+            return bundle.await.map(|()| ClientCredentials::EtcdBundle);
         }
-        Ok(ClientCredentials::EtcdBundle)
+        let (bundle, path) = futures::join!(
+            bundle,
+            kubeconfig::save_to_state_dir(&outcome.inventory, &outcome.reach)
+        );
+        bundle.and(path).map(ClientCredentials::Kubeconfig)
     }
 
     async fn members_changed(&self, outcome: &PlaybookOutcome) -> Result<(), Failure> {
