@@ -88,7 +88,13 @@ pub(crate) fn keep_other_braces(engine: &Engine, vars: &Vars, name: &str, value:
     for_each_template(value, name, &mut |path, value| {
         let text = value.as_str().unwrap_or_default();
         let key = path.rsplit('.').next().unwrap_or_default();
-        *value = if text.starts_with(HEADER) || is_template(engine, vars, &format!("{key}: {text}"))
+        // Inventories write `{{ 8080 }}`, and nothing else here suggests another language.
+        let has_only_constants = text.contains("{{")
+            && tags(text, "{{", "}}").all(|it| is_constant(it.1))
+            && engine.check_text(text).is_ok();
+        *value = if text.starts_with(HEADER)
+            || has_only_constants
+            || is_template(engine, vars, &format!("{key}: {text}"))
         {
             escape_shell_lengths(text).into()
         } else {
@@ -137,10 +143,14 @@ fn for_each_template(value: &mut Json, path: &str, visit: &mut dyn FnMut(&str, &
 /// Returns whether `body` is a keyword, a call on a field, or a constant. Jinja's way to write a
 /// brace, `{{ "{{" }}`, is not.
 fn is_go_action(body: &str) -> bool {
-    let string = body.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     GO_ACTIONS.contains(&body)
         || body.strip_prefix(first_name(body)).is_some_and(|rest| rest.starts_with(" ."))
-        || body.bytes().all(|byte| byte.is_ascii_digit())
+        || is_constant(body)
+}
+
+fn is_constant(body: &str) -> bool {
+    let string = body.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    body.bytes().all(|byte| byte.is_ascii_digit())
         || string.is_some_and(|string| !string.contains(['"', '{', '}', '#', '%']))
 }
 
@@ -261,6 +271,16 @@ mod tests {
             "legendFormat: '{{ site }}'",
         ] {
             assert!(is_template(&Engine::new(), &vars(), text), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_value_with_only_constants_is_rendered() {
+        for (text, is_kept) in [("{{ 8080 }}", false), ("{{ .Name }}{{ 1 }}", true), ("{{}}", true)]
+        {
+            let mut value = Json::from(text);
+            keep_other_braces(&Engine::new(), &vars(), "port", &mut value);
+            assert_eq!(unsafe_content(&value).is_some(), is_kept, "{text}");
         }
     }
 
