@@ -20,8 +20,11 @@ pub(super) fn prepare(
     input: &mut ModuleInput,
 ) -> ContentResult {
     if input.is_here {
-        for key in ["src", "kubeconfig", "local_path"] {
+        // With `from_pod`, `local_path` is written, and must not become one of the role's files.
+        let is_download = input.args.get("state").is_some_and(|it| it == "from_pod");
+        for key in ["src", "kubeconfig"].into_iter().chain((!is_download).then_some("local_path")) {
             if let Some(Json::String(name)) = input.args.get_mut(key)
+                && !name.is_empty()
                 && let Some(path) = context.library.path_at("files", name, &step.task.place)
             {
                 *name = std::path::absolute(&path).unwrap_or(path).display().to_string();
