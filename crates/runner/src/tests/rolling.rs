@@ -122,6 +122,7 @@ fn an_upgrade_with_nothing_to_upgrade_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_replacement_that_dies_after_any_change_and_is_run_again_ends_in_the_same_state() {
     block_on(async {
         let mut whole = cluster().await;

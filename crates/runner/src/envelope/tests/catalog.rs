@@ -93,6 +93,7 @@ fn check_edits(project: &mut Project, name: &str, value: &str) {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_slip_in_any_variable_is_refused_and_its_removal_is_not() {
     let schema = json_schema(SchemaSubject::Variables);
     let variables = schema["definitions"]["variables"]["properties"].as_object().unwrap();

@@ -139,6 +139,7 @@ fn check_all_commands(project: &mut Project, kind: VerdictKind, expected: &str) 
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn every_command_applies_its_policy_to_every_verdict_with_and_without_records() {
     for distribution in DISTRIBUTIONS {
         let cluster = Project::running(distribution, &HOSTS, "");

@@ -12,6 +12,7 @@ fn locked_servers(project: &Project) -> usize {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn an_existing_cluster_gets_its_records_without_a_restart_and_then_no_further_request() {
     for distribution in DISTRIBUTIONS {
         let mut project = Project::running(distribution, &HOSTS, "snapshot: {retention: 60}");

@@ -74,6 +74,7 @@ const CASES: [(Distribution, &str); 3] =
     [(Distribution::Embedded, SETTING), (Distribution::K3s, SETTING), (Distribution::K3s, TAINT)];
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_change_that_drives_pods_from_node_to_node_stops_before_the_last() {
     for (distribution, edit) in CASES {
         let mut project = serving(distribution, &["s1", "s2", "s3"]);
