@@ -105,6 +105,7 @@ pub static K3S: &[(&str, &str)] = embed![
 
 /// The playbooks that both distributions use.
 pub static SHARED: &[(&str, &str)] = embed![
+    "await-new-server.yml",
     "drain-leaving.yml",
     "firewall-close.yml",
     "firewall.yml",

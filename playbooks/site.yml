@@ -218,17 +218,13 @@
       include_tasks: maintenance-finish.yml
       when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
 
+- import_playbook: plays/virtual-ip.yml
+
 - name: Start Kubernetes on the new servers
   hosts: servers
-  any_errors_fatal: true
   tasks:
-    - name: Wait until the server is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
-        fail_on_crash: true
-      when: k3sup_vote.status | default(0) == 200
-
-- import_playbook: plays/virtual-ip.yml
+    - name: Wait for Kubernetes
+      import_tasks: await-new-server.yml
 
 - import_playbook: plays/loadbalancers.yml
 

@@ -75,6 +75,9 @@
   file:
     path: "{{ layout.config_dir }}/config.yaml.d/k3sup-previous-vip.yaml"
     state: absent
+# keepalived starts in the meantime, and a component that crashes is reported as such.
+- name: Wait for Kubernetes
+  import_tasks: await-new-server.yml
 # A restore must finish, if necessary without the address.
 - name: Check the virtual IP
   when: not ansible_check_mode
