@@ -28,7 +28,7 @@ pub struct Library {
     /// Additional locations of roles and collections, besides the playbook's own.
     pub(crate) shared: Arc<SharedSearchPaths>,
     /// The local files to copy to hosts.
-    files: LocalFiles,
+    pub(crate) files: LocalFiles,
     /// The external (Python) modules.
     python: Python,
     parse_settings: ParseSettings,

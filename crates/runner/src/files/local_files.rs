@@ -1,6 +1,6 @@
 //! Reads files on the control node that are to be copied to hosts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -59,6 +59,19 @@ pub(crate) struct LocalFiles {
 }
 
 impl LocalFiles {
+    /// Starts to hash `paths` in the background. The task that needs a file reports any error.
+    pub(crate) fn read_ahead(&self, paths: BTreeSet<PathBuf>) {
+        if paths.is_empty() {
+            return;
+        }
+        let files = self.clone();
+        drop(std::thread::Builder::new().spawn(move || {
+            for path in paths {
+                drop(files.read(&path));
+            }
+        }));
+    }
+
     /// Reads a small file completely. For a large file, returns only what is needed to upload it.
     pub(crate) fn read(&self, path: &Path) -> io::Result<LocalContent> {
         let size = fs::File::open(path)?.metadata()?.len();

@@ -22,7 +22,9 @@ pub(crate) use demand::state_variables;
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::template::Var;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_distribution::RunState as _;
 
 use self::addresses::check_addresses;
 use self::bootstrap::{check_bootstrap, plan_bootstrap};
@@ -175,6 +177,7 @@ async fn run_phase(run: &mut Run<'_>, phase: Phase, playbook: &Playbook) -> Resu
         }
         // Observing the hosts has resolved it. A restore has checked it already.
         Phase::ResolveRelease if !run.context.options.past_fence => {
+            hash_release_files(run);
             let applies_settings = has_phase(run, Phase::CheckBootstrap);
             run.provisioner().check_release(run, applies_settings).await?;
             check_release_requirements(run).await?;
@@ -203,6 +206,22 @@ async fn run_phase(run: &mut Run<'_>, phase: Phase, playbook: &Playbook) -> Resu
         Phase::ResolveRelease | Phase::FindToken => {}
     }
     Ok(())
+}
+
+/// Hashes the programs and images of Kubernetes while the later phases wait for the hosts.
+fn hash_release_files(run: &Run<'_>) {
+    let mut paths = BTreeSet::new();
+    // Lab hosts get links instead of copies.
+    for host in run.hosts.iter().filter(|host| host.lab_root().is_empty()) {
+        let Some(Var::Plain(source)) = run.prepared_var(host.name(), "kubernetes_source") else {
+            continue;
+        };
+        let list = |key| source.get(key).and_then(|it| it.as_array()).into_iter().flatten();
+        let programs = list("programs").filter_map(|it| it.get("path"));
+        let files = programs.chain(source.get("kubectl")).chain(list("images"));
+        paths.extend(files.filter_map(|it| Some(it.as_str()?.into())));
+    }
+    run.context.library.files.read_ahead(paths);
 }
 
 /// Returns a playbook with which hosts are observed without reading anything for tasks.
