@@ -211,6 +211,10 @@ fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in(base).expect("a directory for the data")
 }
 
+fn program() -> String {
+    std::env::var("BENCH_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_k3sup-rs").to_owned())
+}
+
 /// Starts `count` members of the built-in node, which always uses mutual TLS.
 pub(crate) fn ours(count: usize) -> Cluster {
     let dir = directory();
@@ -225,7 +229,7 @@ pub(crate) fn ours(count: usize) -> Cluster {
     for n in 1..=count {
         let address = format!("127.76.0.1{n}");
         let data = root.join(format!("node{n}"));
-        let mut command = Command::new(env!("CARGO_BIN_EXE_k3sup-rs"));
+        let mut command = Command::new(program());
         command.args(["server", "--node-name", &format!("node{n}"), "--node-ip", &address]);
         command.args(["--bind-address", &address]).arg("--data-dir").arg(&data);
         let token = root.join("token");
@@ -266,7 +270,7 @@ pub(crate) fn alone(mut command: Command) -> Cluster {
 /// Starts `count` stand-alone members of our store, with the same flags as etcd.
 pub(crate) fn standalone(count: usize, transport: Transport) -> Cluster {
     let mut cluster = Cluster::empty(0, count, transport);
-    cluster.start_with_etcd_flags(&[env!("CARGO_BIN_EXE_k3sup-rs"), "etcd"], "member");
+    cluster.start_with_etcd_flags(&[&program(), "etcd"], "member");
     cluster
 }
 

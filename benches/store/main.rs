@@ -7,6 +7,7 @@
 //! [clients=1,64,512,1000] [work=put,get,local,range,txn,mixed,keep] [watchers=1,100,1000]
 //! [puts=200000] [keys=100000,1000000] [etcd=no]`. An empty list skips that part. Memory is
 //! measured with TLS only. `soak=30` runs only a soak test of that many minutes on three members.
+//! `idle=yes` measures only the CPU at five writes a second. `BENCH_BINARY` overrides the program.
 //! The recorded results are in docs/benchmarks.md.
 //!
 //! The clusters run at the same time and are loaded in turn, so that background activity affects
@@ -26,6 +27,7 @@
 
 mod cluster;
 mod fanout;
+mod idle;
 mod load;
 mod no_op;
 mod size;
@@ -58,6 +60,7 @@ struct Options {
     puts: usize,
     keys: Vec<usize>,
     soak: Duration,
+    idle: bool,
     etcd: bool,
 }
 
@@ -74,6 +77,7 @@ impl Options {
             puts: 200_000,
             keys: vec![100_000, 1_000_000],
             soak: Duration::ZERO,
+            idle: false,
             etcd: true,
         };
         for word in words {
@@ -90,6 +94,7 @@ impl Options {
                     let minutes: f64 = minutes.parse().expect("a number");
                     options.soak = Duration::from_secs_f64(minutes * 60.0);
                 }
+                Some(("idle", answer)) => options.idle = answer != "no",
                 Some(("etcd", answer)) => options.etcd = answer != "no",
                 Some(_) => panic!("unknown option {word}"),
                 None => match word.parse() {
@@ -130,6 +135,10 @@ async fn main() {
         let mut cluster = cluster::ours(3);
         load::ready(&mut cluster).await;
         return soak::run(&cluster, options.soak).await;
+    }
+    if options.idle {
+        let (ours, etcd) = start(&options, 3, Transport::MutualTls).await;
+        return idle::run(&ours, &etcd.expect("etcd in PATH"), options.rounds, options.span).await;
     }
     let (rounds, span) = (options.rounds, options.span.as_secs_f64());
     let etcd = cluster::etcd_version().unwrap_or_else(|| "(not installed)".to_owned());

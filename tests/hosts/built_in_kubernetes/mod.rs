@@ -1,6 +1,5 @@
 //! The life of a Kubernetes cluster on the built-in node, with an application that must keep serving.
 
-mod benchmark;
 pub mod cluster;
 pub mod harm;
 mod health;
@@ -141,7 +140,10 @@ fn labels_change_without_a_restart(cluster: &mut Cluster) {
 fn restart_leaves_the_pods_running(cluster: &mut Cluster) {
     let containers = "get pods -l app=web -o jsonpath={..containerID}";
     let (before, process) = (cluster.kubectl(containers), node_process(cluster));
+    let imports = "journalctl -u k3sup | grep -c 'images: imported'";
+    let earlier_imports = cluster.fleet.on("server1", imports);
     cluster.ok("restart", &["--yes"]);
+    assert_eq!(cluster.fleet.on("server1", imports), earlier_imports);
     assert_eq!(cluster.kubectl(containers), before);
     assert_ne!(node_process(cluster), process);
     cluster.assert_no_call_failed("restart");

@@ -1,0 +1,130 @@
+//! One tool's measurements on new hosts.
+
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use crate::cluster::{Cluster, HOSTS, application};
+use crate::kubeadm;
+use crate::support::kubernetes::VERSION;
+
+const SETTLING_TIME: Duration = Duration::from_secs(15);
+const IDLE_TIME: Duration = Duration::from_secs(20);
+
+/// The names and values of measurements.
+pub(crate) type Figures = Vec<(&'static str, f64)>;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Tool {
+    /// A build of this program.
+    Program(PathBuf),
+    Kubeadm,
+}
+
+impl Tool {
+    /// Boots three empty servers, and prepares the files that a user would have downloaded.
+    pub(crate) fn boot(&self) -> Cluster {
+        let mut cluster = Cluster::boot(VERSION, &HOSTS[..3]);
+        cluster.fleet.common =
+            cluster.fleet.common.replace("manifests: [web.yaml]", "api_vip: 10.77.0.10");
+        match self {
+            Self::Program(path) => cluster.fleet.use_build(path),
+            Self::Kubeadm => kubeadm::pack_images(&cluster),
+        }
+        cluster
+    }
+
+    /// Creates the cluster, and returns the seconds until all nodes are Ready.
+    pub(crate) fn create(&self, cluster: &Cluster) -> f64 {
+        let time = seconds(|| match self {
+            Self::Program(_) => drop(cluster.fleet.ok("up", &[])),
+            Self::Kubeadm => kubeadm::create(cluster),
+        });
+        assert_eq!(cluster.kubectl("get nodes").matches(" Ready ").count(), 3);
+        time
+    }
+
+    pub(crate) fn measure(&self) -> Figures {
+        let (mut cluster, is_ours) = (self.boot(), *self != Self::Kubeadm);
+        let mut figures = vec![("First `up`, s", self.create(&cluster))];
+        sleep(SETTLING_TIME);
+        let cpu = idle_cpu(&cluster, if is_ours { "k3sup-rs" } else { "etcd" });
+        figures.push(("Idle node process or etcd, % of a core", cpu));
+        std::fs::write(cluster.file("objects.yaml"), objects()).unwrap();
+        let with_objects = if is_ours {
+            figures.push(("`up` without changes, s", unchanged_up(&cluster)));
+            figures.push((
+                "Rolling `restart`, s",
+                seconds(|| cluster.fleet.ok("restart", &["--yes"])),
+            ));
+            cluster.fleet.common += "    manifests: [objects.yaml]\n";
+            cluster.fleet.ok("up", &[]);
+            wait_for_controllers(&cluster);
+            let time = unchanged_up(&cluster);
+            cluster.kubectl(r#"patch configmap map-7 -p '{"data":{"text":"drift"}}'"#);
+            let check = cluster.fleet.run(&["up", "--check", "-i", &cluster.fleet.inventory()]);
+            assert_eq!(check.status.code(), Some(7), "the drift is not noticed");
+            time
+        } else {
+            // Without `--server-side`, this kubectl computes for minutes.
+            cluster.kubectl("apply --server-side -f objects.yaml");
+            wait_for_controllers(&cluster);
+            seconds(|| cluster.kubectl("apply --server-side -f objects.yaml"))
+        };
+        figures.push(("1,100 unchanged objects, s", with_objects));
+        eprintln!("{self:?}: {figures:.2?}");
+        figures
+    }
+}
+
+fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
+    let started_at = Instant::now();
+    work();
+    started_at.elapsed().as_secs_f64()
+}
+
+fn unchanged_up(cluster: &Cluster) -> f64 {
+    seconds(|| {
+        let output = cluster.fleet.ok("up", &[]);
+        assert_eq!(output.matches("changed=0 ").count(), 3, "{output}");
+    })
+}
+
+/// Returns the mean CPU use of the servers' processes of this name, in percent of a core.
+fn idle_cpu(cluster: &Cluster, process: &str) -> f64 {
+    // The user and system times are in hundredths of a second.
+    let script = format!("awk '{{ print $14 + $15 }}' /proc/$(pgrep -ox {process})/stat");
+    let ticks = || {
+        HOSTS[..3]
+            .iter()
+            .map(|it| cluster.fleet.on(it.0, &script).parse::<f64>().unwrap())
+            .sum::<f64>()
+    };
+    let (before, started_at) = (ticks(), Instant::now());
+    sleep(IDLE_TIME);
+    (ticks() - before) / 3.0 / started_at.elapsed().as_secs_f64()
+}
+
+/// Returns 50 applications without pods, each of three objects, and 950 `ConfigMaps`.
+fn objects() -> String {
+    let mut items = Vec::new();
+    for number in 1..=50 {
+        let list = application(&format!("web-{number}"), &format!("10.43.1.{number}"), 0);
+        items.extend_from_slice(list["items"].as_array().unwrap());
+    }
+    items.extend((0..950).map(|number| {
+        let (metadata, data) =
+            (json!({ "name": format!("map-{number}") }), json!({ "text": "x".repeat(200) }));
+        json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data })
+    }));
+    items.iter().flat_map(|it| ["---\n".to_owned(), it.to_string(), "\n".to_owned()]).collect()
+}
+
+fn wait_for_controllers(cluster: &Cluster) {
+    cluster.wait_for_output(
+        "get deployments -o jsonpath={..status.observedGeneration}",
+        &["1"; 50].join(" "),
+    );
+}
