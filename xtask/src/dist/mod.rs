@@ -1,8 +1,11 @@
-//! Builds the release in `target/dist`: static binaries, their packages, and `SHA256SUMS`.
+//! Builds the release in `target/dist`: static binaries, their packages, the install script, and
+//! `SHA256SUMS`.
 
 pub(crate) mod binary_check;
 mod contents;
 mod deb;
+mod file_server;
+mod install_script;
 pub(crate) mod smoke_test;
 mod tarball;
 mod wheel;
@@ -127,7 +130,8 @@ fn install_for_hosts(sh: &Shell, program: &Path, dir: &Path) -> Result<()> {
     Ok(cmd!(sh, "install -m 0644 {program} {dir}").quiet().run()?)
 }
 
-/// Writes a tarball, a Debian package and a wheel for each architecture, and their checksums.
+/// Writes a tarball, a Debian package and a wheel for each architecture, the install script, and
+/// their checksums.
 pub(crate) fn package(sh: &Shell, all: &[Binaries], quick: bool) -> Result<()> {
     for file in all.iter().flat_map(|binaries| [&binaries.program, &binaries.executor]) {
         ensure!(file.exists(), "{} does not exist; run `cargo xtask dist`", file.display());
@@ -144,10 +148,15 @@ pub(crate) fn package(sh: &Shell, all: &[Binaries], quick: bool) -> Result<()> {
         wheel::write(sh, &contents, binaries, &out)?;
     }
     workspace::empty_target_dir(sh, contents::STAGING)?;
+    install_script::write(sh, &out)?;
+    write_checksums(sh, &out)
+}
 
-    let _in_out = sh.push_dir(&out);
+/// Writes `SHA256SUMS` for all other files in `out`.
+fn write_checksums(sh: &Shell, out: &Path) -> Result<()> {
+    let _in_out = sh.push_dir(out);
     sh.remove_path("SHA256SUMS")?;
-    let files = sh.read_dir(&out)?;
+    let files = sh.read_dir(out)?;
     let names = files.iter().filter_map(|file| file.file_name());
     let checksums = cmd!(sh, "sha256sum {names...}").read()?;
     println!("{checksums}");

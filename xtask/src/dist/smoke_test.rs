@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use xshell::{Shell, cmd};
 
+use super::{EXECUTOR, file_server, install_script};
 use crate::install;
 use crate::process::{self, CmdExt, Job};
 use crate::tools::python;
@@ -41,10 +42,12 @@ pub(crate) fn run(sh: &Shell, with_cargo_install: bool) -> Result<()> {
     let temp = sh.create_temp_dir()?;
     let work = temp.path();
 
+    // The script would leave out the names of etcd if it found those of the Debian package.
+    let script_bin = install_with_script(sh, &dist, work)?;
     let _deb = InstalledDeb::install(sh, find(format!("_{debian_arch}.deb"))?)?;
     let mut methods = vec![
         ("deb", PathBuf::from("/usr/bin")),
-        ("tarball", install_tarball(sh, find(format!("-{arch}-linux.tar.gz"))?, work)?),
+        ("tarball", script_bin),
         ("pipx", install_wheel(sh, find(format!("_{arch}.whl"))?, work)?),
     ];
     if with_cargo_install {
@@ -66,12 +69,15 @@ fn start_session(sh: &Shell, name: &str, bin: &Path, work: &Path) -> Result<Job>
     Job::spawn(sh, &format!("lab-from-{name}"), session)
 }
 
-/// Unpacks the tarball and returns its `bin` directory.
-fn install_tarball(sh: &Shell, tarball: &Path, work: &Path) -> Result<PathBuf> {
-    let prefix = sh.create_dir(work.join("usr"))?;
-    cmd!(sh, "tar --extract --file {tarball} --directory {prefix} --strip-components=1").run()?;
-    let page = "share/man/man1/k3sup-rs-up.1.gz";
-    ensure!(prefix.join(page).exists(), "the tarball lacks {page}");
+/// Installs the tarball with the install script, over HTTP, and returns its `bin` directory.
+fn install_with_script(sh: &Shell, dist: &Path, work: &Path) -> Result<PathBuf> {
+    let url = file_server::start(dist)?;
+    let script = dist.join(install_script::NAME);
+    let prefix = work.join("usr");
+    cmd!(sh, "sh {script} --from {url} --prefix {prefix}").env("no_proxy", "127.0.0.1").run()?;
+    for file in [&format!("bin/{EXECUTOR}"), "share/man/man1/k3sup-rs-up.1.gz"] {
+        ensure!(prefix.join(file).exists(), "the script did not install {file}");
+    }
     Ok(prefix.join("bin"))
 }
 
