@@ -95,6 +95,14 @@ xflags::xflags! {
             optional --bin-dir dir: PathBuf
         }
 
+        /// Check a tag against the version in Cargo.toml, and build its release in target/dist.
+        cmd release {
+            /// The tag, such as v1.2.3.
+            required tag: String
+            /// Where the files will be published. The install script downloads from there.
+            required --url url: String
+        }
+
         /// Start the binaries of target/dist in an empty root directory, and time them.
         cmd dist-check {
             /// Default: x86_64 and aarch64.

@@ -61,6 +61,7 @@ fn run(flags: Xtask) -> Result<()> {
             Some(dir) => dist::build_into(sh, &args.arch, args.quick, dir),
             None => dist::run(sh, &args.arch, args.quick),
         },
+        XtaskCmd::Release(args) => dist::release::run(sh, &args.tag, &args.url),
         XtaskCmd::DistCheck(args) => {
             dist::binary_check::run(sh, &Binaries::select(sh, &args.arch)?, false)
         }

@@ -6,6 +6,7 @@ mod contents;
 mod deb;
 mod file_server;
 mod install_script;
+pub(crate) mod release;
 pub(crate) mod smoke_test;
 mod tarball;
 mod wheel;

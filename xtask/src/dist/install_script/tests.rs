@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use xshell::{Cmd, Shell, TempDir, cmd};
 
+use super::with_default_location;
 use crate::dist::{ETCD_NAMES, file_server, write_checksums};
 use crate::process::which;
 
@@ -251,4 +252,17 @@ fn a_truncated_script_does_nothing() {
     assert_eq!(fixture.files("home"), [""; 0]);
     assert!(pipe(SCRIPT).status.success());
     fixture.assert_installed("home/.local", "1.0.0");
+}
+
+#[test]
+fn the_published_copy_downloads_from_its_release() {
+    let fixture = Fixture::new();
+    let published = with_default_location(SCRIPT, &fixture.url).unwrap();
+    fixture.sh.write_file("install.sh", published).unwrap();
+    fixture.run(&[]).unwrap();
+    fixture.assert_installed("home/.local", "1.0.0");
+
+    for url in ["", "target/dist", &format!("{}/it's", fixture.url)] {
+        assert!(with_default_location(SCRIPT, url).is_err(), "{url}");
+    }
 }
