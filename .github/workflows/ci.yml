@@ -23,7 +23,7 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - name: Install the prerequisites
@@ -51,7 +51,7 @@ jobs:
     container:
       image: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - name: Install the prerequisites
@@ -68,7 +68,7 @@ jobs:
     container:
       image: rust:trixie
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - run: cargo test --locked --test integration cli::portability
@@ -80,7 +80,7 @@ jobs:
     container:
       image: rust:1.90-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - run: cargo check --locked
