@@ -11,7 +11,7 @@ use xshell::{Shell, cmd};
 
 use crate::compile::Compilation;
 use crate::process::{self, Job, step};
-use crate::{api, check, crates, dist, test, tools, workspace};
+use crate::{api, check, crates, dist, lint, test, tools, workspace};
 
 /// Runs every check and test.
 pub(crate) fn run(sh: &Shell) -> Result<()> {
@@ -22,7 +22,8 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     }
     step("formatting", || check::formatting(sh))?;
 
-    // These two run before the jobs, with which they would compete for the package managers.
+    // These steps run before the jobs, with which they would compete for the package managers.
+    step("workflows and scripts", || lint::run(sh))?;
     step("dependency policy", || check::dependencies(sh))?;
     step("packaging tools", || tools::packaging_tools(sh))?;
     let xtask = std::env::current_exe()?;

@@ -11,6 +11,9 @@ xflags::xflags! {
         /// Run rustfmt and Clippy.
         cmd check {}
 
+        /// Check the workflows with actionlint, and the install script with ShellCheck.
+        cmd lint {}
+
         /// Install the test tools and run all tests. Needs root.
         cmd test {
             /// Run the randomised tests much longer, and the tests with `soak_` in their name.

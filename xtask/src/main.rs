@@ -13,6 +13,7 @@ mod cross;
 mod dist;
 mod flags;
 mod install;
+mod lint;
 mod process;
 mod rustdoc;
 mod schemas;
@@ -46,6 +47,7 @@ fn run(flags: Xtask) -> Result<()> {
     let sh = &workspace::shell()?;
     match flags.subcommand {
         XtaskCmd::Check(_) => check::run(sh),
+        XtaskCmd::Lint(_) => lint::run(sh),
         XtaskCmd::Test(args) => test::install_tools_and_run(sh, args.soak),
         XtaskCmd::Chaos(options) => chaos::run(sh, options),
         XtaskCmd::Vm(options) => vm::run(sh, options),

@@ -82,6 +82,12 @@ pub(crate) fn packaging_tools(sh: &Shell) -> Result<PathBuf> {
     python::venv(sh, &target_dir(sh, "dist-tools")?, &requirements)
 }
 
+/// Installs the programs of `cargo xtask lint`, and returns their directory.
+pub(crate) fn static_check_tools(sh: &Shell) -> Result<PathBuf> {
+    let packages = ["actionlint=1.7.12", "shellcheck=0.11.0"];
+    conda::provide(sh, &target_dir(sh, "check-tools")?, &packages)
+}
+
 /// Installs moto and, if micromamba is available, MinIO. Returns the path of moto's server.
 fn s3_servers(sh: &Shell) -> Result<PathBuf> {
     let dir = target_dir(sh, "s3")?;
