@@ -11,7 +11,7 @@ use xshell::{Shell, cmd};
 
 use crate::compile::Compilation;
 use crate::process::{self, Job, step};
-use crate::{api, check, crates, dist, lint, test, tools, workspace};
+use crate::{api, book, check, crates, dist, lint, test, tools, workspace};
 
 /// Runs every check and test.
 pub(crate) fn run(sh: &Shell) -> Result<()> {
@@ -24,6 +24,7 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
 
     // These steps run before the jobs, with which they would compete for the package managers.
     step("workflows and scripts", || lint::run(sh))?;
+    step("manual", || book::run(sh))?;
     step("dependency policy", || check::dependencies(sh))?;
     step("packaging tools", || tools::packaging_tools(sh))?;
     let xtask = std::env::current_exe()?;

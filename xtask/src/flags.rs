@@ -14,6 +14,9 @@ xflags::xflags! {
         /// Check the workflows with actionlint, and the install script with ShellCheck.
         cmd lint {}
 
+        /// Build the manual in target/book, and check its internal links.
+        cmd book {}
+
         /// Install the test tools and run all tests. Needs root.
         cmd test {
             /// Run the randomised tests much longer, and the tests with `soak_` in their name.

@@ -4,6 +4,7 @@
 #![expect(clippy::indexing_slicing, reason = "indexing a JSON value yields null for a missing key")]
 
 mod api;
+mod book;
 mod chaos;
 mod check;
 mod ci;
@@ -48,6 +49,7 @@ fn run(flags: Xtask) -> Result<()> {
     match flags.subcommand {
         XtaskCmd::Check(_) => check::run(sh),
         XtaskCmd::Lint(_) => lint::run(sh),
+        XtaskCmd::Book(_) => book::run(sh),
         XtaskCmd::Test(args) => test::install_tools_and_run(sh, args.soak),
         XtaskCmd::Chaos(options) => chaos::run(sh, options),
         XtaskCmd::Vm(options) => vm::run(sh, options),

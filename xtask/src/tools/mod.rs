@@ -82,9 +82,11 @@ pub(crate) fn packaging_tools(sh: &Shell) -> Result<PathBuf> {
     python::venv(sh, &target_dir(sh, "dist-tools")?, &requirements)
 }
 
-/// Installs the programs of `cargo xtask lint`, and returns their directory.
+/// Installs the programs of `cargo xtask lint` and `cargo xtask book`, and returns their directory.
+///
+/// They share one environment, because creating one takes longer than running them.
 pub(crate) fn static_check_tools(sh: &Shell) -> Result<PathBuf> {
-    let packages = ["actionlint=1.7.12", "shellcheck=0.11.0"];
+    let packages = ["actionlint=1.7.12", "shellcheck=0.11.0", "mdbook=0.5.2", "lychee=0.23.0"];
     conda::provide(sh, &target_dir(sh, "check-tools")?, &packages)
 }
 
