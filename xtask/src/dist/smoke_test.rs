@@ -42,12 +42,10 @@ pub(crate) fn run(sh: &Shell, with_cargo_install: bool) -> Result<()> {
     let temp = sh.create_temp_dir()?;
     let work = temp.path();
 
-    // The script would leave out the names of etcd if it found those of the Debian package.
-    let script_bin = install_with_script(sh, &dist, work)?;
     let _deb = InstalledDeb::install(sh, find(format!("_{debian_arch}.deb"))?)?;
     let mut methods = vec![
         ("deb", PathBuf::from("/usr/bin")),
-        ("tarball", script_bin),
+        ("tarball", install_with_script(sh, &dist, work)?),
         ("pipx", install_wheel(sh, find(format!("_{arch}.whl"))?, work)?),
     ];
     if with_cargo_install {
@@ -74,8 +72,13 @@ fn install_with_script(sh: &Shell, dist: &Path, work: &Path) -> Result<PathBuf> 
     let url = file_server::start(dist)?;
     let script = dist.join(install_script::NAME);
     let prefix = work.join("usr");
-    cmd!(sh, "sh {script} --from {url} --prefix {prefix}").env("no_proxy", "127.0.0.1").run()?;
-    for file in [&format!("bin/{EXECUTOR}"), "share/man/man1/k3sup-rs-up.1.gz"] {
+    let path = work.join("script-path");
+    install_script::link_required_programs(sh, &path)?;
+    cmd!(sh, "/bin/sh {script} --from {url} --prefix {prefix}")
+        .env_clear()
+        .env("PATH", path)
+        .run()?;
+    for file in [&format!("bin/{EXECUTOR}"), "bin/etcdctl", "share/man/man1/k3sup-rs-up.1.gz"] {
         ensure!(prefix.join(file).exists(), "the script did not install {file}");
     }
     Ok(prefix.join("bin"))

@@ -6,14 +6,10 @@ use std::path::PathBuf;
 
 use xshell::{Cmd, Shell, TempDir, cmd};
 
-use super::with_default_location;
+use super::{link_required_programs, with_default_location};
 use crate::dist::{ETCD_NAMES, file_server, write_checksums};
-use crate::process::which;
 
 const SCRIPT: &str = include_str!("../../../../install.sh");
-
-/// The programs that the script may use, apart from `uname`.
-const TOOLS: &str = "cat cp curl cut find grep gzip mkdir mktemp mv readlink rm sha256sum tar";
 
 const TARBALL: &str = "k3sup-rs-1.0.0-x86_64-linux.tar.gz";
 
@@ -29,13 +25,10 @@ impl Fixture {
         let sh = Shell::new().unwrap();
         let root = sh.create_temp_dir().unwrap();
         sh.change_dir(root.path());
-        for dir in ["home", "tmp", "tools"] {
+        for dir in ["home", "tmp"] {
             sh.create_dir(dir).unwrap();
         }
-        for tool in TOOLS.split(' ') {
-            let program = which(tool).unwrap_or_else(|| panic!("{tool} is not installed"));
-            symlink(program, root.path().join("tools").join(tool)).unwrap();
-        }
+        link_required_programs(&sh, &root.path().join("tools")).unwrap();
         sh.write_file("install.sh", SCRIPT).unwrap();
         let url = file_server::start(&root.path().join("release")).unwrap();
         let fixture = Self { sh, root, url };
@@ -57,6 +50,7 @@ impl Fixture {
 
     fn set_platform(&self, system: &str, machine: &str) {
         let body = format!("case $1 in -s) echo {system} ;; -m) echo {machine} ;; esac");
+        self.sh.remove_path("tools/uname").unwrap();
         self.write_program("tools/uname", &body);
     }
 
