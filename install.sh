@@ -65,7 +65,7 @@ download() {
         curl --fail --silent --show-error --connect-timeout 30 --location \
           --proto-redir "=https,${url%%:*}" --output "$work/$1" "$url"
       elif has wget; then
-        wget -q -T 30 -O "$work/$1" "$url"
+        wget -q -O "$work/$1" "$url"
       else
         fail "neither curl nor wget is installed" "install one of them"
       fi
