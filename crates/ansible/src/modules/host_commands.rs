@@ -23,7 +23,22 @@ fn command(argv: &[&str], timeout_ms: u64) -> CommandSpec {
 
 /// Returns a read that runs a command without side effects.
 pub(super) fn query_command(argv: &[&str]) -> Read {
-    Read::Command(command(argv, QUERY_TIMEOUT_MS))
+    query_command_in(argv, &[])
+}
+
+/// Like [`query_command`], with a task's `environment`.
+pub(super) fn query_command_in(argv: &[&str], environment: &[(String, String)]) -> Read {
+    let mut command = command(argv, QUERY_TIMEOUT_MS);
+    add_missing_variables(&mut command, environment);
+    Read::Command(command)
+}
+
+/// A variable that a module sets itself, such as the locale of output that it parses, takes
+/// precedence.
+fn add_missing_variables(command: &mut CommandSpec, environment: &[(String, String)]) {
+    let mut missing = environment.to_vec();
+    missing.retain(|(name, _)| command.env.iter().all(|(set, _)| set != name));
+    command.env.extend(missing);
 }
 
 /// Returns a read that runs a shell line while the host may be offline. `seconds` is the time for
@@ -51,14 +66,11 @@ pub(super) fn observe_any_change(_: &Map<String, Json>) -> Vec<Read> {
 }
 
 impl ModulePlan {
-    /// Passes the task's environment to all commands. A variable that a module sets itself, such as
-    /// the locale of output that it parses, takes precedence.
+    /// Passes the task's environment to all commands.
     pub(super) fn add_environment(&mut self, input: &ModuleInput) {
         for change in &mut self.changes {
             if let Change::Run(command) = change {
-                let mut missing = input.environment.clone();
-                missing.retain(|(name, _)| command.env.iter().all(|(set, _)| set != name));
-                command.env.extend(missing);
+                add_missing_variables(command, &input.environment);
             }
         }
     }

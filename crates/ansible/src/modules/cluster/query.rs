@@ -7,7 +7,7 @@ use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use crate::modules::host_commands::{query_command, text};
+use crate::modules::host_commands::{query_command_in, text};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
@@ -21,17 +21,17 @@ struct Args {
 }
 
 impl Args {
-    fn read(&self) -> Read {
-        query_command(&self.argv.iter().map(String::as_str).collect::<Vec<_>>())
+    fn read(&self, environment: &[(String, String)]) -> Read {
+        query_command_in(&self.argv.iter().map(String::as_str).collect::<Vec<_>>(), environment)
     }
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    Args::deserialize(args).iter().map(Args::read).collect()
+    Args::deserialize(args).iter().map(|args| args.read(&[])).collect()
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
-    let output = host_state.output(&input.decode::<Args>()?.read())?;
+    let output = host_state.output(&input.decode::<Args>()?.read(&input.environment))?;
     if output.status != 0 {
         let (status, reason) = (output.status, text(&output.stderr));
         return Err(PlanError::failed(format!("the command ended with {status}: {reason}")));
@@ -39,4 +39,27 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let mut plan = ModulePlan::default();
     plan.set_result("stdout_lines", text(&output.stdout).lines().collect::<Vec<_>>());
     Ok(plan)
+}
+
+#[cfg(test)]
+mod tests {
+    use k3sup_rs_cluster::protocol::{Output, ReadResult};
+    use serde_json::json;
+
+    use super::*;
+    use crate::modules::tests::{input, plan_with};
+
+    #[test]
+    fn the_command_gets_the_environment_of_the_task() {
+        let environment = vec![("PATH".to_owned(), "/opt/bin".to_owned())];
+        let input = ModuleInput { environment, ..input(json!({ "argv": ["env"] })) };
+        let plan = plan_with("k3sup_query", &input, |read| {
+            let Read::Command(command) = read else { panic!("unexpected read: {read:?}") };
+            let lines = command.env.iter().map(|(name, value)| [name, "=", value, "\n"].concat());
+            let stdout = lines.collect::<String>().into();
+            ReadResult::Output(Output { stdout, ..Output::default() })
+        });
+        let expected = json!(["LC_ALL=C.UTF-8", "PATH=/opt/bin"]);
+        assert_eq!(plan.unwrap().result["stdout_lines"], expected);
+    }
 }
