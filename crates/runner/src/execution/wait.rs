@@ -55,12 +55,10 @@ pub(crate) async fn wait_for(
         result = wait_once(context, host, user, wait, limits, &mut result_fields).await?;
         next = wait.then.as_deref();
     }
-    // Observations from before the wait are now stale, unless it has only confirmed an open port.
-    let was_open = matches!(wait.read, Read::TcpProbe { .. })
-        && started_at.elapsed() < Duration::from_millis(wait.interval_ms);
+    // Observations from before the wait are now stale.
     if wait.through_cuts && result.is_ok() {
         host.recover_after_reboot(context, user).await?;
-    } else if host.play.is_some() || !was_open {
+    } else {
         host.invalidate_volatile();
     }
     Ok(WaitOutcome { result, seconds: started_at.elapsed().as_secs(), result_fields })

@@ -135,6 +135,11 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if !matches!(wait.until, WaitCondition::Matches { .. }) {
         plan.warn_unused(input, &["search_regex"], "it needs a `port` or `path` that is to appear");
     }
+    // A wait invalidates the host's observations, and a read does not. In a user's playbook, the
+    // process that opens the port may have changed anything, so the invalidation is wanted.
+    if !input.is_user_playbook() && wait.delay_ms == 0 && wait.until != WaitCondition::Elapsed {
+        host_state.require_reads([wait.read.clone()].into_iter())?;
+    }
     // Do not poll if the condition already holds.
     match host_state.peek(&wait.read).filter(|_| wait.delay_ms == 0) {
         Some(observed) if wait.until.check(observed).is_ok() => {
