@@ -26,6 +26,10 @@ pub use crate::compat::node_http::*;
 /// The maximum size of a response body, in bytes.
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// The number of requests on a kept connection. Only a new connection shows that the server still
+/// accepts clients, and that its certificate is valid.
+const REQUESTS_MAX: u32 = 10;
+
 /// The failure of an HTTP request.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
@@ -111,7 +115,7 @@ impl Connector {
     ) -> Result<SupervisorResponse, HttpError> {
         let request = request(authority, "GET", path, None, b"")?;
         let round_trip = async {
-            if let Some(mut connection) = kept.take()
+            if let Some(mut connection) = kept.take().filter(|it| it.requests < REQUESTS_MAX)
                 && let Ok(response) = connection.send(request.clone()).await
             {
                 *kept = Some(connection);
@@ -176,6 +180,8 @@ fn request(
 /// An HTTP connection, which closes when it is dropped.
 pub(crate) struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
+    /// The number of requests that were sent.
+    requests: u32,
     _driver: AbortOnDropHandle<hyper::Result<()>>,
 }
 
@@ -185,13 +191,14 @@ impl Connection {
     ) -> Result<Self, HttpError> {
         let (sender, driver) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|it| broken(&it))?;
-        Ok(Self { sender, _driver: AbortOnDropHandle::new(tokio::spawn(driver)) })
+        Ok(Self { sender, requests: 0, _driver: AbortOnDropHandle::new(tokio::spawn(driver)) })
     }
 
     async fn send(
         &mut self,
         request: Request<Full<Bytes>>,
     ) -> Result<SupervisorResponse, HttpError> {
+        self.requests += 1;
         let response = self.sender.send_request(request).await.map_err(|it| broken(&it))?;
         let status = response.status().as_u16();
         let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
@@ -240,5 +247,27 @@ mod tests {
                 name
             );
         }
+    }
+
+    #[tokio::test]
+    async fn a_server_that_accepts_no_connections_fails_despite_a_kept_one() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let authority = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+            drop(listener);
+            while let Ok(Some(line)) = lines.next_line().await {
+                if line.is_empty() {
+                    let response = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+                    lines.get_mut().write_all(response).await.unwrap();
+                }
+            }
+        });
+        let (connector, mut kept) = (Connector::plain(Duration::from_secs(60)), None);
+        for _ in 0..REQUESTS_MAX {
+            connector.get_reusing(&mut kept, &authority, "/").await.unwrap();
+        }
+        let result = connector.get_reusing(&mut kept, &authority, "/").await;
+        assert!(matches!(result, Err(HttpError::Connect(_))));
     }
 }
