@@ -64,6 +64,12 @@
     src: "{{ item.path }}"
     dest: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}/{{ item.name }}"
     mode: "0755"
+    # No restart follows a new copy of the running release, so nothing else would find a damaged program.
+    validate: "{{ k3sup_validator if kubernetes_source.version == kubernetes_source.current else omit }}"
+  vars:
+    k3sup_validator: >-
+      sh -c '"$0" --version | grep -qxF "Kubernetes $1" || { echo "$2 on the control node is damaged or another release"; exit 1; }'
+      %s {{ kubernetes_source.version | quote }} {{ item.path | quote }}
   loop: "{{ kubernetes_source.programs }}"
   loop_control:
     label: "{{ item.name }}"

@@ -98,6 +98,7 @@ fn a_running_store_becomes_a_control_plane_that_the_inventory_owns() {
 
     manifests_follow_the_inventory(&lab);
     a_wrong_argument_is_refused_or_rolled_back(&lab);
+    a_damaged_copy_of_the_running_release_replaces_nothing(&lab);
     lab.operate_ok(&["certificate", "rotate"]);
     assert_eq!(kubectl(&lab, "get secret login -o jsonpath={.data.password}"), "aHVudGVyMg==");
     assert!(
@@ -150,6 +151,21 @@ fn a_wrong_argument_is_refused_or_rolled_back(lab: &Lab) {
     }
     assert!(!std::path::Path::new(&policy).exists());
     assert!(lab.up(&[]).contains("nothing to change"));
+}
+
+fn a_damaged_copy_of_the_running_release_replaces_nothing(lab: &Lab) {
+    write(lab, "damaged/kube-scheduler", "404 Not Found\n");
+    let damaged = lab.dir.path().join("damaged");
+    for name in ["kube-apiserver", "kube-controller-manager"] {
+        let program = kubernetes::programs(OLDER_VERSION).join(name);
+        std::os::unix::fs::symlink(program, damaged.join(name)).unwrap();
+    }
+    let variable = format!("kubernetes_bin_dir={}", damaged.display());
+    let output = lab.refused("up", &["-e", &variable], 2);
+    assert!(output.contains("damaged/kube-scheduler on the control node is damaged"), "{output}");
+    let installed = lab.host_dir("server1").join("usr/local/lib/k3sup/kubernetes/current");
+    assert!(std::fs::metadata(installed.join("kube-scheduler")).unwrap().len() > 1 << 20);
+    lab.up(&[]);
 }
 
 fn upgrade_refuses_an_api_in_use(lab: &Lab) {

@@ -9,8 +9,8 @@ use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_distribution::release::{
-    DownloadError, ReleaseDownloader, check_architecture, check_image_archives, check_once,
-    expand_path, program_version,
+    DownloadError, ReleaseDownloader, check_architecture, check_completeness, check_image_archives,
+    check_once, expand_path, program_version,
 };
 use serde_json::{Value as Json, json};
 
@@ -198,9 +198,10 @@ fn is_executable(path: &Path) -> bool {
     path.metadata().is_ok_and(|metadata| metadata.mode() & 0o100 != 0)
 }
 
-/// Checks a program's architecture, its checksum if a `.sha256` file is next to it, and its version.
+/// Checks a program's architecture, size and version, and its checksum if a `.sha256` file is next to it.
 fn check_program(path: &Path, version: &str, architecture: &str) -> Result<(), String> {
     check_architecture(path, architecture)?;
+    check_completeness(path)?;
     let checksum = std::fs::read_to_string(path.with_extension("sha256")).ok();
     check_once(path, (version, &checksum), || check_content(path, version, checksum.as_deref()))
 }
@@ -240,5 +241,17 @@ mod tests {
         assert_eq!(check(), Ok(()));
         std::fs::write(dir.path().join("kubelet.sha256"), "00  kubelet\n").unwrap();
         assert!(check().unwrap_err().ends_with("but its .sha256 file says 00"));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_truncated_program_is_refused() {
+        let (file, program) =
+            (tempfile::NamedTempFile::new().unwrap(), std::fs::read("/bin/sh").unwrap());
+        for size in [100, program.len() / 2, program.len() - 1] {
+            std::fs::write(&file, &program[..size]).unwrap();
+            let reason = check_program(file.path(), "v1.34.3", std::env::consts::ARCH).unwrap_err();
+            assert!(reason.starts_with(&format!("it is truncated to {size} of")), "{reason}");
+        }
     }
 }

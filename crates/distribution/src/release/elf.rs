@@ -1,4 +1,8 @@
-//! Determines a program's target machine from its first bytes (elf(5)). Performs no I/O.
+//! Determines a program's target machine and its size from its headers (elf(5)).
+
+use object::elf::{FileHeader32, FileHeader64};
+use object::read::elf::{FileHeader, ProgramHeader as _};
+use object::{Endianness, FileKind, ReadRef};
 
 /// The ELF machine numbers, with the names that `uname -m` reports for them.
 const MACHINES: [(u16, &[&str]); 5] = [
@@ -30,6 +34,32 @@ pub(super) fn architecture_mismatch(header: &[u8], architecture: &str) -> Option
             Some(format!("it is built for machine {number:#x}, but the host is {architecture}"))
         }
     }
+}
+
+/// Returns the size that the headers of `program` require, or `None` if it is not an ELF file.
+pub(super) fn required_size<'a>(program: impl ReadRef<'a>) -> Option<u64> {
+    match FileKind::parse(program).ok()? {
+        FileKind::Elf32 => end_of_content::<FileHeader32<Endianness>>(program),
+        FileKind::Elf64 => end_of_content::<FileHeader64<Endianness>>(program),
+        _ => None,
+    }
+}
+
+fn end_of_content<'a, Header: FileHeader<Endian = Endianness>>(
+    program: impl ReadRef<'a>,
+) -> Option<u64> {
+    let header = Header::parse(program).ok()?;
+    let endian = header.endian().ok()?;
+    let table = |offset: Header::Word, entries: u16, entry_bytes: u16| {
+        (offset.into(), u64::from(entries) * u64::from(entry_bytes))
+    };
+    let tables: [(u64, u64); 2] = [
+        table(header.e_phoff(endian), header.e_phnum(endian), header.e_phentsize(endian)),
+        table(header.e_shoff(endian), header.e_shnum(endian), header.e_shentsize(endian)),
+    ];
+    let segments = header.program_headers(endian, program).unwrap_or_default();
+    let ranges = segments.iter().map(|segment| segment.file_range(endian)).chain(tables);
+    ranges.filter(|(_, size)| *size > 0).map(|(offset, size)| offset.saturating_add(size)).max()
 }
 
 #[cfg(test)]

@@ -29,6 +29,18 @@ pub fn check_architecture(path: &Path, architecture: &str) -> Result<(), String>
     elf::architecture_mismatch(&header, architecture).map_or(Ok(()), Err)
 }
 
+/// Checks that the program at `path` is as long as its headers say, unlike an unfinished download.
+pub fn check_completeness(path: &Path) -> Result<(), String> {
+    let file = std::fs::File::open(path).map_err(|error| error.to_string())?;
+    let size = file.metadata().map_err(|error| error.to_string())?.len();
+    match elf::required_size(&object::ReadCache::new(file)) {
+        Some(required) if size < required => Err(format!(
+            "it is truncated to {size} of at least {required} bytes; download or copy it again"
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the version of the Kubernetes program at `path`, if the control node can run it.
 pub fn program_version(path: &Path) -> Option<String> {
     let output = std::process::Command::new(path).arg("--version").output().ok()?;

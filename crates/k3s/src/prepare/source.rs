@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_distribution::release::{
-    DownloadError, ReleaseDownloader, check_architecture, check_image_archives, expand_path,
+    DownloadError, ReleaseDownloader, check_architecture, check_completeness, check_image_archives,
+    expand_path,
 };
 use serde_json::{Value as Json, json};
 
@@ -182,6 +183,8 @@ impl K3sSourceResolver {
                          aarch64: …}`",
                 )
             })?;
+            check_completeness(&path)
+                .map_err(|reason| bad_input(format!("{}: {reason}", path.display())))?;
             set("binary", path.to_string_lossy().into());
             return Ok(source);
         };

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_distribution::release::{check_architecture, expand_path};
+use k3sup_rs_distribution::release::{check_architecture, check_completeness, expand_path};
 use serde_json::Value as Json;
 
 use super::sources;
@@ -33,6 +33,7 @@ pub(super) fn given_program(
     let name = name.ok_or_else(|| format!("`{variable}` has no entry for {architecture}"))?;
     let path = sources::find(engine, vars, variable, name)?;
     check_architecture(&path, architecture)
+        .and_then(|()| check_completeness(&path))
         .map_err(|reason| format!("`{variable}`: {name}: {reason}"))?;
     Ok(Some(expand_path(&path.to_string_lossy())))
 }
