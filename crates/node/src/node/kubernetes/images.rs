@@ -35,6 +35,12 @@ const RETRY_FACTOR: u32 = 20;
 /// The longest time that the kubelet waits for the first import.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(240);
 
+/// Part of containerd's error for an import that has continued the layer of another.
+const PARTIAL_LAYER: &str = "unexpected commit size";
+
+/// Part of containerd's error for content that its database lists, but whose file is gone.
+const LOST_CONTENT: &str = "blob not found";
+
 /// The path, size and modification time of an archive.
 type ArchiveVersion = (PathBuf, u64, SystemTime);
 
@@ -127,14 +133,16 @@ impl ImageImporter {
         let _ = std::fs::remove_file(self.cache_file());
         for archive in missing {
             let started_at = Instant::now();
-            let outcome = match self.import(&archive.0).await {
+            let mut result = self.import(&archive.0).await;
+            // An interrupted import leaves a partial layer under a name that all archives share. The
+            // next import fails on it, and discards it.
+            if result.as_ref().is_err_and(|error| error.to_string().contains(PARTIAL_LAYER)) {
+                result = self.import(&archive.0).await;
+            }
+            let outcome = match result {
                 Ok(names) => ImportOutcome::Images(names),
                 Err(error) => ImportOutcome::Failed {
-                    warning: format!(
-                        "cannot import {}: {error}; delete the file, correct kubernetes_images if \
-                         it lists it, and run `k3sup-rs up`",
-                        archive.0.display()
-                    ),
+                    warning: describe_failure(&archive.0, &error.to_string()),
                     retry_at: Instant::now() + started_at.elapsed() * RETRY_FACTOR,
                 },
             };
@@ -217,6 +225,17 @@ impl ImageImporter {
     }
 }
 
+/// Returns the warning about a failed import, with the remedy for its cause.
+fn describe_failure(archive: &Path, error: &str) -> String {
+    let remedy = if error.contains(LOST_CONTENT) {
+        "containerd has lost files: stop the node, run `k3sup-killall.sh`, move agent/containerd in \
+         its data directory aside, which holds only images and containers"
+    } else {
+        "delete the file, correct kubernetes_images if it lists it"
+    };
+    format!("cannot import {}: {error}; {remedy}, and run `k3sup-rs up`", archive.display())
+}
+
 async fn ctr(arguments: &[&str]) -> io::Result<String> {
     let arguments = [&CTR_ARGUMENTS, arguments].concat();
     process::output(Path::new("ctr"), &arguments).await.map_err(io::Error::other)
@@ -266,5 +285,13 @@ mod tests {
             std::fs::write(&file, bytes).unwrap();
             assert_eq!(io::read_to_string(decompressed(file.path()).unwrap()).unwrap(), "layers");
         }
+    }
+
+    #[test]
+    fn an_archive_is_not_blamed_for_files_that_containerd_has_lost() {
+        let describe = |error| describe_failure(Path::new("web.tar"), error);
+        let lost = describe("ctr: unable to resolve platform: blob not found: not found");
+        assert!(lost.contains("move agent/containerd") && !lost.contains("delete"), "{lost}");
+        assert!(describe("ctr: unexpected EOF").contains("delete the file"));
     }
 }
