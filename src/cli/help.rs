@@ -3,6 +3,7 @@
 //! clap supports only one heading for all subcommands, so the groups are rendered into the help
 //! template.
 
+mod options;
 #[cfg(test)]
 mod reference;
 mod tips;
@@ -37,7 +38,8 @@ const GROUPS: [(&str, &[&str]); 8] = [
 const HELP: &str = "help";
 const HELP_ABOUT: &str = "Print this message or the help of the given subcommand(s)";
 
-/// Returns `command` with a help template that lists its subcommands by group.
+/// Returns `command` with a help template that lists its subcommands by group, and with their
+/// options grouped too.
 pub(super) fn with_groups(command: Command) -> Command {
     let styles = command.get_styles();
     let (header, literal) = (styles.get_header(), styles.get_literal());
@@ -55,7 +57,7 @@ pub(super) fn with_groups(command: Command) -> Command {
         }
     }
     let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");
-    command.help_template(template)
+    options::with_headings(command.help_template(template))
 }
 
 #[cfg(test)]

@@ -24,8 +24,9 @@ Examples:
   k3sup-rs up -i inventory.yaml --limit agents    set up only the agents
   k3sup-rs up -i inventory.yaml --check --quiet   for cron: silent, or a report and exit code 7
 
-The command is idempotent: run it again at any time to inspect the hosts and apply only what is
-missing. A server that lost its disk rejoins the others; the cluster is never initialized twice.")]
+The command is idempotent: it inspects the hosts and applies only the difference to the inventory.
+That includes a new version, and deleting the objects that the inventory no longer has. A server that
+lost its disk rejoins the others; the cluster is never initialized twice.")]
 #[command(arg = crate::cli::playbook::accept_inventory())]
 #[command(arg = crate::cli::playbook::from_cluster(
     "Rename the cluster of this name to the inventory's `cluster_name`"
