@@ -10,7 +10,8 @@
 //! ```
 //!
 //! `rtt` is the added round-trip time in milliseconds. `BENCH_BINARY` overrides the program to
-//! measure. The hosts are systemd-nspawn machines with Debian's OpenSSH and systemd.
+//! measure, and `BENCH_BASELINE` names another build of it, which is the peer `baseline`. The hosts
+//! are systemd-nspawn machines with Debian's OpenSSH and systemd.
 
 #![allow(
     clippy::expect_used,
@@ -30,6 +31,8 @@ mod link;
 #[path = "../../tests/hosts/machines.rs"]
 mod machines;
 mod site;
+#[path = "../support/statistics.rs"]
+mod statistics;
 #[path = "../../tests/support/mod.rs"]
 mod support;
 mod table;

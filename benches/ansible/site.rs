@@ -26,6 +26,8 @@ pub enum Tool {
     Mitogen,
     Pyinfra,
     Scp,
+    /// Another build of this program.
+    Baseline,
     Ours,
 }
 
@@ -36,6 +38,7 @@ impl Tool {
             Self::Mitogen => "Mitogen",
             Self::Pyinfra => "pyinfra",
             Self::Scp => "scp",
+            Self::Baseline => "baseline",
             Self::Ours => "k3sup-rs",
         }
     }
@@ -45,7 +48,7 @@ impl FromStr for Tool {
     type Err = ();
 
     fn from_str(name: &str) -> Result<Self, ()> {
-        let peers = [Self::Ansible, Self::Mitogen, Self::Pyinfra];
+        let peers = [Self::Ansible, Self::Mitogen, Self::Pyinfra, Self::Baseline];
         peers.into_iter().find(|peer| peer.name().eq_ignore_ascii_case(name)).ok_or(())
     }
 }
@@ -70,7 +73,11 @@ impl Site {
         }
         let link = (!round_trip.is_zero()).then(|| DelayedLink::connect(&network, round_trip));
         let site = Self { machines, link, network };
-        site.install_program();
+        let program = std::env::var_os("BENCH_BINARY").unwrap_or(BINARY.into());
+        site.install_program(Tool::Ours, program.as_ref());
+        if let Some(program) = std::env::var_os("BENCH_BASELINE") {
+            site.install_program(Tool::Baseline, program.as_ref());
+        }
         site.write_inventories();
         site.write_inputs();
         site
@@ -85,13 +92,14 @@ impl Site {
     }
 
     /// Copies the program and its executor without their symbols, as an installation has them.
-    fn install_program(&self) {
-        let program = PathBuf::from(std::env::var_os("BENCH_BINARY").unwrap_or(BINARY.into()));
+    fn install_program(&self, tool: Tool, program: &Path) {
+        let directory = self.path(tool.name());
+        fs::create_dir(&directory).expect("a directory");
         for name in ["k3sup-rs", "k3sup-rs-executor"] {
             let mut strip = Command::new("strip");
             run_checked(
                 "strip",
-                strip.arg(program.with_file_name(name)).arg("-o").arg(self.path(name)),
+                strip.arg(program.with_file_name(name)).arg("-o").arg(directory.join(name)),
             );
         }
     }
@@ -156,8 +164,8 @@ impl Site {
     /// Returns the command with which `tool` runs a playbook.
     fn play(&self, tool: Tool, playbook: &Path) -> Command {
         let mut command;
-        if tool == Tool::Ours {
-            command = self.command(self.path("k3sup-rs"));
+        if matches!(tool, Tool::Ours | Tool::Baseline) {
+            command = self.command(self.path(tool.name()).join("k3sup-rs"));
             command.args(["play", "--yes", "--forks", "10"]);
         } else {
             let strategy = if tool == Tool::Mitogen { "mitogen_linear" } else { "linear" };
@@ -239,7 +247,8 @@ impl Site {
         let print = "from importlib.metadata import version\n\
                      for name in 'ansible-core', 'mitogen', 'pyinfra': print(name, version(name), end='; ')";
         let peers = run_checked("python", self.command("python").args(["-c", print])).stdout;
-        let kib = fs::metadata(self.path("k3sup-rs-executor")).expect("the executor").len() >> 10;
+        let executor = self.path(Tool::Ours.name()).join("k3sup-rs-executor");
+        let kib = fs::metadata(executor).expect("the executor").len() >> 10;
         format!("{}executor {kib} KiB", String::from_utf8_lossy(&peers))
     }
 }

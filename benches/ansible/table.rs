@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::site::Tool;
+use crate::statistics::median;
 
 /// The durations of one scenario, by tool and round.
 #[derive(Default)]
@@ -22,7 +23,7 @@ impl Row {
         let seconds = |tool: &Tool| format!("{:.2}", median(self.0[tool].iter().copied()));
         let ratio = |peer: &Tool| {
             let ratios = self.0[peer].iter().zip(ours).map(|(theirs, ours)| theirs / ours);
-            format!("{:.1}", median(ratios))
+            format!("{:.2}", median(ratios))
         };
         let seconds = peers.iter().chain(&[Tool::Ours]).map(seconds);
         let cells: Vec<String> = seconds.chain(peers.iter().map(ratio)).collect();
@@ -36,14 +37,4 @@ pub fn head(peers: &[Tool]) {
     let ratios = peers.iter().map(|peer| format!("× {}", peer.name()));
     let cells: Vec<String> = seconds.chain(ratios).collect();
     println!("| Run | {} |\n|:--|{}", cells.join(" | "), "--:|".repeat(cells.len()));
-}
-
-fn median(values: impl IntoIterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.into_iter().collect();
-    values.sort_by(f64::total_cmp);
-    match values.len() {
-        0 => f64::NAN,
-        n if n % 2 == 1 => values[n / 2],
-        n => f64::midpoint(values[n / 2 - 1], values[n / 2]),
-    }
 }

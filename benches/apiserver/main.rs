@@ -25,9 +25,8 @@ mod cluster;
 mod load;
 mod requests;
 mod server;
-#[allow(dead_code, reason = "this benchmark has its own table")]
-#[path = "../store/table.rs"]
-mod table;
+#[path = "../support/statistics.rs"]
+mod statistics;
 #[allow(dead_code, reason = "this benchmark has its own workloads")]
 #[path = "../store/work.rs"]
 mod work;
@@ -38,7 +37,7 @@ use std::time::Duration;
 use cluster::{Cluster, Transport};
 use load::LoadResult;
 use server::{ApiClient, ApiServer};
-use table::median;
+use statistics::median;
 
 /// The number of pods that are created and listed.
 const PODS: usize = 10_000;
@@ -192,6 +191,6 @@ fn print_cpu(name: &str, decimals: usize, rounds: &[Vec<Round>; 2]) {
 fn print_row<T>(name: &str, decimals: usize, rounds: &[Vec<T>; 2], figure: impl Fn(&T) -> f64) {
     let [ours, etcd] =
         rounds.each_ref().map(|rounds| rounds.iter().map(&figure).collect::<Vec<_>>());
-    let ratio = median(ours.iter().zip(&etcd).map(|(ours, etcd)| ours / etcd).collect());
+    let ratio = median(ours.iter().zip(&etcd).map(|(ours, etcd)| ours / etcd));
     println!("| {name} | {:.decimals$} | {:.decimals$} | {ratio:.2} |", median(ours), median(etcd));
 }

@@ -274,6 +274,13 @@ pub(crate) fn standalone(count: usize, transport: Transport) -> Cluster {
     cluster
 }
 
+/// Like [`standalone`] for another build, at the addresses that etcd would have.
+pub(crate) fn baseline(program: &str, count: usize, transport: Transport) -> Cluster {
+    let mut cluster = Cluster::empty(1, count, transport);
+    cluster.start_with_etcd_flags(&[program, "etcd"], "member");
+    cluster
+}
+
 /// Returns the version of the etcd in PATH, or `None` if etcd is not installed.
 pub(crate) fn etcd_version() -> Option<String> {
     let output = Command::new("etcd").arg("--version").output().ok()?;

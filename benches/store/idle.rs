@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
 use super::load::{LoadResult, connections};
-use super::table::{Round, median};
+use super::statistics::median;
+use super::table::Round;
 use super::work::{LoadClient, Work};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
@@ -15,9 +16,9 @@ pub(crate) async fn run(ours: &Cluster, peer: &Cluster, rounds: usize, span: Dur
     let percent = |round: &Round| round.cpu.div_duration_f64(span) * 100.0 / 3.0;
     println!(
         "CPU per member at five writes a second: {:.2} % of a core, against {:.2} %; ratio {:.2}",
-        median(ours.iter().map(percent).collect()),
-        median(peer.iter().map(percent).collect()),
-        median(ours.iter().zip(&peer).map(|(ours, peer)| percent(ours) / percent(peer)).collect()),
+        median(ours.iter().map(percent)),
+        median(peer.iter().map(percent)),
+        median(ours.iter().zip(&peer).map(|(ours, peer)| percent(ours) / percent(peer))),
     );
 }
 

@@ -5,9 +5,10 @@
 //!
 //! Run `cargo bench --bench store [-- SECONDS] [rounds=5] [tls=no,yes] [members=1,3]
 //! [clients=1,64,512,1000] [work=put,get,local,range,txn,mixed,keep] [watchers=1,100,1000]
-//! [puts=200000] [keys=100000,1000000] [etcd=no]`. An empty list skips that part. Memory is
+//! [puts=200000] [keys=100000,1000000] [etcd=no] [baseline=PROGRAM]`. An empty list skips that part. Memory is
 //! measured with TLS only. `soak=30` runs only a soak test of that many minutes on three members.
 //! `idle=yes` measures only the CPU at five writes a second. `BENCH_BINARY` overrides the program.
+//! `baseline` names another build of it, which takes the place of etcd.
 //! The recorded results are in docs/benchmarks.md.
 //!
 //! The clusters run at the same time and are loaded in turn, so that background activity affects
@@ -32,6 +33,8 @@ mod load;
 mod no_op;
 mod size;
 mod soak;
+#[path = "../support/statistics.rs"]
+mod statistics;
 mod table;
 mod work;
 
@@ -62,6 +65,7 @@ struct Options {
     soak: Duration,
     idle: bool,
     etcd: bool,
+    baseline: Option<String>,
 }
 
 impl Options {
@@ -79,6 +83,7 @@ impl Options {
             soak: Duration::ZERO,
             idle: false,
             etcd: true,
+            baseline: None,
         };
         for word in words {
             match word.split_once('=') {
@@ -96,6 +101,7 @@ impl Options {
                 }
                 Some(("idle", answer)) => options.idle = answer != "no",
                 Some(("etcd", answer)) => options.etcd = answer != "no",
+                Some(("baseline", program)) => options.baseline = Some(program.to_owned()),
                 Some(_) => panic!("unknown option {word}"),
                 None => match word.parse() {
                     Ok(seconds) => options.span = Duration::from_secs_f64(seconds),
@@ -142,9 +148,8 @@ async fn main() {
     }
     let (rounds, span) = (options.rounds, options.span.as_secs_f64());
     let etcd = cluster::etcd_version().unwrap_or_else(|| "(not installed)".to_owned());
-    println!(
-        "Values of 256 B, {rounds} rounds of {span} s each; `×` is the ratio to etcd {etcd}.\n"
-    );
+    let peer = options.baseline.clone().unwrap_or_else(|| format!("etcd {etcd}"));
+    println!("Values of 256 B, {rounds} rounds of {span} s each; `×` is the ratio to {peer}.\n");
     table::head();
     for &transport in &options.transports {
         for &members in &options.members {
@@ -170,7 +175,11 @@ async fn start(
 ) -> (Cluster, Option<Cluster>) {
     let mut ours = cluster::standalone(members, transport);
     load::ready(&mut ours).await;
-    let mut etcd = if options.etcd { cluster::etcd_with(members, transport) } else { None };
+    let mut etcd = match &options.baseline {
+        Some(program) => Some(cluster::baseline(program, members, transport)),
+        None if options.etcd => cluster::etcd_with(members, transport),
+        None => None,
+    };
     if let Some(etcd) = &mut etcd {
         load::ready(etcd).await;
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::cluster::Transport;
 use super::load::LoadResult;
+use super::statistics::median;
 
 /// The measurements of one round.
 pub(crate) struct Round {
@@ -54,9 +55,9 @@ pub(crate) fn row(
     [ours, etcd, no_op]: &[Vec<Round>; 3],
 ) {
     let ratio = |rounds: &[Round], of: fn(&Round) -> f64| {
-        median(rounds.iter().zip(etcd).map(|(round, etcd)| of(round) / of(etcd)).collect())
+        median(rounds.iter().zip(etcd).map(|(round, etcd)| of(round) / of(etcd)))
     };
-    let of_no_op = |what: fn(&Round) -> f64| median(no_op.iter().map(what).collect());
+    let of_no_op = |what: fn(&Round) -> f64| median(no_op.iter().map(what));
     println!(
         "| {work:<5} | {:<3} | {members:>7} | {clients:>7} | {} |     {} | {:>11.0} | {:>9.0} \
          | {:>15.0} | {:>5.2} | {:>5.2} | {:>5.2} | {:>5.2} | {:>11.2} |",
@@ -75,7 +76,7 @@ pub(crate) fn row(
 }
 
 fn cells(rounds: &[Round]) -> String {
-    let of = |what: fn(&Round) -> f64| median(rounds.iter().map(what).collect());
+    let of = |what: fn(&Round) -> f64| median(rounds.iter().map(what));
     format!(
         "{:>7.0} | {:>7.2} | {:>7.2} | {:>9.0} | {:>9.0} | {:>15.0}",
         of(Round::per_second),
@@ -85,14 +86,4 @@ fn cells(rounds: &[Round]) -> String {
         of(Round::written_per_op),
         of(Round::generator_cpu_per_op),
     )
-}
-
-/// Returns the median, or NaN if there are no values.
-pub(crate) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    match values.len() {
-        0 => f64::NAN,
-        n if n % 2 == 1 => values[n / 2],
-        n => f64::midpoint(values[n / 2 - 1], values[n / 2]),
-    }
 }
