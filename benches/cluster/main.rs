@@ -5,11 +5,12 @@
 //!
 //! ```text
 //! K3SUP_TEST_HOSTS=$(cargo xtask tools kubernetes-hosts) cargo bench --bench cluster -- \
-//!     [rounds=3] [baseline=PROGRAM] [kubeadm=no] [wear=MINUTES]
+//!     [rounds=3] [baseline=PROGRAM] [kubeadm=no] [wear=MINUTES] [k3s=yes]
 //! ```
 //!
 //! `wear` measures only the writes to the stores' disks, in rounds of that length. `BENCH_BINARY`
-//! overrides the program to measure.
+//! overrides the program to measure. `k3s=yes` compares `up` with k3s-ansible instead, and needs the
+//! image and the variables of the tests on a real K3s (docs/internals/testing.md).
 
 #![allow(
     clippy::expect_used,
@@ -29,24 +30,33 @@ mod cgroups;
 mod cluster;
 #[path = "../../tests/hosts/fleet.rs"]
 mod fleet;
+#[path = "../../tests/hosts/k3s.rs"]
+mod k3s;
+#[path = "../../tests/hosts/k3s_ansible.rs"]
+mod k3s_ansible;
 mod kubeadm;
 #[path = "../../tests/hosts/machines.rs"]
 mod machines;
 #[path = "../../tests/hosts/pods.rs"]
 mod pods;
+mod real_k3s;
 mod round;
+#[path = "../support/statistics.rs"]
+mod statistics;
 #[path = "../../tests/support/mod.rs"]
 mod support;
+mod virtual_ip;
 mod wear;
 
 use std::time::Duration;
 
 use round::{Figures, Tool};
+use statistics::median;
 
 fn main() {
     let program = std::env::var_os("BENCH_BINARY").unwrap_or_else(|| support::BINARY.into());
     let mut tools = vec![("k3sup-rs", Tool::Program(program.into())), ("kubeadm", Tool::Kubeadm)];
-    let (mut rounds, mut wear) = (3, None);
+    let (mut rounds, mut wear, mut is_k3s) = (3, None, false);
     for word in std::env::args().skip(1).filter(|word| word != "--bench") {
         match word.split_once('=') {
             Some(("rounds", count)) => rounds = count.parse().expect("a number"),
@@ -57,11 +67,16 @@ fn main() {
                 ));
             }
             Some(("kubeadm", "no")) => tools.retain(|it| it.0 != "kubeadm"),
+            Some(("k3s", "yes")) => is_k3s = true,
             Some(("wear", minutes)) => {
                 wear = Some(Duration::from_secs(60) * minutes.parse().expect("a number"));
             }
             _ => panic!("unknown option {word}"),
         }
+    }
+    if is_k3s {
+        let results: Vec<_> = (0..rounds).map(|_| real_k3s::round()).collect();
+        return print_table(&real_k3s::TOOLS, &results);
     }
     let (names, tools): (Vec<_>, Vec<_>) = tools.into_iter().unzip();
     let results: Vec<Vec<Figures>> = match wear {
@@ -82,15 +97,13 @@ fn print_table(names: &[&str], rounds: &[Vec<Figures>]) {
         let of = |tool: usize| {
             rounds.iter().filter_map(move |it| Some(it[tool].iter().find(|it| it.0 == *row)?.1))
         };
-        let values: Vec<_> = (0..names.len()).map(|tool| median(of(tool))).collect();
-        let ratio = |tool| median(of(0).zip(of(tool)).map(|(ours, theirs)| ours / theirs));
+        let values: Vec<_> = (0..names.len()).map(|tool| cell(median(of(tool)))).collect();
+        let ratio = |tool| cell(median(of(0).zip(of(tool)).map(|(ours, theirs)| ours / theirs)));
         let ratios: Vec<_> = (1..names.len()).map(ratio).collect();
         println!("| {row} | {} | {} |", values.join(" | "), ratios.join(", "));
     }
 }
 
-fn median(values: impl Iterator<Item = f64>) -> String {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).map_or_else(|| "none".to_owned(), |it| format!("{it:.2}"))
+fn cell(value: f64) -> String {
+    if value.is_nan() { "none".to_owned() } else { format!("{value:.2}") }
 }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::cluster::{Cluster, HOSTS, application};
-use crate::kubeadm;
 use crate::support::kubernetes::VERSION;
+use crate::{kubeadm, virtual_ip};
 
 const SETTLING_TIME: Duration = Duration::from_secs(15);
 const IDLE_TIME: Duration = Duration::from_secs(20);
@@ -27,8 +27,8 @@ impl Tool {
     /// Boots three empty servers, and prepares the files that a user would have downloaded.
     pub(crate) fn boot(&self) -> Cluster {
         let mut cluster = Cluster::boot(VERSION, &HOSTS[..3]);
-        cluster.fleet.common =
-            cluster.fleet.common.replace("manifests: [web.yaml]", "api_vip: 10.77.0.10");
+        let api_vip = format!("api_vip: {}", virtual_ip::ADDRESS);
+        cluster.fleet.common = cluster.fleet.common.replace("manifests: [web.yaml]", &api_vip);
         match self {
             Self::Program(path) => cluster.fleet.use_build(path),
             Self::Kubeadm => kubeadm::pack_images(&cluster),
@@ -55,10 +55,10 @@ impl Tool {
         std::fs::write(cluster.file("objects.yaml"), objects()).unwrap();
         let with_objects = if is_ours {
             figures.push(("`up` without changes, s", unchanged_up(&cluster)));
-            figures.push((
-                "Rolling `restart`, s",
-                seconds(|| cluster.fleet.ok("restart", &["--yes"])),
-            ));
+            let restart = || seconds(|| cluster.fleet.ok("restart", &["--yes"]));
+            let (time, gap) = virtual_ip::longest_gap(&cluster.fleet.network, restart);
+            figures.push(("Rolling `restart`, s", time));
+            figures.push(("Longest gap of `api_vip` during it, s", gap));
             cluster.fleet.common += "    manifests: [objects.yaml]\n";
             cluster.fleet.ok("up", &[]);
             wait_for_controllers(&cluster);
@@ -74,12 +74,16 @@ impl Tool {
             seconds(|| cluster.kubectl("apply --server-side -f objects.yaml"))
         };
         figures.push(("1,100 unchanged objects, s", with_objects));
+        if is_ours {
+            let gap = virtual_ip::gap_after_losing_the_holder(&cluster);
+            figures.push(("Gap of `api_vip` when its holder is lost, s", gap));
+        }
         eprintln!("{self:?}: {figures:.2?}");
         figures
     }
 }
 
-fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
+pub(crate) fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
     let started_at = Instant::now();
     work();
     started_at.elapsed().as_secs_f64()

@@ -7,9 +7,9 @@ use std::process::Output;
 use crate::fleet::{Fleet, MachineSpec};
 use crate::k3s::{SERVER_FLAGS, fleet, node_flags};
 use crate::machines::{Login, NET};
-use crate::pods;
 use crate::support::k3s_lifecycle::{self, Hosts, SERVERS, edit, ok};
 use crate::support::{prerequisites, shown, wait_for};
+use crate::{k3s_ansible, pods};
 
 const HOSTS: [MachineSpec; 4] = [
     ("server1", 11, Login::Root),
@@ -53,6 +53,18 @@ impl RealCluster {
         let address = format!("{NET}.{}", last + 100);
         self.fleet.on(name, &format!("ip address add {address}/24 dev host0"));
         address
+    }
+
+    /// Replaces the inventory's `k3s_version`, because there is no release to download here.
+    fn use_local_release(&self) {
+        let text = std::fs::read_to_string(&self.inventory).expect("the inventory");
+        let version = text.lines().find(|line| line.contains("k3s_version:")).expect("a version");
+        let local = format!(
+            "    k3s_binary: {}\n    k3s_airgap_images: {}",
+            self.binaries.0,
+            self.file("busybox.tar").display()
+        );
+        edit(&self.inventory, version, &local);
     }
 
     fn run_lifecycle(mut self) {
@@ -209,74 +221,19 @@ fn manual_real_k3s_made_by_the_installer() {
     let adopted =
         cluster.run(&["adopt", &first, "-i", key.to_str().expect("UTF-8"), "-o", inventory]);
     assert!(adopted.status.success(), "{}", shown(&adopted));
-    // There is no release to download here.
-    let text = std::fs::read_to_string(inventory).expect("the inventory");
-    let version = text.lines().find(|line| line.contains("k3s_version:")).expect("a version");
-    let local = format!(
-        "    k3s_binary: {}\n    k3s_airgap_images: {}",
-        cluster.binaries.0,
-        images.display()
-    );
-    edit(&cluster.inventory, version, &local);
+    cluster.use_local_release();
     cluster.run_lifecycle();
 }
 
 #[test]
 #[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
 fn manual_real_k3s_made_by_k3s_ansible() {
-    let installer = prerequisites::variable("K3SUP_TEST_K3S_INSTALLER", "K3s's install.sh");
-    let checkout = prerequisites::variable("K3SUP_TEST_K3S_ANSIBLE", "a checkout of k3s-ansible");
     let mut cluster = RealCluster::boot();
-    let airgap = cluster.file("airgap");
-    std::fs::create_dir(&airgap).expect("a directory");
-    let images = cluster.file("busybox.tar");
-    for (from, to) in [
-        (Path::new(&cluster.binaries.0), "k3s"),
-        (Path::new(&installer), "k3s-install.sh"),
-        (&images, "busybox.tar"),
-    ] {
-        std::fs::copy(from, airgap.join(to)).expect("copied");
-    }
-    let host =
-        |(name, last, _): &MachineSpec| format!("        {name}: {{ansible_host: {NET}.{last}}}\n");
-    let (servers, agent) = (HOSTS[..3].iter().map(host).collect::<String>(), host(&HOSTS[3]));
-    let version = std::process::Command::new(&cluster.binaries.0)
-        .arg("--version")
-        .output()
-        .expect("K3s runs");
-    let version = format!(
-        "    k3s_version: {}\n",
-        k3sup_rs::version::k3s_binary_version(&version.stdout).expect("a version")
-    );
-    let text = format!(
-        "k3s_cluster:\n  children:\n    server:\n      hosts:\n{servers}    agent:\n      hosts:\n{agent}  vars:\n    \
-         ansible_user: root\n    ansible_ssh_private_key_file: {key}\n{version}    token: s3cret\n    \
-         api_endpoint: {NET}.11\n    airgap_dir: {airgap}\n    extra_server_args: {flags} {SERVER_FLAGS}\n    \
-         extra_agent_args: {flags}\n",
-        key = cluster.fleet.network.key().display(),
-        airgap = airgap.display(),
-        flags = node_flags(),
-    );
-    cluster.inventory = cluster.file("inventory.yml");
-    std::fs::write(&cluster.inventory, text).expect("written");
-    // An old K3s takes one etcd learner at a time.
-    let mut ansible = cluster.fleet.network.command("ansible-playbook");
-    ansible
-        .args(["playbooks/site.yml", "--forks", "1", "-i"])
-        .arg(&cluster.inventory)
-        .current_dir(checkout);
-    ansible
-        .env("ANSIBLE_HOST_KEY_CHECKING", "false")
-        .env("ANSIBLE_SSH_COMMON_ARGS", "-o UserKnownHostsFile=/dev/null");
-    let output = ansible.output().expect("ansible-playbook runs");
-    assert!(output.status.success(), "{}", shown(&output));
+    cluster.inventory = k3s_ansible::write_inventory(&cluster.fleet);
+    k3s_ansible::create(&cluster.fleet, &cluster.inventory);
 
-    let local = format!(
-        "    k3s_binary: {}\n    k3s_airgap_images: {}\n",
-        cluster.binaries.0,
-        images.display()
-    );
-    edit(&cluster.inventory, &version, &local);
-    edit(&cluster.inventory, &format!("    airgap_dir: {}\n", airgap.display()), "");
+    cluster.use_local_release();
+    let airgap = format!("    airgap_dir: {}\n", cluster.file("airgap").display());
+    edit(&cluster.inventory, &airgap, "");
     cluster.run_lifecycle();
 }

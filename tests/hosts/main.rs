@@ -20,6 +20,7 @@ mod fleet;
 mod interrupted;
 mod invariants;
 mod k3s;
+mod k3s_ansible;
 mod k3s_backup;
 mod k3s_faults;
 mod k3s_lifecycle;
