@@ -25,8 +25,8 @@ Examples:
   k3sup-rs up -i inventory.yaml --check --quiet   for cron: silent, or a report and exit code 7
 
 The command is idempotent: it inspects the hosts and applies only the difference to the inventory.
-That includes a new version, and deleting the objects that the inventory no longer has. A server that
-lost its disk rejoins the others; the cluster is never initialized twice.")]
+That includes a new version, and deleting the objects that the inventory no longer has. A server
+that lost its disk rejoins the others; the cluster is never initialized twice.")]
 #[command(arg = crate::cli::playbook::accept_inventory())]
 #[command(arg = crate::cli::playbook::from_cluster(
     "Rename the cluster of this name to the inventory's `cluster_name`"
