@@ -1,4 +1,4 @@
-//! The thresholds of all checks, each with its source. docs/reference/preflight.md has the same table.
+//! The thresholds of all checks, each with its source. docs/reference/preflight.md lists them.
 
 /// The target p99 fsync latency of a server's log, in microseconds (etcd's FAQ and metrics
 /// documentation: "p99 duration should be less than 10ms").
