@@ -120,8 +120,11 @@ mod tests {
         let plain = directory.path().join("plain");
         std::fs::write(&plain, "one\n").unwrap();
         let program = directory.path().join("program");
-        std::fs::write(&program, "#!/bin/sh\necho two\n").unwrap();
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o700)).unwrap();
+        let source = program.with_extension("source");
+        std::fs::write(&source, "#!/bin/sh\necho two\n").unwrap();
+        // A file that this process wrote could still be open in another test's child (`ETXTBSY`).
+        let mut install = std::process::Command::new("install");
+        assert!(install.arg(source).arg(&program).status().unwrap().success());
         assert_eq!(from_file(&plain, DEFAULT).unwrap().expose(), "one");
         assert_eq!(from_file(&program, DEFAULT).unwrap().expose(), "two");
         assert!(from_file(Path::new("/nowhere"), DEFAULT).is_err());

@@ -1,14 +1,18 @@
 //! Tests of `connection: local` and executor startup, with shell scripts standing in for the
 //! executor and sudo.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::*;
 
+/// Creates a script through a child process. If this process had it open for writing, another test's
+/// child could inherit the descriptor, and the script would fail to start with `ETXTBSY`.
 fn script(path: &Path, text: &str) -> PathBuf {
-    std::fs::write(path, format!("#!/bin/sh\n{text}\n")).unwrap();
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let source = path.with_extension("source");
+    std::fs::write(&source, format!("#!/bin/sh\n{text}\n")).unwrap();
+    assert!(
+        std::process::Command::new("install").arg(source).arg(path).status().unwrap().success()
+    );
     path.to_owned()
 }
 

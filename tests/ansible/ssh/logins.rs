@@ -158,10 +158,10 @@ impl Agent {
 
     /// Adds a key, and its certificate if there is one next to it.
     fn add(&self, dir: &Path, name: &str) {
-        let ask = dir.join("ask");
-        std::fs::write(&ask, "#!/bin/sh\necho sesame\n").unwrap();
-        std::fs::set_permissions(&ask, std::os::unix::fs::PermissionsExt::from_mode(0o700))
-            .unwrap();
+        let (source, ask) = (dir.join("ask.source"), dir.join("ask"));
+        std::fs::write(&source, "#!/bin/sh\necho sesame\n").unwrap();
+        // A file that this process wrote could still be open in another test's child (`ETXTBSY`).
+        assert!(Command::new("install").arg(source).arg(&ask).status().unwrap().success());
         let mut add = Command::new("ssh-add");
         add.env("SSH_AUTH_SOCK", &self.1)
             .env("SSH_ASKPASS", ask)

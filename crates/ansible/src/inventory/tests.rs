@@ -497,12 +497,13 @@ fn format_is_detected_from_content() {
     write(root, "returns", "[web]\rweb1 x=1\r");
     write(
         root,
-        "program",
+        "program.source",
         "#!/bin/sh\necho '{\"web\": [\"web1\"]}' | sed \"s/.*/$([ $1 = --list ] && echo '&' || echo '{\"x\": 1}')/\"\n",
     );
     let program = root.join("program");
-    std::fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755))
-        .unwrap();
+    // A file that this process wrote could still be open in another test's child (`ETXTBSY`).
+    let mut install = std::process::Command::new("install");
+    assert!(install.arg(root.join("program.source")).arg(&program).status().unwrap().success());
     let read = |source: &str| {
         let sources = vec![source.to_owned()];
         Inventory::read(InventoryRequest {
