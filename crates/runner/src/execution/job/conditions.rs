@@ -33,7 +33,9 @@ impl ItemConditions {
         let (plan, is_strict) = (plan?, self.conflicts < STRICT_ATTEMPTS);
         self.conditions = TaskConditions::default();
         self.conditions.uses_login_umask = input.ones_own;
-        for read in reads.into_iter().filter(|_| !plan.changes.is_empty()) {
+        // A reload of the units is requested on every run, and does not depend on what was read.
+        let has_changes = plan.changes.iter().any(|change| !matches!(change, Change::ReloadUnits));
+        for read in reads.into_iter().filter(|_| has_changes) {
             let Some(result) = state.peek(&read) else { continue };
             if let (Read::File { path, .. }, ReadResult::File(content)) = (&read, result)
                 && plan.changes.iter().any(|change| written_path(change) == Some(path))
@@ -69,5 +71,28 @@ impl ItemConditions {
         let is_conflict = matches!(results.last(), Some(Err(error)) if error.is_conflict());
         self.conflicts += u32::from(is_conflict);
         is_conflict && self.conflicts < CONFLICTS_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k3sup_rs_cluster::protocol::ServiceFacts;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_service_is_read_again_for_a_change_but_not_for_a_reload_of_the_units() {
+        let repeated_reads = |active| {
+            let args = json!({ "name": "a", "state": "started", "daemon_reload": true });
+            let args = args.as_object().unwrap().clone();
+            let input = ModuleInput { args, ones_own: true, ..ModuleInput::default() };
+            let facts = ServiceFacts { exists: true, active, ..ServiceFacts::default() };
+            let (mut state, mut item) = (HostState::default(), ItemConditions::default());
+            state.insert(Read::Service { name: "a".to_owned() }, Ok(ReadResult::Service(facts)));
+            item.plan(modules::find("systemd").unwrap(), &input, &mut state).unwrap();
+            item.conditions.reads.len()
+        };
+        assert_eq!((repeated_reads(false), repeated_reads(true)), (1, 0));
     }
 }
