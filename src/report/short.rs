@@ -1,10 +1,13 @@
 //! The compact run output: changes, slow steps, failures and messages from hosts. Everything else
 //! is only counted in the recap. Performs no I/O, and the caller supplies the time.
+//!
+//! On a new host every step makes a change, so it gets one line per play instead of their names.
 
 use std::time::Duration;
 
 use k3sup_rs_runner::event::{Event, HIDDEN, HostRecap, Status, TaskResult};
 
+use super::checks;
 use super::style::Paint;
 use super::text::{self, COUNTS, Detail, RecapColumn, clean};
 #[doc(hidden)]
@@ -49,6 +52,8 @@ pub struct CompactOutput {
     check: bool,
     /// The run was refused or interrupted.
     pub(super) is_aborted: bool,
+    /// The hosts that get a new node.
+    pub(super) new_hosts: Vec<String>,
     /// The play's name, until it is shown.
     title: Option<String>,
     play: String,
@@ -66,6 +71,7 @@ impl CompactOutput {
             width,
             check: false,
             is_aborted: false,
+            new_hosts: Vec::new(),
             title: None,
             play: String::new(),
             batch: Vec::new(),
@@ -180,15 +186,10 @@ impl CompactOutput {
     fn end_step(&mut self, elapsed: Duration) {
         let Some(mut step) = self.step.take() else { return };
         step.duration = elapsed.saturating_sub(step.started_at);
-        if step.changed.is_empty() && step.duration >= SHOW_UNCHANGED_AFTER {
-            step.changed.clone_from(&self.batch);
-        }
-        if !step.changed.is_empty() {
-            self.steps.push(step);
-        }
+        self.steps.push(step);
     }
 
-    /// Flushes the finished steps, grouped by the hosts that had the same changes.
+    /// Returns the lines for the finished steps, and forgets them.
     fn flush_steps(&mut self, elapsed: Duration) -> Vec<String> {
         let current_step = self.step.as_ref().map(|step| (step.name.clone(), step.handler));
         self.end_step(elapsed);
@@ -200,18 +201,49 @@ impl CompactOutput {
             ..Step::default()
         });
         let steps = std::mem::take(&mut self.steps);
-        let mut groups: Vec<(&[String], Vec<String>)> = Vec::new();
-        for step in &steps {
+        let mut lines = self.summaries(&steps);
+        lines.extend(self.step_names(&steps));
+        lines
+    }
+
+    /// Returns whether the steps on `host` are counted instead of named. A preview names them all.
+    fn is_summarized(&self, host: &String) -> bool {
+        !self.check && self.new_hosts.contains(host)
+    }
+
+    /// Returns the number of changes on each new host, and the duration of all `steps`.
+    fn summaries(&mut self, steps: &[Step]) -> Vec<String> {
+        let duration: Duration = steps.iter().map(|step| step.duration).sum();
+        let mut groups: Vec<(usize, Vec<String>)> = Vec::new();
+        for host in self.batch.iter().filter(|host| self.is_summarized(host)) {
+            let changes = steps.iter().filter(|step| step.changed.contains(host)).count();
+            if changes > 0 || duration >= SHOW_DURATION_AFTER {
+                add_to_group(&mut groups, changes, host.clone());
+            }
+        }
+        let line = |(changes, hosts): (usize, Vec<String>)| {
+            let changes =
+                if changes == 0 { "waited".to_owned() } else { checks::count(changes, "change") };
+            self.line(&host_list(&hosts), &format!("{changes} ({:.1}s)", duration.as_secs_f64()))
+        };
+        groups.into_iter().map(line).collect()
+    }
+
+    /// Names the `steps` that changed a host or were slow, grouped by their hosts.
+    fn step_names(&mut self, steps: &[Step]) -> Vec<String> {
+        let mut groups: Vec<(Vec<String>, Vec<String>)> = Vec::new();
+        for step in steps {
+            let is_slow_wait = step.changed.is_empty() && step.duration >= SHOW_UNCHANGED_AFTER;
+            let mut hosts = if is_slow_wait { self.batch.clone() } else { step.changed.clone() };
+            hosts.retain(|host| !self.is_summarized(host));
             let name = match step.duration {
+                _ if hosts.is_empty() => continue,
                 duration if duration >= SHOW_DURATION_AFTER => {
                     format!("{} ({}s)", clean(&step.name), duration.as_secs())
                 }
                 _ => clean(&step.name),
             };
-            match groups.iter_mut().find(|(hosts, _)| *hosts == step.changed) {
-                Some((_, names)) => names.push(name),
-                None => groups.push((&step.changed, vec![name])),
-            }
+            add_to_group(&mut groups, hosts, name);
         }
         let mut lines = Vec::new();
         for (hosts, names) in &groups {
@@ -260,6 +292,14 @@ impl CompactOutput {
         };
         lines.push(format!("{summary}, {}.{} s", elapsed_ms / 1000, elapsed_ms % 1000 / 100));
         lines
+    }
+}
+
+/// Adds `member` to the group of `key`. Groups stay in the order of their first members.
+fn add_to_group<K: PartialEq>(groups: &mut Vec<(K, Vec<String>)>, key: K, member: String) {
+    match groups.iter_mut().find(|(other, _)| *other == key) {
+        Some((_, members)) => members.push(member),
+        None => groups.push((key, vec![member])),
     }
 }
 

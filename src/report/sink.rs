@@ -181,6 +181,11 @@ impl<W: Write + Send> EventSink for TextSink<W> {
     }
 
     fn plan(&mut self, plan: &ChangePlan) {
+        if let LineFormatter::Short(compact) | LineFormatter::Quiet(compact, _) =
+            &mut self.formatter
+        {
+            compact.new_hosts = plan.new_hosts().to_vec();
+        }
         let changes = plan.lines().into_iter().map(|line| format!("  {line}"));
         let lines: Vec<String> = ["Plan".to_owned()].into_iter().chain(changes).collect();
         match &mut self.formatter {

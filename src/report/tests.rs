@@ -158,6 +158,37 @@ fn what_was_done_is_a_line_for_each_batch() {
 }
 
 #[test]
+fn steps_are_counted_on_new_hosts_and_named_on_others() {
+    let output_of = |check| {
+        let mut compact = CompactOutput::new(Detail::default(), None);
+        compact.new_hosts = ["new1", "new2", "new3"].map(String::from).into();
+        let hosts = ["old", "new1", "new2", "new3"].map(String::from);
+        let play = |name: &str| Event::Play { name: name.into(), hosts: hosts.to_vec() };
+        let task = |name: &str| Event::Task { name: name.into(), handler: false };
+        let changed = |host: &String| {
+            let (host, status) = (host.clone(), Status::Changed);
+            Event::Result(Box::new(TaskResult { host, status, ..TaskResult::default() }))
+        };
+        let run = Event::Run { id: String::new(), playbook: String::new(), check };
+        let mut events = vec![(0, run), (0, play("Install")), (0, task("Copy"))];
+        events.extend(hosts.iter().map(|host| (1, changed(host))));
+        events.extend([(1, task("Link")), (1, changed(&hosts[3])), (3, play("Idle"))]);
+        events.extend([(3, task("Look")), (3, play("Start")), (3, task("Wait")), (8, play("End"))]);
+        let lines =
+            events.iter().flat_map(|(at, event)| compact.event(event, Duration::from_secs(*at)));
+        lines.collect::<Vec<_>>().join("\n")
+    };
+    let expected = "Install
+  new1, new2: 1 change (3.0s)
+  new3: 2 changes (3.0s)
+  old: Copy
+Start
+  new1, new2, new3: waited (5.0s)";
+    assert_eq!(output_of(false), expected);
+    assert!(output_of(true).ends_with("  old, new1, new2, new3: Copy\n  new3: Link (2s)"));
+}
+
+#[test]
 fn large_recap_merges_successful_hosts_with_equal_counts() {
     let host = |number: u32| HostRecap {
         host: format!("agent{number}"),

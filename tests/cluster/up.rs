@@ -19,11 +19,10 @@ fn assert_joined(lab: &Lab, servers: usize, nodes: usize) {
 fn one_command_makes_a_cluster_and_a_second_one_changes_nothing() {
     let lab = Lab::new(3, 2);
     let first = lab.up(&[]);
-    assert!(first.lines().count() <= 40, "{first}");
+    assert!(first.lines().count() <= 40 && !first.contains("Install the binary"), "{first}");
     for part in [
-        "Set up the servers, one at a time\n  server1: Create the directories",
-        // A step that takes a few seconds is followed by its duration.
-        ", Install the binary",
+        "Set up the servers, one at a time\n  server1: ",
+        " changes (",
         "\nagent2  : ok=",
         "changed 5 of 5",
     ] {

@@ -62,6 +62,11 @@ impl ChangePlan {
         self.settings.is_empty() && self.objects.is_empty() && self.nodes.is_empty()
     }
 
+    /// Returns the hosts that get a new node.
+    pub fn new_hosts(&self) -> &[String] {
+        self.nodes.get("install").map_or(&[], Vec::as_slice)
+    }
+
     /// Returns the plan as text.
     pub fn lines(&self) -> Vec<String> {
         let actions = self.objects.iter().chain(&self.nodes);
