@@ -209,10 +209,24 @@ fn enforce_findings(context: &RunContext<'_>, findings: &[Finding]) -> Result<()
     let force = context.options.force;
     let (blocking, rest): (Vec<&Finding>, Vec<&Finding>) =
         findings.iter().partition(|finding| finding.stops(force));
-    for finding in rest.iter().filter(|finding| finding.severity >= Severity::Warning) {
-        context.emit(&Event::Warning { message: context.masker.mask(&finding.line()) });
+    let warnings = rest.into_iter().filter(|finding| finding.severity >= Severity::Warning);
+    for line in merged_lines(warnings) {
+        context.warn(line);
     }
     if blocking.is_empty() { Ok(()) } else { Err(checks::refusal(&blocking)) }
+}
+
+/// Returns one line for each message, with all the hosts to which it applies.
+fn merged_lines<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<String> {
+    let mut merged: Vec<Finding> = Vec::new();
+    for finding in findings {
+        let earlier = merged.iter_mut().find(|it| it.message == finding.message);
+        match earlier.and_then(|it| it.host.as_mut()).zip(finding.host.as_deref()) {
+            Some((hosts, host)) => hosts.extend([", ", host]),
+            None => merged.push(finding.clone()),
+        }
+    }
+    merged.iter().map(Finding::line).collect()
 }
 
 /// Returns how thoroughly `host` is surveyed.
@@ -246,4 +260,27 @@ fn will_start_node(cluster: &ClusterState, host: &HostRun) -> bool {
 /// Returns whether `host` has node data at `location`.
 fn has_data(location: &NodeLocation, host: &HostRun) -> bool {
     matches!(host.host_state.peek(&location.disk_read()), Some(ReadResult::Disk(Some(_))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_with_the_same_warning_share_a_line() {
+        let finding = |(host, message): (Option<&str>, &str)| Finding {
+            check: Check::Disk,
+            host: host.map(String::from),
+            severity: Severity::Warning,
+            value: String::new(),
+            message: message.to_owned(),
+            why: "",
+            action: None,
+            forceable: false,
+            fixable: false,
+        };
+        let findings =
+            [(Some("a"), "slow"), (Some("a"), "full"), (Some("b"), "slow"), (None, "even")];
+        assert_eq!(merged_lines(findings.map(finding).iter()), ["a, b: slow", "a: full", "even"]);
+    }
 }
