@@ -1,5 +1,5 @@
 //! The transient progress display of a run: a line with the current step, its hosts and elapsed
-//! time, and a bar for each executor upload.
+//! time, and a bar for each upload.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,6 +48,8 @@ impl LiveProgress {
                     });
                 }
             }
+            // An upload that fails never reaches its total.
+            Event::Result(result) => self.end_upload(&result.host),
             Event::Play { hosts, .. } => self.batch.clone_from(hosts),
             Event::Task { name, .. } => {
                 self.set_message(&format!("{}: {name}", host_list(&self.batch)));
@@ -96,7 +98,11 @@ impl LiveProgress {
         bar.set_length(total_bytes);
         bar.set_position(done_bytes);
         if done_bytes >= total_bytes {
-            bar.finish_and_clear();
+            self.end_upload(host);
         }
+    }
+
+    fn end_upload(&mut self, host: &str) {
+        self.uploads.remove(host).iter().for_each(ProgressBar::finish_and_clear);
     }
 }

@@ -380,3 +380,21 @@ fn a_misspelt_connection_is_not_listed_as_local() {
         "{text}"
     );
 }
+
+#[test]
+fn a_large_copy_reports_its_progress() {
+    const SIZE: u64 = 20 << 20;
+    let lab = Lab::new(1, 0);
+    let at = |name: &str| lab.dir.path().join(name);
+    fs::File::create(at("large")).unwrap().set_len(SIZE).unwrap();
+    let play = "- {hosts: all, tasks: [copy: {src: large, dest: '{{ lab_root }}/large'}]}";
+    fs::write(at("play.yml"), play).unwrap();
+    let events = lab.ok(["play", "play.yml", "-i", lab.inventory_path(), "--output", "json"]);
+    let sent: Vec<u64> = events
+        .lines()
+        .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap())
+        .filter(|event| event["event"] == "upload" && event["total_bytes"] == SIZE)
+        .map(|event| event["done_bytes"].as_u64().unwrap())
+        .collect();
+    assert!(sent.len() > 1 && sent.is_sorted() && sent.last() == Some(&SIZE), "{events}");
+}

@@ -36,7 +36,7 @@ pub enum Event {
         /// The current stage: `connecting`, `pushing the executor` or `connected`.
         stage: String,
     },
-    /// Progress in uploading the executor to a host.
+    /// Progress in uploading the executor or a large file to a host.
     Upload {
         /// The host.
         host: String,

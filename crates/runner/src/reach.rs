@@ -205,9 +205,13 @@ impl InventoryConnector {
             let hint = format!("start it: `k3sup-rs lab start {name}`");
             return Err(unreachable(format!("lab host {name} is down"), Some(hint)));
         }
-        let on_progress = |progress| (self.on_progress)(name, progress);
+        let (callback, host) = (Arc::clone(&self.on_progress), name.to_owned());
+        let on_progress = move |progress| callback(&host, progress);
         let command = become_command(&target, vars)?;
-        k3sup_rs_ssh::connect_by(&target, &route, &command, options, &on_progress).await
+        let mut session =
+            k3sup_rs_ssh::connect_by(&target, &route, &command, options, &on_progress).await?;
+        session.report_uploads(Box::new(on_progress));
+        Ok(session)
     }
 }
 

@@ -140,6 +140,9 @@ pub trait Session: Send {
         Box::pin(async {})
     }
 
+    /// Sets the callback for the progress of files that are uploaded in parts.
+    fn report_uploads(&mut self, _progress: Box<dyn Fn(Progress) + Send + Sync>) {}
+
     /// Returns the number of round trips so far, excluding the connection's handshakes.
     fn round_trips(&self) -> u64;
 }

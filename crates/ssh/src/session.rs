@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::pipe::{Pipe, wait_until_closed};
 use super::upload::{self, ChangeGroup, Parts, Upload};
-use super::{ChangedAndRead, RemoteError, Session, replies};
+use super::{ChangedAndRead, Progress, RemoteError, Session, replies};
 
 /// The time allowed for a response in addition to its instructions' own timeouts, to cover transfer
 /// and disk I/O.
@@ -48,6 +48,7 @@ pub(crate) struct FrameSession {
     pipe: Pipe,
     round_trips: u64,
     lost: Option<RemoteError>,
+    on_upload: Box<dyn Fn(Progress) + Send + Sync>,
 }
 
 impl FrameSession {
@@ -59,7 +60,9 @@ impl FrameSession {
         greeted: bool,
         limit: Duration,
     ) -> Result<Self, RemoteError> {
-        let mut session = Self { name: name.to_owned(), pipe, round_trips: 0, lost: None };
+        let on_upload = Box::new(drop::<Progress>);
+        let mut session =
+            Self { name: name.to_owned(), pipe, round_trips: 0, lost: None, on_upload };
         if !greeted {
             session.send(&greeting()).await?;
         }
@@ -122,6 +125,7 @@ impl FrameSession {
             };
             self.send(&part.request).await?;
             self.transmit(&part.bytes).await?;
+            (self.on_upload)(parts.progress());
             in_flight += 1;
         }
     }
@@ -355,6 +359,10 @@ impl Session for FrameSession {
             let _ = self.pipe.stderr.wait_for(|stderr| stderr.status.is_some()).await;
         };
         timeout(CLOSE_TIMEOUT, exited).map(drop).boxed()
+    }
+
+    fn report_uploads(&mut self, progress: Box<dyn Fn(Progress) + Send + Sync>) {
+        self.on_upload = progress;
     }
 
     fn round_trips(&self) -> u64 {

@@ -236,12 +236,12 @@ fn ssh_dir() -> PathBuf {
         .map_or_else(|_| PathBuf::from("/nonexistent/.ssh"), |home| home.join(".ssh"))
 }
 
-/// A progress event reported while connecting.
+/// A progress event reported while connecting or uploading.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// The connection is being established.
     Connecting,
-    /// The executor is being pushed.
+    /// The executor or a large file is being uploaded.
     Pushing {
         /// The number of bytes sent so far.
         sent: u64,

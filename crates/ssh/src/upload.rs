@@ -11,6 +11,8 @@ use k3sup_rs_core::limits::PART_BYTES_MAX;
 use k3sup_rs_executor::files::PART_SUFFIX;
 use tokio::task::JoinHandle;
 
+use super::Progress;
+
 /// A group of changes that are sent together, or a single change that is sent in parts.
 pub(super) enum ChangeGroup {
     /// Changes that each fit in a message.
@@ -115,6 +117,11 @@ impl Parts {
             let mut bytes = vec![0; remaining_bytes.min(PART_BYTES_MAX)];
             file.read_exact_at(&mut bytes, offset).map(|()| bytes)
         }));
+    }
+
+    /// Returns how much of the file has been handed out.
+    pub(super) fn progress(&self) -> Progress {
+        Progress::Pushing { sent: self.offset, total: self.size }
     }
 
     /// Returns the next part, or `None` after the last one. An empty file has one part.
