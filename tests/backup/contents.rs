@@ -18,6 +18,7 @@ fn put_secret(store: &Store, namespace: &str, password: &str) {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn snapshots_are_shown_compared_and_rehearsed_without_kubernetes() {
     let lab = Lab::new(1, 0);
     lab.up(&[]);

@@ -22,6 +22,7 @@ fn refused(lab: &Lab, role: &str, name: &str, token_file: &Path, data_dir: &Path
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn the_disk_of_an_agent_admits_no_server_and_no_removed_node() {
     const ADVICE: &str = "revoke it with `k3sup-rs token rotate`";
     let lab = Lab::new(1, 1);

@@ -38,6 +38,7 @@ fn pairs(lab: &Lab) -> Pairs {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_running_cluster_is_restored_and_rolled_back() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);
@@ -132,6 +133,7 @@ fn snapshot_revision(file: &Path) -> i64 {
 /// Restores the snapshot of a lost single server to three servers, then loses their quorum and
 /// recovers it. Servers that were offline do not return with old data.
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn one_server_becomes_three_and_a_lost_quorum_is_recovered() {
     let lab = Lab::new(3, 0);
     let printed = lab.up(&["--limit", "server1", "--skip-preflight"]);

@@ -120,6 +120,7 @@ fn snapshots_are_taken_under_writes_and_listed_in_one_table() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_bundle_brings_a_snapshot_to_another_server_with_its_token() {
     let lab = Lab::new(1, 0);
     lab.up(&[]);

@@ -153,6 +153,7 @@ fn the_cluster_survives_one_killed_server() {
 }
 
 #[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn without_a_quorum_nothing_is_written_and_nothing_lost() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
