@@ -67,6 +67,7 @@ K3s has no stages: the old CAs sign the new ones, and all nodes are restarted, o
 
 If the command is interrupted, run it again. See docs/operations/certificates.md.")]
 #[command(arg = crate::cli::playbook::keep_changes())]
+#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
 pub struct RotateCa {
     /// Run options
     #[command(flatten)]

@@ -27,6 +27,7 @@ Afterwards, the command prints the lines to delete from the inventory. While the
 there, `up` adds it back.")]
 #[command(arg = crate::cli::playbook::accept_inventory())]
 #[command(arg = crate::cli::playbook::keep_changes())]
+#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
 pub struct Args {
     /// Node to remove
     pub node: String,

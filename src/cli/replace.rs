@@ -23,6 +23,7 @@ other nodes are updated. The replacement is refused if it would break quorum. If
 interrupted, run it again.")]
 #[command(arg = crate::cli::playbook::accept_inventory())]
 #[command(arg = crate::cli::playbook::keep_changes())]
+#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
 pub struct Args {
     /// Node to replace
     pub node: String,

@@ -29,6 +29,7 @@ Without --namespace, the whole cluster returns to the snapshot. All checks run w
 Then every server is fenced and stopped, one is restored, and the others join it with an empty
 store. Old data is moved aside on each server (server/db/etcd-old-*) and never deleted.")]
 #[command(arg = crate::cli::playbook::accept_inventory())]
+#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
 pub struct Args {
     /// Snapshot to restore: the name of one on a server or in S3, a local snapshot or bundle file,
     /// `s3://BUCKET/FOLDER/NAME`, or `latest`
@@ -69,6 +70,7 @@ Use this command when a cluster has permanently lost quorum. The server with the
 becomes the first member of a new cluster, and the others join it. If the command is interrupted,
 run it again.")]
 #[command(arg = crate::cli::playbook::accept_inventory())]
+#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
 pub struct RecoverArgs {
     /// Continue without this unreachable server; may be repeated
     #[arg(long, value_name = "SERVER", value_delimiter = ',')]

@@ -47,6 +47,7 @@ restart only their Kubernetes programs, and only for `rotate-keys`. If the comma
 run it again. Earlier snapshots still contain the Secrets in their previous form. See
 docs/operations/secrets.md.")]
 #[command(arg = crate::cli::playbook::keep_changes())]
+#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
 pub struct Change {
     /// Run options
     #[command(flatten)]

@@ -42,6 +42,7 @@ the command is interrupted, run it again.
 Keep the old token with the snapshots that were taken while it was in use. This machine stores it
 next to the new one.")]
 #[command(arg = crate::cli::playbook::keep_changes())]
+#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
 pub struct Rotate {
     /// Run options
     #[command(flatten)]

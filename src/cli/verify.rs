@@ -25,6 +25,7 @@ their API server instead, and writes objects to the k3sup-verify namespace.
 
 Everything that was stopped is restarted, even after Ctrl-C or a failure. If the command is killed,
 run it again or run `up`.")]
+#[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
 pub struct Args {
     /// Run options
     #[command(flatten)]

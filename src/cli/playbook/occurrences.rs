@@ -20,6 +20,12 @@ pub(in crate::cli) fn accept_inventory() -> Arg {
     )
 }
 
+/// Hides a shared option from the help of a command that refuses it. It is still parsed, so that the
+/// refusal can give the reason.
+pub(in crate::cli) fn hide_refused(option: Arg) -> Arg {
+    option.hide(true)
+}
+
 /// Returns the option `--keep-changes`.
 pub(in crate::cli) fn keep_changes() -> Arg {
     Arg::new(KEEP_CHANGES)
