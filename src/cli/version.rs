@@ -1,10 +1,12 @@
 //! `k3sup-rs version`.
 
 use k3sup_rs_cluster::protocol::PROTOCOL_VERSION;
+use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::Failure;
 use serde::Serialize;
 
 use super::output::{self, Format};
+use crate::report::cluster::short_build;
 
 /// Arguments of `version`.
 #[derive(Debug, clap::Args)]
@@ -20,6 +22,14 @@ struct Version {
     k3sup_rs: &'static str,
     architecture: &'static str,
     host_protocol: u32,
+    /// The SHA-256 of the program, which tells builds of one version apart.
+    build: Option<String>,
+}
+
+/// Returns the SHA-256 of this program, unless it may only be executed.
+fn own_build() -> Option<String> {
+    let file = std::env::current_exe().and_then(std::fs::File::open).ok()?;
+    Sha256::of_all(file).ok().map(hex::encode)
 }
 
 /// Prints the version.
@@ -28,12 +38,16 @@ pub fn run(args: &Args) -> Result<(), Failure> {
         k3sup_rs: k3sup_rs_core::version::current_version(),
         architecture: std::env::consts::ARCH,
         host_protocol: PROTOCOL_VERSION,
+        build: own_build(),
     };
     match args.output {
         Format::Json => output::json(&version),
         Format::Text => output::line(&format!(
-            "k3sup-rs {} ({}, host protocol {})",
-            version.k3sup_rs, version.architecture, version.host_protocol
+            "k3sup-rs {} ({}, host protocol {}, build {})",
+            version.k3sup_rs,
+            version.architecture,
+            version.host_protocol,
+            version.build.as_deref().map_or("unknown", short_build)
         )),
     }
 }

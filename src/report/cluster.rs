@@ -36,6 +36,9 @@ pub(crate) fn full_status(overview: &Overview, now_unix_s: u64) -> String {
         let _ = write!(text, "\nKubernetes {}", kubernetes.version);
     }
     text.extend(api_servers(overview).map(|line| format!("\n{line}")));
+    for (build, hosts) in &overview.builds {
+        let _ = write!(text, "\nbuild   {} on {}", short_build(build), hosts.join(", "));
+    }
     if !view.members.is_empty() {
         let _ = write!(text, "\n\n{}", members(view));
     }
@@ -98,6 +101,11 @@ fn summary(view: &ClusterView) -> String {
          healthy, {needed} needed: {state}",
         view.cluster_id, view.term, view.revision
     )
+}
+
+/// Abbreviates the SHA-256 of a program.
+pub(crate) fn short_build(sha256: &str) -> &str {
+    sha256.get(..12).unwrap_or(sha256)
 }
 
 /// Summarizes the API servers in one line, if the cluster has any.

@@ -12,6 +12,9 @@ pub(crate) fn status_json(overview: &Overview) -> Json {
         fields.insert("nodes".to_owned(), nodes_json(overview));
         fields.insert("api_servers".to_owned(), json!(overview.api_servers));
         fields.insert("problems".to_owned(), json!(overview.problems));
+        if !overview.builds.is_empty() {
+            fields.insert("builds".to_owned(), json!(overview.builds));
+        }
     }
     status
 }

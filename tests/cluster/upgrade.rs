@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use crate::support::cluster::{Writer, assert_one_cluster};
 use crate::support::seed::{Random, max_kills};
@@ -22,7 +22,7 @@ fn build(lab: &Lab, version: &str) -> PathBuf {
 
 /// Returns a program that only supports the `version` command.
 fn broken(lab: &Lab) -> PathBuf {
-    let script = "#!/bin/sh\n# k3sup-rs build 0.2.0;\n[ \"$1\" = version ] && exit 0\nexit 1\n";
+    let script = "#!/bin/sh\n# k3sup-rs build 0.3.0;\n[ \"$1\" = version ] && exit 0\nexit 1\n";
     write(&lab.dir.path().join("broken"), script.as_bytes())
 }
 
@@ -71,6 +71,22 @@ fn assert_no_writes_lost(lab: &Lab, writer: Writer) {
     written.assert_all_in(&pairs);
 }
 
+/// Asserts that `status` shows the build that `version` prints: that of `next` only on server2.
+fn assert_status_tells_builds_apart(lab: &Lab, next: &Path) {
+    let build = |program: &Path| {
+        let output =
+            lab.command_of(program.as_ref(), ["version", "--output", "json"]).output().unwrap();
+        let version: Json = serde_json::from_slice(&output.stdout).unwrap();
+        version["build"].as_str().unwrap().to_owned()
+    };
+    let (own, next) = (build(Path::new(BINARY)), build(next));
+    let expected = json!({ own.clone(): ["server1", "server3"], next: ["server2"] });
+    wait_for("both builds", || (lab.status()?["builds"] == expected).then_some(()));
+    let line = format!("build   {} on server1, server3", &own[..12]);
+    let status = || shown(&lab.run(["status", "-i", lab.inventory_path()]));
+    wait_for("the builds as text", || status().contains(&line).then_some(()));
+}
+
 fn binary(lab: &Lab, host: &str, suffix: &str) -> PathBuf {
     lab.host_dir(host).join(format!("usr/local/bin/k3sup-rs{suffix}"))
 }
@@ -83,19 +99,20 @@ fn mixed_versions_serve_one_cluster_during_an_upgrade() {
     versions(&lab, 3, 4);
     let writer = Writer::start(&lab, &[1, 2, 3], "during-upgrade");
     writer.wait_for_more(5);
-    let next = build(&lab, "0.2.0");
+    let next = build(&lab, "0.3.0");
 
     let check = upgrade(&lab, &next, &["--check"]);
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
     // Upgrade one server first: both versions serve one cluster, and each can take over from the
     // other.
     upgraded(&lab, &next, &["--limit", "server2"]);
-    let both = BTreeSet::from(["v0.1.0".to_owned(), "v0.2.0".to_owned()]);
+    let both = BTreeSet::from(["v0.2.0".to_owned(), "v0.3.0".to_owned()]);
     // A node reports its version when it registers, a moment after it is ready.
     wait_for("both versions", || {
         let seen = versions(&lab, 3, 4).into_iter().map(|(_, version)| version);
         (seen.collect::<BTreeSet<_>>() == both).then_some(())
     });
+    assert_status_tells_builds_apart(&lab, &next);
     writer.wait_for_more(20);
     assert_one_cluster(&lab, &[1, 2, 3]);
     let restarted = lab.run(["restart", "-i", lab.inventory_path(), "--yes"]);
@@ -103,8 +120,8 @@ fn mixed_versions_serve_one_cluster_during_an_upgrade() {
     writer.wait_for_more(20);
 
     let printed = upgraded(&lab, &next, &[]);
-    assert!(printed.contains("The nodes now run 0.2.0, but this program is 0.1.0"), "{printed}");
-    all_run(&lab, 3, 4, "v0.2.0");
+    assert!(printed.contains("The nodes now run 0.3.0, but this program is 0.2.0"), "{printed}");
+    all_run(&lab, 3, 4, "v0.3.0");
     for host in ["server1", "server2", "server3", "agent1"] {
         let previous = std::fs::read(binary(&lab, host, ".previous")).unwrap();
         assert_eq!(previous, std::fs::read(BINARY).unwrap(), "{host}");
@@ -124,10 +141,10 @@ fn mixed_versions_serve_one_cluster_during_an_upgrade() {
 
     let back = lab.run(["upgrade", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(back.status.code(), Some(6), "{}", shown(&back));
-    let far = upgrade(&lab, &build(&lab, "0.4.0"), &[]);
+    let far = upgrade(&lab, &build(&lab, "0.5.0"), &[]);
     assert_eq!(far.status.code(), Some(6), "{}", shown(&far));
     let why = String::from_utf8_lossy(&far.stderr).into_owned();
-    assert!(why.contains("more than one minor ahead") && why.contains("0.3 first"), "{why}");
+    assert!(why.contains("more than one minor ahead") && why.contains("0.4 first"), "{why}");
     let stranger = upgrade(&lab, Path::new("/bin/sh"), &[]);
     assert_eq!(stranger.status.code(), Some(5), "{}", shown(&stranger));
     assert_no_writes_lost(&lab, writer);
@@ -144,7 +161,7 @@ fn a_binary_that_fails_to_start_is_rolled_back() {
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(printed.contains("did not start with the new binary"), "{printed}");
-    all_run(&lab, 3, 3, "v0.1.0");
+    all_run(&lab, 3, 3, "v0.2.0");
     let own = std::fs::read(BINARY).unwrap();
     for host in ["server1", "server2", "server3"] {
         assert_eq!(std::fs::read(binary(&lab, host, "")).unwrap(), own, "{host}");
@@ -163,7 +180,7 @@ fn a_failed_copy_does_not_roll_back_to_the_binary_of_an_earlier_upgrade() {
     // A killed upgrade left these, and `up` has brought the node back since.
     write(&binary(&lab, "server1", ".previous"), b"#!/bin/sh\nexit 1\n");
     std::fs::write(binary(&lab, "server1", ".upgrading"), "").unwrap();
-    let invalid = b"#!/bin/sh\n# k3sup-rs build 0.2.0;\nexit 1\n";
+    let invalid = b"#!/bin/sh\n# k3sup-rs build 0.3.0;\nexit 1\n";
     let output = upgrade(&lab, &write(&lab.dir.path().join("invalid"), invalid), &[]);
     let printed = shown(&output);
     assert_eq!(output.status.code(), Some(2), "{printed}");
@@ -181,8 +198,8 @@ fn an_upgrade_killed_at_any_point_completes_on_rerun() {
     versions(&lab, 3, 3);
     let writer = Writer::start(&lab, &[1, 2, 3], "during-kills");
     // Two builds of one version: each round switches to the other.
-    let builds = [build(&lab, "0.2.0"), {
-        let mut bytes = std::fs::read(build(&lab, "0.2.0")).unwrap();
+    let builds = [build(&lab, "0.3.0"), {
+        let mut bytes = std::fs::read(build(&lab, "0.3.0")).unwrap();
         bytes.extend_from_slice(b"another build");
         write(&lab.dir.path().join("k3sup-rs-another"), &bytes)
     }];
@@ -205,7 +222,7 @@ fn an_upgrade_killed_at_any_point_completes_on_rerun() {
         if !over {
             upgraded(&lab, to, &[]);
         }
-        all_run(&lab, 3, 3, "v0.2.0");
+        all_run(&lab, 3, 3, "v0.3.0");
         for host in ["server1", "server2", "server3"] {
             let runs = std::fs::read(binary(&lab, host, "")).unwrap();
             assert!(runs == std::fs::read(to).unwrap(), "{host} has the wrong binary");
@@ -228,13 +245,13 @@ fn manual_a_cluster_of_an_earlier_release_is_upgraded_under_load() {
     assert!(up.status.success(), "{}", shown(&up));
     let writer = Writer::start(&lab, &[1, 2, 3], "mixed");
     writer.wait_for_more(100);
-    let next = build(&lab, "0.2.0");
+    let next = PathBuf::from(BINARY);
     upgraded(&lab, &next, &["--limit", "server2"]);
     writer.wait_for_more(100);
     // Leadership moves while the cluster has members of both releases.
     lab.operate_ok(&["restart"]);
     upgraded(&lab, &next, &[]);
-    all_run(&lab, 3, 4, "v0.2.0");
+    all_run(&lab, 3, 4, concat!("v", env!("CARGO_PKG_VERSION")));
     let written = writer.written();
     eprintln!("{} writes, {} failed", written.acknowledged.len(), written.errors.len());
     assert!(written.errors.is_empty(), "{:#?}", written.errors);

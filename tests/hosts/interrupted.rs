@@ -31,7 +31,7 @@ const OPERATIONS: [&str; 4] = ["upgrade", "replace", "restore", "recover"];
 const POINTS: usize = 4;
 
 /// A different product version with the same string length.
-const NEXT: &str = "0.2.0";
+const NEXT: &str = "0.3.0";
 
 /// The maximum number of retries. Each may encounter a host that is still booting.
 const RUNS: usize = 6;

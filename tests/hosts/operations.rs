@@ -27,7 +27,7 @@ const HOSTS: [MachineSpec; 6] = [
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
 /// A different product version with the same string length.
-const NEXT: &str = "0.2.0";
+const NEXT: &str = "0.3.0";
 
 /// Runs a command on the inventory, asserts that it succeeds, and returns standard output.
 #[track_caller]

@@ -42,6 +42,12 @@ impl HostClient<'_> {
         expect_reply!(self, reply, ReadResult::Path(facts) => facts)
     }
 
+    /// Returns the SHA-256 of a regular file, if it exists.
+    pub(crate) async fn sha256(&mut self, path: String) -> ClientResult<Option<String>> {
+        let reply = self.read(Read::Path { path, follow: true, hash: true }).await?;
+        expect_reply!(self, reply, ReadResult::Path(facts) => facts.and_then(|it| it.sha256))
+    }
+
     pub(crate) async fn exists(&mut self, path: String) -> ClientResult<bool> {
         Ok(self.stat(path).await?.is_some())
     }

@@ -1,5 +1,6 @@
 //! Reads the state of a cluster: members, leader, quorum, certificates and nodes.
 
+mod builds;
 mod monitor;
 mod outage;
 mod overview;
@@ -33,10 +34,13 @@ pub async fn overview(context: &Context) -> Result<Overview, Failure> {
     let connector = context.connector(&inventory)?;
     let (mut view, unreachable) = read_view(context, &inventory, &connector).await?;
     let overview = Box::pin(Overview::observe(&inventory, &connector, view.clone(), &unreachable));
+    let members = view.clone();
+    let builds = Box::pin(builds::read(&inventory, &connector, &members));
     let snapshots = distribution::select(inventory.distribution)
         .add_snapshot_status(&inventory, &connector, &mut view);
     let volumes = Box::pin(crate::volume::report::problems(&inventory, &connector));
-    let (mut overview, (), problems) = tokio::join!(overview, snapshots, volumes);
+    let (mut overview, builds, (), problems) = tokio::join!(overview, builds, snapshots, volumes);
+    overview.builds = builds;
     overview.problems.extend(problems);
     overview.view.snapshots = view.snapshots;
     Ok(overview)

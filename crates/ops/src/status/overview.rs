@@ -1,5 +1,6 @@
 //! Adds Kubernetes' view, and the causes of silent members, to a server's view of the cluster.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -32,6 +33,9 @@ pub struct Overview {
     pub kubernetes_nodes: Option<Vec<NodeState>>,
     /// What is broken or could not be checked, causes first. Each begins with its host, if it has one.
     pub problems: Vec<String>,
+    /// The built-in servers, by the SHA-256 of their installed program. Only [`overview`](super::overview())
+    /// reads them.
+    pub builds: BTreeMap<String, Vec<String>>,
 }
 
 /// The state of one server's own API server.
@@ -95,10 +99,8 @@ impl Overview {
         unreachable: &[(String, String)],
     ) -> Self {
         let has_failed = |host: &Host| unreachable.iter().any(|(name, _)| *name == host.name);
-        let is_silent = |host: &Host| {
-            let name = cluster_node_name(inventory, &view, &host.name).unwrap_or_default();
-            view.members.iter().any(|member| !member.healthy && node_of(&member.name) == name)
-        };
+        let is_silent =
+            |host: &Host| member_health(inventory, &view, host).any(|is_healthy| !is_healthy);
         // Waiting for a server that is known to be down would make every status slow.
         let skipped: Vec<&Host> =
             inventory.servers().filter(|it| has_failed(it) || is_silent(it)).collect();
@@ -149,6 +151,16 @@ impl Overview {
         let more: Vec<String> = unregistered.chain(unchecked.map(Assessment::line)).collect();
         self.problems.extend(more);
     }
+}
+
+/// Returns whether each member of the store that belongs to `host` is healthy.
+pub(super) fn member_health<'a>(
+    inventory: &Inventory,
+    view: &'a ClusterView,
+    host: &Host,
+) -> impl Iterator<Item = bool> + use<'a> {
+    let name = cluster_node_name(inventory, view, &host.name).unwrap_or_default();
+    view.members.iter().filter(move |it| node_of(&it.name) == name).map(|member| member.healthy)
 }
 
 async fn read_health(
