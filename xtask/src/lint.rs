@@ -1,4 +1,4 @@
-//! Checks the GitHub workflows and the install script.
+//! Checks the GitHub workflows and the shell scripts.
 
 use anyhow::Result;
 use xshell::{Shell, cmd};
@@ -12,5 +12,5 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     let workflows = sh.read_dir(".github/workflows")?;
     // An empty `-pyflakes` keeps the result independent of what else is installed.
     cmd!(sh, "{bin}/actionlint -shellcheck={bin}/shellcheck -pyflakes= {workflows...}").run()?;
-    Ok(cmd!(sh, "{bin}/shellcheck install.sh .ci/run").run()?)
+    Ok(cmd!(sh, "{bin}/shellcheck install.sh .ci/run docs/images/record.sh").run()?)
 }
