@@ -2,7 +2,7 @@
 //! object writes, a list of 10,000 pods, memory, and the write outage when the leader is killed.
 //!
 //! Run `cargo bench --bench apiserver [-- ROUNDS]` with etcd in PATH, and the directory of
-//! kube-apiserver in `BENCH_KUBERNETES`. The recorded results are in docs/benchmarks.md.
+//! kube-apiserver in `BENCH_KUBERNETES`.
 //!
 //! Both control planes run at the same time and are loaded alternately. Each figure is the median
 //! over the rounds, and each ratio is the median of the ratios of adjacent rounds.

@@ -8,7 +8,7 @@
 //! server.
 //!
 //! Run `cargo bench --bench check [-- ROUNDS]` with etcd 3.5 and etcdctl in PATH. A round takes
-//! three minutes. The recorded results are in docs/benchmarks.md.
+//! three minutes.
 
 #![allow(
     clippy::expect_used,

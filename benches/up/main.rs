@@ -1,7 +1,7 @@
 //! Measures the duration of `up` and the round trips per host on a lab of three servers and two
 //! agents, from scratch and with nothing to change.
 //!
-//! Run `cargo bench --bench up [-- RUNS]`; the recorded results are in docs/benchmarks.md. Each run
+//! Run `cargo bench --bench up [-- RUNS]`. Each run
 //! uses its own temporary lab.
 
 #![allow(

@@ -1,6 +1,6 @@
 //! Compares the time and memory of a node's volume backup and restore with those of plain restic.
 //!
-//! Run `cargo bench --bench volumes -- RESTIC [BINARY]`; the recorded results are in docs/benchmarks.md.
+//! Run `cargo bench --bench volumes -- RESTIC [BINARY]`.
 //! It needs GNU time. The files are random, and the repository is a local directory.
 
 #![allow(
