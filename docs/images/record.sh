@@ -24,7 +24,7 @@ fi
 images=$(cd "$(dirname "$0")" && pwd)
 HOME=$(mktemp -d)
 export HOME
-unset XDG_STATE_HOME XDG_CACHE_HOME K3SUP_LAB_DIR K3SUP_INVENTORY
+unset XDG_CONFIG_HOME XDG_STATE_HOME XDG_CACHE_HOME K3SUP_LAB_DIR K3SUP_INVENTORY
 cd "$HOME"
 cp "$images/../../inventories/lab.yaml" inventory.yaml
 cp "$images/record.sh" .
