@@ -16,7 +16,7 @@ use super::http::Connector;
 use super::identity::NodeMemberIdentity;
 use super::keys::ServerKeys;
 use super::kubernetes::Kubernetes;
-use super::records::{SystemRecords, unix_now};
+use super::records::{RecordError, SystemRecords, unix_now};
 use super::secrets::AuthThrottle;
 use super::snapshots::manager::SnapshotManager;
 #[doc(hidden)]
@@ -66,6 +66,8 @@ pub struct ServerContext {
     /// The Kubernetes components, if this server runs them.
     pub(crate) kubernetes: Option<Arc<Kubernetes>>,
     last_seen: Mutex<BTreeMap<String, u64>>,
+    /// Held from collecting the heartbeats until they are written.
+    heartbeat_writer: tokio::sync::Mutex<()>,
 }
 
 impl ServerContext {
@@ -87,6 +89,7 @@ impl ServerContext {
             snapshots: None,
             kubernetes: None,
             last_seen: Mutex::default(),
+            heartbeat_writer: tokio::sync::Mutex::default(),
             identity,
             node_name,
             consensus,
@@ -119,6 +122,13 @@ impl ServerContext {
         // A heartbeat from a clock that was ahead would keep a dead node ready.
         last_seen.retain(|_, time| now.abs_diff(*time) < FORGET_SECONDS);
         last_seen.clone()
+    }
+
+    /// Writes the heartbeats that this server received. Each write replaces the whole record, so
+    /// they take turns: an older list that arrived last would drop a node that has just registered.
+    pub(crate) async fn write_heartbeats(&self) -> Result<(), RecordError> {
+        let _turn = self.heartbeat_writer.lock().await;
+        self.records.put_heartbeats(&self.node_name, &self.collect_heartbeats()).await
     }
 
     /// Merges the heartbeats recorded by all servers, including this one before its restart, so

@@ -43,7 +43,11 @@ type ConsensusFuture<'a, T> = BoxFuture<'a, Result<T, ConsensusError>>;
 
 impl Consensus for SingleMemberConsensus {
     fn propose(&self, command: Command) -> ConsensusFuture<'_, AppliedCommand> {
-        Box::pin(async move { Ok(self.apply(command)) })
+        Box::pin(async move {
+            // As in a real cluster, another proposal can overtake this one.
+            tokio::task::yield_now().await;
+            Ok(self.apply(command))
+        })
     }
     fn read_barrier(&self) -> ConsensusFuture<'_, ()> {
         Box::pin(async { Ok(()) })

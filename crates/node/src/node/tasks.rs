@@ -103,9 +103,7 @@ async fn register(
     // Write the first heartbeat before the record, so that a visible node is always ready. The
     // write replaces this server's pre-restart heartbeats, so merge those first.
     context.load_heartbeats();
-    let last_seen = context.collect_heartbeats();
-    let result = context.records.put_heartbeats(&context.node_name, &last_seen).await;
-    result.map_err(|error| error.to_string())?;
+    context.write_heartbeats().await.map_err(|error| error.to_string())?;
     if existing.as_ref() == Some(&node) {
         return Ok(());
     }
@@ -127,8 +125,7 @@ async fn trim(state: &State) {
 async fn run_heartbeats(context: &ServerContext) {
     loop {
         tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-        let last_seen = context.collect_heartbeats();
-        if let Err(error) = context.records.put_heartbeats(&context.node_name, &last_seen).await {
+        if let Err(error) = context.write_heartbeats().await {
             tracing::debug!(%error, "cannot write heartbeats");
         }
     }

@@ -156,8 +156,7 @@ pub(super) async fn register(
     // Write the first heartbeat immediately, so that a registered agent is ready. Merge the
     // recorded heartbeats first, in case this server has just restarted.
     context.load_heartbeats();
-    let heartbeats = context.collect_heartbeats();
-    context.records.put_heartbeats(&context.node_name, &heartbeats).await.map_err(unavailable)?;
+    context.write_heartbeats().await.map_err(unavailable)?;
     let ca = context.keys.trusted_cas().server.clone();
     Ok(RegisterResponse { certificate, ca, servers: servers(context) })
 }
@@ -248,8 +247,7 @@ async fn delete(context: &ServerContext, name: &str) -> Result<(), SupervisorErr
     // stay ready.
     context.load_heartbeats();
     context.forget(name);
-    let heartbeats = context.collect_heartbeats();
-    context.records.put_heartbeats(&context.node_name, &heartbeats).await.map_err(unavailable)?;
+    context.write_heartbeats().await.map_err(unavailable)?;
     context.records.delete_node(name).await.map_err(unavailable)?;
     context.records.delete_heartbeats(name).await.map_err(unavailable)
 }

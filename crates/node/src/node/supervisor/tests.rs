@@ -253,6 +253,23 @@ async fn heartbeats_survive_server_removal() {
 }
 
 #[tokio::test]
+async fn a_slow_write_of_heartbeats_drops_no_later_heartbeat() {
+    let running = running().await;
+    let context = &running.server.context;
+    let mut slow = Box::pin(context.write_heartbeats());
+    assert!(futures::poll!(&mut slow).is_pending());
+
+    context.record_heartbeat("agent1");
+    let mut later = Box::pin(futures::future::maybe_done(context.write_heartbeats()));
+    for _ in 0..2 {
+        let _ = futures::poll!(&mut later);
+    }
+    slow.await.unwrap();
+    later.await;
+    assert!(context.records.heartbeats().contains_key("agent1"));
+}
+
+#[tokio::test]
 async fn agent_name_is_protected_by_its_password() {
     let running = running().await;
     let (body, key) = registration("agent1", "mine");
