@@ -169,8 +169,7 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
     let address = format!("{}.33", lab.net);
     let printed = lab.operate_ok(&["replace", "server3", "--with", &address]);
     assert!(printed.contains(&format!("server3 is now at {address}")), "{printed}");
-    let fourth = lab.wait_until_healthy(3, 4);
-    assert_ne!(member_id(&third, "server3"), member_id(&fourth, "server3"));
+    // With the old inventory, any command would restart the lab's host at its old address.
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let edited = text.replace(
         &format!("server3: {{ansible_host: {}.13}}", lab.net),
@@ -178,6 +177,8 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
     );
     assert_ne!(text, edited);
     std::fs::write(&lab.inventory, &edited).unwrap();
+    let fourth = lab.wait_until_healthy(3, 4);
+    assert_ne!(member_id(&third, "server3"), member_id(&fourth, "server3"));
     assert_up_changes_nothing(&lab, 4);
 
     // A new name on a new host, while the old server is running.
