@@ -71,8 +71,7 @@ impl PlannedTask {
     /// Returns whether the task is reported as changed once its changes are applied. As in Ansible,
     /// a daemon reload does not count, because it runs whenever it is requested.
     pub fn is_reported_as_changed(&self) -> bool {
-        let counts = |change: &Change| !matches!(change, Change::ReloadUnits);
-        self.plan.changed.unwrap_or_else(|| self.plan.changes.iter().any(counts))
+        self.plan.changed.unwrap_or_else(|| !self.plan.changes.iter().all(Change::is_routine))
     }
 }
 

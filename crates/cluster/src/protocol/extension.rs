@@ -129,6 +129,12 @@ impl Read {
 }
 
 impl Change {
+    /// Returns whether playbooks request this on every run, whatever they have read. Such a change
+    /// is not reported, and cannot disturb another operator.
+    pub fn is_routine(&self) -> bool {
+        matches!(self, Self::ReloadUnits)
+    }
+
     /// Returns the conditions that this change sets, if any.
     pub fn conditions(&self) -> Option<&TaskConditions> {
         match self.host_action()? {

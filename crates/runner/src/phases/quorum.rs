@@ -50,9 +50,8 @@ pub(crate) async fn check_safety(
 ) -> Result<Option<Vec<SafetyFinding>>, Failure> {
     let changes_by_host: Vec<(usize, Vec<&Change>)> =
         jobs.iter().map(|job| (job.target, job.changes().collect())).collect();
-    // Playbooks request a daemon reload on every run, and it cannot disturb another operator.
     let mut changes = changes_by_host.iter().flat_map(|(_, changes)| changes);
-    if changes.all(|change| matches!(change, Change::ReloadUnits)) {
+    if changes.all(|change| change.is_routine()) {
         return Ok(None);
     }
     let changed = changes_by_host.iter().filter(|(_, changes)| !changes.is_empty());

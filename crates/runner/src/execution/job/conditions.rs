@@ -33,8 +33,7 @@ impl ItemConditions {
         let (plan, is_strict) = (plan?, self.conflicts < STRICT_ATTEMPTS);
         self.conditions = TaskConditions::default();
         self.conditions.uses_login_umask = input.ones_own;
-        // A reload of the units is requested on every run, and does not depend on what was read.
-        let has_changes = plan.changes.iter().any(|change| !matches!(change, Change::ReloadUnits));
+        let has_changes = !plan.changes.iter().all(Change::is_routine);
         for read in reads.into_iter().filter(|_| has_changes) {
             let Some(result) = state.peek(&read) else { continue };
             if let (Read::File { path, .. }, ReadResult::File(content)) = (&read, result)
