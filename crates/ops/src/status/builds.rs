@@ -16,8 +16,8 @@ use crate::server::ServerSession;
 /// The time after which the status is shown without a server's build.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the servers by the SHA-256 of their program. Only healthy members of `view` are asked,
-/// because waiting for a host that is down would make every status slow.
+/// Returns the servers by the SHA-256 of their program, or by `unknown` if it cannot be read. Only
+/// healthy members of `view` are asked, because a host that is down would make every status slow.
 pub(super) async fn read(
     inventory: &Inventory,
     connector: &InventoryConnector,
@@ -31,9 +31,8 @@ pub(super) async fn read(
     let servers: Vec<&Host> = inventory.servers().filter(is_healthy).collect();
     let reads = servers.iter().map(|host| timeout(TIMEOUT, read_one(inventory, connector, host)));
     for (host, build) in servers.iter().zip(join_all(reads).await) {
-        if let Ok(Some(build)) = build {
-            builds.entry(build).or_default().push(host.name.clone());
-        }
+        let build = build.ok().flatten().unwrap_or_else(|| "unknown".to_owned());
+        builds.entry(build).or_default().push(host.name.clone());
     }
     builds
 }
