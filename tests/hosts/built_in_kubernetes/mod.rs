@@ -41,6 +41,7 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
         restart_leaves_the_pods_running(cluster),
         a_blocked_drain_is_predicted_and_undone(cluster),
         the_pod_of_an_operator_is_awaited(cluster),
+        no_pod_is_evicted_that_could_not_be_replaced(cluster),
         remove_the_obstacles_to_drains(cluster),
         reboots(cluster),
         upgrades(cluster),
@@ -183,10 +184,22 @@ fn the_pod_of_an_operator_is_awaited(cluster: &mut Cluster) {
     assert!(code != Some(0) && output.contains("default/db has 0 of 1 pods ready"), "{output}");
 }
 
+fn no_pod_is_evicted_that_could_not_be_replaced(cluster: &mut Cluster) {
+    let pods = "get pods -l app=web -o jsonpath={.items[*].metadata.name}";
+    let before = cluster.kubectl(pods);
+    let node = cluster.kubectl("get pods -l app=web -o jsonpath={.items[0].spec.nodeName}");
+    cluster.kubectl("label namespace default pod-security.kubernetes.io/enforce=restricted");
+    let (code, output) =
+        cluster.run("reboot", &["--all", "--yes", "--drain-selector", "app=web", "--limit", &node]);
+    assert!(code != Some(0) && output.contains("violates PodSecurity"), "{output}");
+    assert_eq!(cluster.kubectl(pods), before);
+}
+
 /// This is a step of its own, so that it also follows a failure.
 fn remove_the_obstacles_to_drains(cluster: &Cluster) {
     // The next drain must not wait for an owner that is gone.
     cluster.kubectl("delete pod/lone pdb/strict configmap/db --ignore-not-found");
+    cluster.kubectl("label namespace default pod-security.kubernetes.io/enforce-");
 }
 
 /// Each node takes long, and [`upgrades`] drains all of them.

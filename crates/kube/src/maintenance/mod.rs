@@ -5,6 +5,7 @@
 //! waits until the workloads have as many ready pods again. The record outlives a killed run, so
 //! the next run finishes the maintenance, and no further node is drained before that.
 
+mod admission;
 mod drain;
 mod planning;
 mod recovery;
@@ -77,7 +78,11 @@ pub(crate) async fn plan(
             }
         }
     };
-    Ok(surroundings.plan(request))
+    let mut plan = surroundings.plan(request);
+    if !plan.evictions.is_empty() {
+        plan.warnings.extend(admission::rejections(client, &surroundings.workloads()).await);
+    }
+    Ok(plan)
 }
 
 /// Records the node's workloads, and drains it if that is requested. A failed drain is undone.
@@ -99,6 +104,15 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
         }
     }
     let workloads = surroundings.workloads();
+    if drain.is_some() {
+        admission::require(client, &workloads).await.map_err(|rejections| {
+            ApiError::other(format!(
+                "cannot drain {}: {rejections}. No pod was evicted. Remove the cause, or skip the \
+                 drain with `-e drain=false`",
+                request.node
+            ))
+        })?;
+    }
     let path = node_path(&request.node);
     let record = |node: &mut Json| {
         let mut record = Record::in_json(node).unwrap_or_default();

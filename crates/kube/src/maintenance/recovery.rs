@@ -69,7 +69,7 @@ impl Workload {
             .map_or(self.ready, |count| count.min(self.ready)))
     }
 
-    fn controller(&self) -> ObjectName {
+    pub(super) fn controller(&self) -> ObjectName {
         let kind = self.name.split(' ').next().unwrap_or_default();
         let built_in = if kind == "ReplicationController" { "v1" } else { "apps/v1" };
         ObjectName {
