@@ -167,6 +167,26 @@ pub struct ClusterObjects {
     pub faults: Vec<ObjectFault>,
     /// The aspects whose objects could not be read, with the reason.
     pub unread: BTreeMap<Aspect, String>,
+    /// The host ports of the ready pods.
+    #[serde(default)]
+    pub host_ports: Vec<HostPort>,
+}
+
+/// A TCP port that a node forwards to one of its pods.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HostPort {
+    pub(super) pod: String,
+    pub(super) node: String,
+    pub(super) address: SocketAddr,
+    pub(super) target: SocketAddr,
+}
+
+impl HostPort {
+    /// Describes that `node` forwards `address` to `target` in `pod`, which is `namespace/name`.
+    pub fn new(pod: String, node: String, address: SocketAddr, target: SocketAddr) -> Self {
+        Self { pod, node, address, target }
+    }
 }
 
 impl ClusterObjects {

@@ -16,8 +16,8 @@ mod tests;
 mod workloads;
 
 pub use facts::{
-    ClusterObjects, DnsPod, DnsState, HealthFacts, HealthSettings, HostHealthFacts, NodeState,
-    ObjectFault, StartFailureCause,
+    ClusterObjects, DnsPod, DnsState, HealthFacts, HealthSettings, HostHealthFacts, HostPort,
+    NodeState, ObjectFault, StartFailureCause,
 };
 pub use probes::{HealthProbe, HealthProbeResult};
 use serde::{Deserialize, Serialize};
@@ -80,6 +80,8 @@ pub enum Aspect {
     UpstreamDns,
     /// Each workload has a ready pod.
     Workloads,
+    /// The node forwards the host ports of its pods.
+    HostPorts,
 }
 
 impl Aspect {
@@ -104,6 +106,7 @@ impl Aspect {
             Self::NetworkPolicies => "network-policies",
             Self::UpstreamDns => "upstream-dns",
             Self::Workloads => "workloads",
+            Self::HostPorts => "host-ports",
         }
     }
 }

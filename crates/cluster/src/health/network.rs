@@ -3,7 +3,7 @@
 use super::probes::{BRIDGE_FILTER, IP_FORWARD};
 use super::{
     Aspect, Assessment, ClusterObjects, HealthFacts, HealthProbe, HealthProbeResult,
-    HostHealthFacts,
+    HostHealthFacts, HostPort,
 };
 use crate::checks::workloads::names;
 use crate::checks::{Remedy, Severity};
@@ -28,6 +28,7 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
             other => api_from_pods(facts, objects, host).or(other),
         };
         let found = service_rules(facts, objects, host).into_iter().chain(network);
+        let found = found.chain(host_ports(objects, host));
         all.extend(found.map(|it| it.on(&host.name)));
     }
     if objects.pod_addresses.is_empty() && facts.dns_pods().any(|(pod, _)| pod.address.is_some()) {
@@ -72,6 +73,24 @@ fn service_rules(
     let message = format!("kube-proxy's Service rules are missing or blocked: {problem}");
     let step = format!("allow the Service network in any firewall on {name}");
     Some(Assessment::bad(Aspect::ServiceRules, message).advise(step).then_restart(name))
+}
+
+/// The CNI plugin writes these rules once, when a pod starts, so nothing restores them.
+fn host_ports(objects: &ClusterObjects, host: &HostHealthFacts) -> Vec<Assessment> {
+    let assess = |port: &HostPort| {
+        let reason = host.failure(&HealthProbe::Forward(port.address, port.target))?;
+        let (namespace, name) = port.pod.split_once('/')?;
+        let message = format!(
+            "the host port {} does not reach the pod {} ({reason}); a firewall may have flushed \
+             its rules",
+            port.address, port.pod
+        );
+        let step = format!(
+            "run `kubectl -n {namespace} delete pod {name}`, so that a new pod gets new rules"
+        );
+        Some(Assessment::bad(Aspect::HostPorts, message).advise(step))
+    };
+    objects.host_ports.iter().filter_map(assess).collect()
 }
 
 /// Finds an address of the API that the host reaches, but none of its pods.

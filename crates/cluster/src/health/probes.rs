@@ -50,6 +50,8 @@ pub enum HealthProbe {
     Upstream(SocketAddr),
     /// Like [`Self::Connect`], with one short attempt, for a port that may well be closed.
     ConnectOnce(SocketAddr),
+    /// The first address accepts a TCP connection if the second, to which it is forwarded, does.
+    Forward(SocketAddr, SocketAddr),
 }
 
 /// The result of a [`HealthProbe`].
@@ -88,6 +90,8 @@ impl HealthFacts {
             probes.push(HealthProbe::Sysctl(BRIDGE_FILTER.to_owned()));
         }
         probes.push(HealthProbe::Connect(api_service));
+        let host_ports = objects.host_ports.iter().filter(|it| it.node == host.node_name);
+        probes.extend(host_ports.map(|it| HealthProbe::Forward(it.address, it.target)));
         probes.extend(objects.api_endpoints.iter().copied().map(HealthProbe::Connect));
         for target in objects.api_endpoints.iter().chain([&api_service]) {
             probes.extend(self.pod_probes(host, *target));

@@ -103,6 +103,17 @@ fn asks(probe: &HealthProbe, address: SocketAddr) -> bool {
 }
 
 #[test]
+fn a_dead_host_port_is_reported_with_its_pod() {
+    let mut facts = cluster();
+    let (address, target) = (([10, 0, 0, 2], 80).into(), (pod_on(1), 8080).into());
+    let port = HostPort::new("shop/ingress".to_owned(), "s2".to_owned(), address, target);
+    objects(&mut facts).host_ports.push(port);
+    assert_eq!(problems(&timing_out(facts.clone(), |_, _| false)), [""; 0]);
+    let facts = timing_out(facts, |_, probe| matches!(probe, HealthProbe::Forward(..)));
+    assert_one_problem(&facts, "bad s2: the host port 10.0.0.2:80", "-n shop delete pod ingress");
+}
+
+#[test]
 fn a_healthy_cluster_passes_every_aspect() {
     let facts = timing_out(cluster(), |_, _| false);
     assert_eq!(problems(&facts), [""; 0]);

@@ -62,6 +62,7 @@ pub(crate) async fn read_all(client: &Client) -> Result<ClusterObjects, ApiError
         objects.api_endpoints.extend(array(subset, "/addresses").iter().filter_map(endpoint));
     }
     objects.pod_addresses = pods::sample_addresses(&pods, &policies);
+    objects.host_ports = pods::host_ports(&pods, &objects.nodes);
     objects.network_policies = policies.iter().map(qualified_name).collect();
     objects.has_policy_controller = pods.iter().any(unimplemented::is_policy_controller);
     objects.faults = unimplemented::load_balancers(&services);

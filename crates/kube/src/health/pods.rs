@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use k3sup_rs_cluster::health::{ObjectFault, StartFailureCause};
+use k3sup_rs_cluster::health::{HostPort, NodeState, ObjectFault, StartFailureCause};
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
@@ -54,6 +54,27 @@ pub(super) fn sample_addresses(pods: &[Pod], policies: &[Json]) -> BTreeMap<Stri
         }
     }
     addresses
+}
+
+/// Returns the TCP ports that the CNI plugin forwards from a node to a ready pod.
+pub(super) fn host_ports(pods: &[Pod], nodes: &[NodeState]) -> Vec<HostPort> {
+    let mut found = Vec::new();
+    for pod in pods.iter().filter(|pod| pod.is_ready() && !pod.spec.host_network) {
+        let node = nodes.iter().find(|node| node.name == pod.spec.node_name);
+        let ports = pod.spec.containers.iter().flat_map(|container| &container.ports);
+        found.extend(ports.filter(|it| it.host_port > 0 && it.protocol == "TCP").filter_map(
+            |port| {
+                let given = port.host_ip.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified());
+                Some(HostPort::new(
+                    pod.metadata.qualified_name(),
+                    pod.spec.node_name.clone(),
+                    (given.or_else(|| node?.address.parse().ok())?, port.host_port).into(),
+                    (pod.status.pod_ip.parse::<IpAddr>().ok()?, port.container_port).into(),
+                ))
+            },
+        ));
+    }
+    found
 }
 
 pub(super) async fn start_failures(

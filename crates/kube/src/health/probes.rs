@@ -62,6 +62,11 @@ async fn run(client: &Client, probe: HealthProbe) -> HealthProbeResult {
             _ => Inconclusive("one attempt has failed".to_owned()),
         };
     }
+    if let HealthProbe::Forward(_, target) = probe
+        && !matches!(timeout(TIMEOUT / 8, TcpStream::connect(target)).await, Ok(Ok(_)))
+    {
+        return Inconclusive("the pod itself accepts no connection".to_owned());
+    }
     if matches!(probe, HealthProbe::Upstream(_)) && !host_resolves_outside_names().await {
         return Inconclusive("the host resolves no outside names either".to_owned());
     }
@@ -190,7 +195,9 @@ async fn attempt(client: &Client, probe: &HealthProbe) -> io::Result<HealthProbe
                 Err(error) => Inconclusive(error.to_string()),
             }
         }
-        HealthProbe::Connect(address) => TcpStream::connect(address).await.map(|_| Passed)?,
+        HealthProbe::Connect(address) | HealthProbe::Forward(address, _) => {
+            TcpStream::connect(address).await.map(|_| Passed)?
+        }
         HealthProbe::ConnectFromPod(pod, target) => match pod_socket::open(*pod).await {
             Some(socket) => socket.connect(*target).await.map(|_| Passed)?,
             None => Inconclusive("the pod's network namespace cannot be entered".to_owned()),
