@@ -1,9 +1,9 @@
 //! Surveys hosts and runs the checks, both before a run changes anything and for the `preflight`
 //! and `doctor` commands.
 //!
-//! A run surveys only hosts whose node is not ready, so a run that changes nothing makes no extra
-//! requests. The slow checks (every host-to-host port, and disk speed) run only on new hosts that
-//! have no data yet.
+//! A run surveys only hosts whose node is not ready or moves, so a run that changes nothing makes
+//! no extra requests. The slow checks (every host-to-host port, and disk speed) run only on hosts
+//! that are new or have a new address.
 
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::template::Var;
@@ -162,7 +162,7 @@ pub(super) async fn check_release_requirements(run: &mut Run<'_>) -> Result<(), 
 pub(super) async fn preflight(run: &mut Run<'_>) -> Result<(), Failure> {
     let depths: Vec<SurveyDepth> = run.hosts.iter().map(|host| survey_depth(run, host)).collect();
     let differences = differences(run);
-    if depths.iter().all(|depth| !depth.basics) && differences.is_empty() {
+    if depths.iter().all(|depth| !depth.basics && !depth.network) && differences.is_empty() {
         return Ok(());
     }
     let inspections = inspect_hosts(run, &depths).await;
@@ -171,14 +171,17 @@ pub(super) async fn preflight(run: &mut Run<'_>) -> Result<(), Failure> {
         .hosts
         .iter()
         .zip(&depths)
-        .filter(|(host, depth)| depth.basics || (depth.network && !host.is_out))
+        .filter(|(_, depth)| depth.basics)
         .map(|(host, _)| host.name())
         .collect();
     // All lab hosts (simulated hosts, which have a `lab_root`) share one machine. Its capacity
     // is reported by `preflight`, not by every run.
     let is_lab = cluster_facts.hosts.iter().any(checks::HostObservation::is_lab);
     let capacity_checks = [Check::Processors, Check::Memory, Check::Disk];
+    let has_move = depths.iter().any(|depth| depth.network && !depth.basics);
     let is_relevant = |finding: &Finding| match &finding.host {
+        // The other hosts find out that they cannot reach a new address.
+        _ if has_move && finding.check == Check::Network => true,
         _ if is_lab
             && finding.severity < Severity::Bad
             && capacity_checks.contains(&finding.check) =>
@@ -231,21 +234,26 @@ fn merged_lines<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<String> 
 
 /// Returns how thoroughly `host` is surveyed.
 fn survey_depth(run: &Run<'_>, host: &HostRun) -> SurveyDepth {
+    // The firewall is opened just before the node starts, so the network cannot be tested yet.
+    let can_test_network = || {
+        !run.context.options.check
+            && !super::firewall_rules::manages_firewall(&run.context.engine, &host.fleet.vars)
+    };
     if !will_start_node(&run.cluster, host) {
-        return SurveyDepth::default();
+        // A working node must not move to an address that the others cannot reach.
+        let moves = run.cluster.addresses.change_of(host.name()).is_some_and(|it| !it.is_lost);
+        let network = moves && !host.observe_only && can_test_network();
+        return SurveyDepth { network, ..SurveyDepth::default() };
     }
     let location = run.cluster.locations.get(host.name());
     let is_fresh =
         location.is_some_and(|location| !has_data(location, host)) && !run.context.options.check;
     let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
     let has_store = host.fleet.role == Some(Role::Server) && !run.cluster.has_external_datastore;
-    // The firewall is opened just before the node starts, so the network cannot be tested yet.
-    let manages_firewall =
-        super::firewall_rules::manages_firewall(&run.context.engine, &host.fleet.vars);
     // Lab hosts share one disk, which the user cannot change.
     SurveyDepth {
         basics: true,
-        network: is_fresh && !manages_firewall,
+        network: is_fresh && can_test_network(),
         disk: is_fresh && has_store && !is_lab,
         node: false,
     }

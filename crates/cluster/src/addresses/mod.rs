@@ -23,6 +23,8 @@ pub struct NodeAddresses {
     pub node: String,
     /// The address that the node should have, unless the inventory gives a DNS name.
     pub desired: Option<IpAddr>,
+    /// Whether only the host's default route suggests `desired`, and the inventory does not name it.
+    pub is_inferred: bool,
     /// The addresses of the host's interfaces.
     pub on_host: Vec<IpAddr>,
     /// The node that is installed on the host.
@@ -121,6 +123,8 @@ pub enum ObstacleKind {
     MissingAddress,
     /// Too few members keep their addresses to admit the others again.
     NeedsReset,
+    /// The default route has another address than the node, whose address still exists.
+    AmbiguousAddress,
 }
 
 /// A reason not to change a host.
@@ -165,7 +169,7 @@ impl AddressPlan {
         let mut plan = Self::default();
         for node in nodes {
             let recorded = node.recorded_address(cluster.view);
-            match node.missing_address() {
+            match node.missing_address().or_else(|| node.ambiguous_address()) {
                 Some(obstacle) => plan.obstacles.push(obstacle),
                 None => plan.changes.extend(node.change(recorded, cluster.has_fixed_members)),
             }
@@ -270,6 +274,17 @@ impl NodeAddresses {
                 actual.join(", ")
             ),
             format!("give {host} that address, or correct {place}; then run `k3sup-rs up`"),
+        ))
+    }
+
+    /// A Wi-Fi, a modem or a VPN can take the default route. That is no request to move the node.
+    fn ambiguous_address(&self) -> Option<Obstacle> {
+        let current = self.outdated_address().filter(|it| self.on_host.contains(it))?;
+        let (host, other) = (&self.host, self.desired.filter(|_| self.is_inferred)?);
+        Some(self.obstacle(
+            ObstacleKind::AmbiguousAddress,
+            format!("the node of {host} has the address {current}, but its default route now uses {other}"),
+            format!("set `node_ip: {current}` for {host} to keep the address, or `node_ip: {other}` to move the node"),
         ))
     }
 

@@ -45,6 +45,14 @@ fn an_address_is_lost_unless_the_host_still_has_it() {
 }
 
 #[test]
+fn a_new_default_route_moves_a_node_only_if_its_address_is_gone() {
+    let moved = NodeAddresses { is_inferred: true, ..server(1, 9) };
+    assert!(plan(moved.clone(), None).is_lost("s1"));
+    let both = plan(NodeAddresses { on_host: vec![ip(1), ip(9)], ..moved }, None);
+    assert_eq!((kinds(&both), both.changes), (vec![ObstacleKind::AmbiguousAddress], Vec::new()));
+}
+
+#[test]
 fn the_membership_decides_over_the_configuration() {
     let only_misconfigured = NodeAddresses { on_disk: Some(ip(9)), ..server(1, 9) };
     assert_eq!(plan(only_misconfigured, None), AddressPlan::default());
