@@ -110,7 +110,12 @@ impl Provisioner for K3sProvisioner {
         run: &'a mut dyn RunState,
         applies_settings: bool,
     ) -> LocalBoxFuture<'a, Result<(), Failure>> {
-        Box::pin(async move { ReleasePlanner::new(run).refuse_cgroup_v1(applies_settings).await })
+        Box::pin(async move {
+            if applies_settings {
+                crate::prepare::networks::check_unchanged(run).await?;
+            }
+            ReleasePlanner::new(run).refuse_cgroup_v1(applies_settings).await
+        })
     }
 
     fn preflight_differences(&self, _: &dyn RunState) -> Vec<String> {

@@ -39,7 +39,7 @@ def node_object(config: Json, role: str) -> Json:
         taints.append({"key": key, "value": value, "effect": effect})
     return {
         "metadata": {"name": name, "creationTimestamp": "2026-01-01T00:00:00Z", "labels": labels, "annotations": {}},
-        "spec": {"taints": taints, "unschedulable": False},
+        "spec": {"taints": taints, "unschedulable": False, "podCIDR": "10.42.0.0/24"},
         "status": {
             "addresses": [{"type": "InternalIP", "address": config["node-ip"]}],
             "conditions": [],

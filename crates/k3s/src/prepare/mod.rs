@@ -4,6 +4,7 @@
 mod agent_token;
 mod cgroups;
 mod installed;
+pub(crate) mod networks;
 mod source;
 mod supervisor;
 mod versions;
