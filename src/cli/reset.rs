@@ -13,6 +13,7 @@ Examples:
   k3sup-rs reset -i inventory.yaml --limit agent2   reset one agent
   k3sup-rs reset -i inventory.yaml --check          show what would be removed
 
+If the cluster remains, the nodes that are Ready are drained first; `-e drain=false` skips that.
 The cluster's token and the client bundle stay on this machine.")]
 #[command(arg = playbook::from_cluster("Also erase hosts that belong to the cluster of this name"))]
 pub struct Args {

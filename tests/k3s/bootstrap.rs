@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::support::k3s::{beside, lab, lab_for_refusals, state, write_image_archive};
+use crate::support::k3s::{beside, cluster, lab, lab_for_refusals, state, write_image_archive};
 use crate::support::{Lab, prerequisites, shown, wait_for};
 
 /// Adds the servers with these numbers to the inventory, before the existing ones.
@@ -338,7 +338,10 @@ fn the_kubeconfig_is_fetched_and_merged() {
 fn a_node_leaves_its_cluster_before_it_is_removed_and_reset_leaves_nothing() {
     let lab = lab(3, 1, "");
     lab.up(&[]);
+    let moved = lab.refused("up", &["-e", r#"{"config": {"cluster-cidr": "10.99.0.0/16"}}"#], 5);
+    assert!(moved.contains("`cluster-cidr` cannot change to 10.99.0.0/16"), "{moved}");
     lab.ok(["reset", "-i", lab.inventory_path(), "--yes", "--limit", "agent1,server3"]);
+    assert_eq!(cluster(&lab)["drained"].as_array().map(Vec::len), Some(2));
     for host in ["server1", "server2", "server3"] {
         assert!(!lab.host_dir(host).join("root/.kube").exists(), "kubectl left its cache");
     }
