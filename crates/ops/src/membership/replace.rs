@@ -177,7 +177,13 @@ async fn find_replacement(
             return Err(bad_input(format!("the inventory has no host {with}")).hint(hint));
         };
         let moved = inventory.clone().moved(&old.name, with).map_err(bad_input)?;
-        operation.identify(&moved).await?;
+        // The comparison speaks of the inventory, but this address is from the command line.
+        operation.identify(&moved).await.map_err(|mut failure| {
+            failure.message = format!("with {} at {with}, {}", old.name, failure.message);
+            let hint = "`--with` needs an empty host's own address, not a virtual IP or a node's";
+            failure.hints.insert(0, hint.to_owned());
+            failure
+        })?;
         (Replacement::Address(with.clone()), moved, old.name.as_str())
     };
     if context.options.check {
@@ -215,6 +221,6 @@ async fn run_preflight(
     if request.preflight.skip {
         return Ok(());
     }
-    preflight::check_joining_host(context, inventory, connector, name, request.preflight.force)
-        .await
+    let (force, keeps_data) = (request.preflight.force, request.with.is_some());
+    preflight::check_joining_host(context, inventory, connector, name, force, keeps_data).await
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 pub use backups::TOTAL_LOSS;
 use futures::future::OptionFuture;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::checks::{Check, ClusterFacts, Finding, Severity, refusal};
+use k3sup_rs_cluster::checks::{Check, ClusterFacts, Finding, HostObservation, Severity, refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
 use k3sup_rs_runner::event::{Event, EventSink};
@@ -164,7 +164,8 @@ pub(crate) fn read_only_job<'a>(
     }
 }
 
-/// Checks that a node can start on the host `name`, before it joins a running cluster.
+/// Checks that a node can start on the host `name`, before it joins a running cluster. With
+/// `keeps_data`, the host's data is not moved aside first.
 ///
 /// # Errors
 /// Fails with the findings that would prevent it from starting.
@@ -174,10 +175,14 @@ pub(crate) async fn check_joining_host(
     connector: &InventoryConnector,
     name: &str,
     force: bool,
+    keeps_data: bool,
 ) -> Result<(), Failure> {
-    let (_, findings) =
+    let (cluster, findings) =
         run_checks(context, inventory, None, connector, SurveyPurpose::Preflight).await?;
-    // Its data is checked when it joins, and the problems of other hosts do not block it.
+    if keeps_data {
+        refuse_foreign_data(&cluster, name)?;
+    }
+    // The other findings about data concern the node that leaves, and other hosts do not block it.
     let is_relevant = |finding: &&Finding| {
         finding.host.as_deref() == Some(name)
             && !matches!(finding.check, Check::Reach | Check::Data)
@@ -185,6 +190,23 @@ pub(crate) async fn check_joining_host(
     let blocking: Vec<&Finding> =
         findings.iter().filter(is_relevant).filter(|finding| finding.stops(force)).collect();
     if blocking.is_empty() { Ok(()) } else { Err(refusal(&blocking)) }
+}
+
+/// Refuses the host `name` if it has data under a CA that no other host has.
+fn refuse_foreign_data(cluster: &ClusterFacts, name: &str) -> Result<(), Failure> {
+    let authority =
+        |host: &HostObservation| host.disk.as_ref().filter(|it| !it.removed)?.ca_hash.clone();
+    let Some(host) = cluster.hosts.iter().find(|host| host.name == name) else { return Ok(()) };
+    let others = cluster.hosts.iter().filter(|host| host.name != name);
+    let others: Vec<String> = others.filter_map(authority).collect();
+    if authority(host).is_none_or(|own| others.is_empty() || others.contains(&own)) {
+        return Ok(());
+    }
+    let address = host.node_ip.as_deref().unwrap_or(name);
+    let message =
+        format!("the new host {address} has the data of another cluster in {}", host.data_dir);
+    Err(Failure::new(ExitCode::Refused, message)
+        .hint("uninstall that node first, or choose another host; nothing was changed"))
 }
 
 /// A sink that reports only warnings immediately. Everything else is reported in the findings.
@@ -195,5 +217,30 @@ impl EventSink for WarningSink<'_> {
         if let Event::Warning { message } = event {
             self.0.warning(&format!("warning: {message}"));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k3sup_rs_cluster::view::DiskView;
+
+    use super::*;
+
+    #[test]
+    fn a_new_host_must_not_have_the_data_of_another_cluster() {
+        let is_refused = |authority: Option<&str>| {
+            let host = |name: &str, authority: Option<&str>| {
+                let disk =
+                    |it: &str| DiskView { ca_hash: Some(it.to_owned()), ..DiskView::default() };
+                HostObservation {
+                    name: name.to_owned(),
+                    disk: authority.map(disk),
+                    ..HostObservation::default()
+                }
+            };
+            let hosts = vec![host("old", Some("a")), host("new", authority)];
+            refuse_foreign_data(&ClusterFacts { hosts, ..ClusterFacts::default() }, "new").is_err()
+        };
+        assert_eq!([None, Some("a"), Some("b")].map(is_refused), [false, false, true]);
     }
 }
