@@ -116,6 +116,7 @@ impl Run<'_> {
         vars: &PlayVars,
         host_indices: &[usize],
     ) -> Result<(), Failure> {
+        self.report_planned_warnings(jobs);
         if !findings.is_empty() && can_run_serially(&self.context, jobs) {
             execute_serially(self, jobs, step).await?;
         } else {

@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 use super::FinishedItem;
 use crate::Run;
 use crate::event::{HIDDEN, Status, TaskResult};
-use crate::execution::job::{ItemOutcome, JobItem};
+use crate::execution::job::{ItemOutcome, ItemStage, Job, JobItem};
 use crate::variables::mask::Masker;
 
 impl Run<'_> {
@@ -50,6 +50,20 @@ impl Run<'_> {
                 diff: outcome.diff.clone().filter(|_| !no_log),
                 ignored: ignored && outcome.status == Status::Failed,
             });
+        }
+    }
+
+    /// Shows the warnings of a built-in task before its changes, because they may explain a long wait.
+    pub(in crate::execution) fn report_planned_warnings(&mut self, jobs: &[Job]) {
+        for job in jobs.iter().filter(|_| !self.context.library.is_user_playbook()) {
+            let Some(host) = self.hosts.get_mut(job.owner) else { continue };
+            for item in job.items.iter().filter(|item| !item.task_keywords.no_log) {
+                let ItemStage::Planned(_, planned) = &item.stage else { continue };
+                let warnings = planned.plan.result.get("warnings").and_then(Json::as_array);
+                for warning in warnings.into_iter().flatten().filter_map(Json::as_str) {
+                    host.warn_once(&self.context, warning);
+                }
+            }
         }
     }
 
