@@ -117,6 +117,21 @@ pub(super) fn check_inodes(host: &HostObservation, inspection: &HostInspection) 
     )))
 }
 
+/// Warns if the next snapshot, which may be as large as the store, does not fit.
+pub(super) fn check_snapshot_space(
+    host: &HostObservation,
+    inspection: &HostInspection,
+) -> Option<Finding> {
+    let (path, free) = inspection.snapshot_space.as_ref()?;
+    let needed = host.view.as_ref()?.members.iter().filter_map(|member| member.db_bytes).max()?;
+    (*free < needed).then(|| {
+        let (free, needed) = (format_size(*free), format_size(needed));
+        let message = format!("{path} has {free} free, but a snapshot may need {needed}");
+        Finding::warning(Check::Snapshots, format!("{free} free"), message)
+            .with_action(format!("free up space: `df -h {path}` shows the usage"))
+    })
+}
+
 fn check_speed(host: &HostObservation, speed: &Result<DiskSpeed, String>) -> Finding {
     let speed = match speed {
         Ok(speed) => speed,
@@ -151,6 +166,7 @@ mod tests {
     use crate::checks::limits::MIB;
     use crate::layout::Role;
     use crate::protocol::Facts;
+    use crate::view::{ClusterView, MemberView};
 
     const GIB: u64 = 1024 * MIB;
 
@@ -172,6 +188,19 @@ mod tests {
             spaces,
             ..HostObservation::default()
         }
+    }
+
+    #[test]
+    fn the_snapshot_directory_needs_room_for_the_store() {
+        let member = MemberView { db_bytes: Some(3 * MIB), ..MemberView::default() };
+        let view = ClusterView { members: vec![member], ..ClusterView::default() };
+        let host = HostObservation { view: Some(view), ..server(Vec::new()) };
+        let is_reported = |free| {
+            let snapshot_space = Some(("/backups".to_owned(), free));
+            let inspection = HostInspection { snapshot_space, ..HostInspection::default() };
+            check_snapshot_space(&host, &inspection).is_some()
+        };
+        assert_eq!([MIB, 4 * MIB].map(is_reported), [true, false]);
     }
 
     #[test]

@@ -102,6 +102,9 @@ fn inspect_host(
     if depth.node {
         inspect_data(&run.cluster, host, location, reader, &mut inspection);
         inspect_files(run, host, location, reader, &mut inspection);
+        if inspection.has_store {
+            inspection.snapshot_space = snapshot_space(run, host, &location.layout, reader);
+        }
     }
     inspection
 }
@@ -169,6 +172,23 @@ fn inspect_data(
         inspection.credentials = Some(files.clone());
     }
     inspection.inodes = reader.inodes(data_dir);
+}
+
+/// Snapshots often have a disk of their own.
+fn snapshot_space(
+    run: &Run<'_>,
+    host: &HostRun,
+    layout: &Layout,
+    reader: &mut Reader<'_>,
+) -> Option<(String, u64)> {
+    let key = "etcd-snapshot-dir";
+    let installed = || host.facts()?.k3s.first()?.setting(key).map(str::to_owned);
+    let path = config_value(&run.context, host, key).or_else(installed);
+    let path = path.unwrap_or_else(|| format!("{}/server/db/snapshots", layout.data_dir));
+    match reader.get(Read::Space { path: path.clone() })? {
+        ReadResult::Space { free_bytes, .. } => Some((path, *free_bytes)),
+        _ => None,
+    }
 }
 
 fn inspect_files(
