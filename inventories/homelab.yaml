@@ -1,4 +1,4 @@
-# Three machines with a virtual IP, local volumes, metrics, a load balancer for Services and snapshots in S3.
+# Three machines with a virtual IP, local volumes, metrics, a load balancer for Services, an ingress and snapshots in S3.
 # Copy it together with files/homelab.yaml.j2, and change the addresses, the user and the bucket.
 #
 # The add-ons are their makers' releases, and the checksums are those of the files at their Git tags. A cluster has
@@ -14,6 +14,8 @@ all:
     # Free addresses in the servers' subnet, outside the range of the DHCP server.
     api_vip: 192.0.2.10
     homelab_service_addresses: 192.0.2.200-192.0.2.220
+    # One of the Services' addresses. Point the host names of your Ingresses at it.
+    homelab_ingress_address: 192.0.2.200
 
     # The first run waits for the add-ons' images.
     manifests_timeout: 600
@@ -36,6 +38,17 @@ all:
           args: [--kubelet-certificate-authority=/etc/kubelet-ca/ca.crt]
           extraVolumes: [{name: kubelet-ca, configMap: {name: kubelet-ca}}]
           extraVolumeMounts: [{name: kubelet-ca, mountPath: /etc/kubelet-ca, readOnly: true}]
+      # Serves Ingresses on ports 80 and 443. The replicas, the budget and the sleep keep it serving while a node is drained.
+      - name: traefik
+        chart: traefik
+        repo: https://traefik.github.io/charts
+        version: 41.3.0
+        namespace: traefik
+        values:
+          global: {checkNewVersion: false}
+          service: {annotations: {metallb.io/loadBalancerIPs: "{{ homelab_ingress_address }}"}}
+          deployment: {replicas: 2, lifecycle: {preStop: {sleep: {seconds: 5}}}}
+          podDisruptionBudget: {enabled: true, maxUnavailable: 1}
 
     snapshot:
       schedule: "0 */6 * * *"
