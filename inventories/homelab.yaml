@@ -38,6 +38,8 @@ all:
           args: [--kubelet-certificate-authority=/etc/kubelet-ca/ca.crt]
           extraVolumes: [{name: kubelet-ca, configMap: {name: kubelet-ca}}]
           extraVolumeMounts: [{name: kubelet-ca, mountPath: /etc/kubelet-ca, readOnly: true}]
+          # It reads that CA only at its start. This restarts it when it can read no kubelet, as after `certificate rotate-ca`.
+          livenessProbe: {httpGet: {path: /readyz}, initialDelaySeconds: 60}
       # Serves Ingresses on ports 80 and 443. The replicas, the budget and the sleep keep it serving while a node is drained.
       - name: traefik
         chart: traefik
