@@ -1,8 +1,8 @@
 # Three machines with a virtual IP, local volumes, metrics, a load balancer for Services, an ingress and snapshots in S3.
 # Copy it together with files/homelab.yaml.j2, and change the addresses, the user and the bucket.
 #
-# The add-ons are their makers' releases, and the checksums are those of the files at their Git tags. A cluster has
-# accepted their objects, but their containers were not run. K3s includes such add-ons, and needs none of these.
+# The add-ons are their makers' releases, and the checksums are those of the files at their Git tags. docs/reference/support.md
+# says how they were tested. K3s includes such add-ons, and needs none of these.
 all:
   vars:
     cluster_name: homelab
