@@ -6,6 +6,8 @@ use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use k3sup_rs_executor::files::PART_SUFFIX;
+
 use super::containerd::{self, SOCKET};
 use super::health::Health;
 use super::pause_image::PauseImage;
@@ -35,8 +37,8 @@ const RETRY_FACTOR: u32 = 20;
 /// The longest time that the kubelet waits for the first import.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// Part of containerd's error for an import that has continued the layer of another.
-const PARTIAL_LAYER: &str = "unexpected commit size";
+/// Parts of containerd's errors for an import that has continued the layer of another.
+const PARTIAL_LAYER: [&str; 2] = ["unexpected commit size", "unable to resume write"];
 
 /// Part of containerd's error for content that its database lists, but whose file is gone.
 const LOST_CONTENT: &str = "blob not found";
@@ -101,15 +103,14 @@ impl ImageImporter {
         }
     }
 
-    /// Lists the archives. A hidden file is an unfinished copy.
     fn archives(&self) -> BTreeSet<ArchiveVersion> {
         let version = |path: PathBuf| {
             let metadata = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
             Some((path, metadata.len(), metadata.modified().ok()?))
         };
         let entries = std::fs::read_dir(&self.directory).into_iter().flatten().flatten();
-        let visible = entries.filter(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
-        visible.filter_map(|entry| version(entry.path())).collect()
+        let complete = entries.filter(|it| !is_unfinished_copy(&it.file_name().to_string_lossy()));
+        complete.filter_map(|entry| version(entry.path())).collect()
     }
 
     async fn import_missing(
@@ -136,7 +137,8 @@ impl ImageImporter {
             let mut result = self.import(&archive.0).await;
             // An interrupted import leaves a partial layer under a name that all archives share. The
             // next import fails on it, and discards it.
-            if result.as_ref().is_err_and(|error| error.to_string().contains(PARTIAL_LAYER)) {
+            let error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+            if PARTIAL_LAYER.iter().any(|part| error.contains(part)) {
                 result = self.import(&archive.0).await;
             }
             let outcome = match result {
@@ -271,9 +273,20 @@ fn decompressed(path: &Path) -> io::Result<Box<dyn Read + Send>> {
     })
 }
 
+/// Returns whether a file is still being written: by rsync, or by `up` in one or several requests.
+fn is_unfinished_copy(name: &str) -> bool {
+    name.starts_with('.') || name.ends_with(PART_SUFFIX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_archive_is_not_imported_while_it_is_copied() {
+        let names = ["web.tar", ".web.tar.a1b2", "web.tar.k3sup-part"];
+        assert_eq!(names.map(is_unfinished_copy), [false, true, true]);
+    }
 
     #[test]
     fn archives_are_decompressed_whatever_their_names() {
