@@ -54,7 +54,7 @@ impl HostVarsCollector<'_> {
             let value = entry.value.to_json();
             let secret = secret || self.encrypted.contains(&*entry.key_mark.file);
             let var = if secret { secret_variable(value) } else { variable(&entry.key, value) };
-            if !secret && is_in_plain_text(&var) {
+            if !secret && is_in_plain_text(&entry.key, &var) {
                 self.warnings.push(plain_secret_warning(entry));
             }
             self.vars.insert(entry.key.to_string(), var);
@@ -147,11 +147,18 @@ impl VariableLayers<'_> {
 
 /// Returns whether `var` holds a secret in plain text. Encrypted secrets and those that a template
 /// fetches do not count.
-fn is_in_plain_text(var: &Var) -> bool {
+fn is_in_plain_text(name: &str, var: &Var) -> bool {
+    let is_plain = |name, value: &Json| is_in_plain_text(name, &variable(name, value.clone()));
     match var {
         Var::Secret(secret) => !secret.is_empty(),
         Var::Sensitive { value: Json::Object(map), .. } => {
+            // All parts of a secret are secret.
+            let own = super::is_secret_name(name).then_some(name);
             !map.contains_key(k3sup_rs_core::yaml::VAULT_KEY)
+                && map.iter().any(|(key, value)| is_plain(own.unwrap_or(key), value))
+        }
+        Var::Sensitive { value: Json::Array(items), .. } => {
+            items.iter().any(|it| is_plain(name, it))
         }
         Var::Sensitive { value, .. } => !value.is_string(),
         _ => false,
@@ -163,4 +170,18 @@ fn plain_secret_warning(entry: &Entry) -> SourceDiagnostic {
         .key_mark
         .finding(format!("`{}` holds a secret in plain text", entry.key))
         .hint("move it to a separate file with mode 0600 and pass that with `-e @file`")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nested_secret_is_in_plain_text_unless_a_template_fetches_it() {
+        let is_plain = |key| {
+            let value = json!({ "s3": [{ "bucket": "backups", "secret_key": key }] });
+            is_in_plain_text("snapshot", &variable("snapshot", value))
+        };
+        assert_eq!(["{{ lookup('env', 'KEY') }}", "s3cret"].map(is_plain), [false, true]);
+    }
 }
