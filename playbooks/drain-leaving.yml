@@ -12,6 +12,7 @@
     grace_period: "{{ hostvars[leaving_host].drain_grace_period | default(omit) }}"
     ready_timeout: "{{ hostvars[leaving_host].drain_ready_timeout | default(omit) }}"
   when:
-    - inventory_hostname == k3sup_api_servers | default([]) | k3sup.remaining_server([leaving_host])
+    # A caller that has `remaining_api_server` delegates to it.
+    - remaining_api_server is defined or inventory_hostname == k3sup_api_servers | default([]) | k3sup.remaining_server([leaving_host])
     - leaving_host in groups.all and hostvars[leaving_host].k3sup_node.ready and hostvars[leaving_host].k3sup_node.has_kubelet
     - k3sup_setting('drain', hostvars[leaving_host]) | bool

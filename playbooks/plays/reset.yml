@@ -4,24 +4,19 @@
   hosts: servers:agents
   tasks:
     - name: Drain the node
-      kube_maintenance:
-        node: "{{ node_name }}"
-        state: started
-        leaves: true
-        timeout: "{{ drain_timeout | default(omit) }}"
-        selector: "{{ drain_selector | default(omit) }}"
-        force: "{{ drain_force | default(true) }}"
-        grace_period: "{{ drain_grace_period | default(omit) }}"
-        ready_timeout: "{{ drain_ready_timeout | default(omit) }}"
       vars:
+        leaving_node: "{{ node_name }}"
+        leaving_host: "{{ inventory_hostname }}"
         remaining_api_server: "{{ k3sup_api_servers | default([]) | k3sup.remaining_server(ansible_play_hosts_all) }}"
       delegate_to: "{{ remaining_api_server or inventory_hostname }}"
       throttle: 1
       when:
-        - not run.ends_cluster and k3sup_node.ready and k3sup_node.has_kubelet and k3sup_setting('drain') | bool
-        - remaining_api_server is truthy
+        - not run.ends_cluster and remaining_api_server is truthy
         # Built-in servers stay members, so the runner refuses to stop too many. That must not leave nodes cordoned.
         - distribution == 'k3s' or groups.servers | k3sup.has_quorum_without(ansible_play_hosts, ready=k3sup_ready_servers)
+      block:
+        - name: Drain the node
+          import_tasks: drain-leaving.yml
 
 - name: Reset the agents
   hosts: agents
