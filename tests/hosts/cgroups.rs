@@ -8,22 +8,38 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+/// The mount point of cgroup v2, or the directory with those of v1.
+const TOP: &str = "/sys/fs/cgroup";
+
+/// On cgroup v2, the group to which the tests move, beside those of their machines.
+const TESTS: &str = "k3sup-tests";
+
+/// The controllers without which a kubelet does not start.
+const KUBELET_CONTROLLERS: &str = "+cpu +cpuset +memory +pids";
+
 /// A cgroup in each hierarchy, removed when dropped.
 pub struct Group(Vec<PathBuf>);
 
 impl Group {
-    /// Creates a cgroup below that of this process.
-    pub fn new(name: &str) -> Self {
+    /// Creates a cgroup below that of this process, in which a kubelet can run if `runs_pods`.
+    pub fn new(name: &str, runs_pods: bool) -> Self {
         let own = fs::read_to_string("/proc/self/cgroup").expect("control groups");
         let made = own.lines().filter_map(|line| {
             let (mount, own) = hierarchy(line)?;
-            let path = mount.join(own.trim_start_matches('/')).join(name);
+            let is_v2 = mount == Path::new(TOP);
+            let mut parent = mount.join(own.trim_start_matches('/'));
+            if parent.ends_with(TESTS) {
+                parent.pop();
+            }
+            if is_v2 && runs_pods {
+                delegate_controllers(&parent);
+            }
+            let path = parent.join(name);
             // The cgroup already exists if the machine is rebooting.
             fs::create_dir_all(&path).expect("a control group");
-            // A process cannot join a cpuset that has no CPUs or memory nodes.
+            // On v1, a process cannot join a cpuset that has no CPUs or memory nodes.
             for file in ["cpuset.cpus", "cpuset.mems"] {
-                let all = path.parent().map(|above| above.join(file));
-                if let Some(all) = all.and_then(|all| fs::read(all).ok()) {
+                if !is_v2 && let Ok(all) = fs::read(parent.join(file)) {
                     fs::write(path.join(file), all).expect("processors");
                 }
             }
@@ -44,11 +60,34 @@ impl Drop for Group {
     }
 }
 
+/// Passes the kubelet's controllers on to the children of a v2 cgroup. The kernel allows that only
+/// in a cgroup without processes, so they move to a child first.
+fn delegate_controllers(group: &Path) {
+    let tests = group.join(TESTS);
+    fs::create_dir_all(&tests).expect("a control group");
+    // A process may start another one before it has moved.
+    while let Err(error) = fs::write(group.join("cgroup.subtree_control"), KUBELET_CONTROLLERS) {
+        let processes = fs::read_to_string(group.join("cgroup.procs")).expect("a control group");
+        let is_busy = error.kind() == std::io::ErrorKind::ResourceBusy;
+        // A process of another PID namespace is listed as 0, and cannot be moved.
+        assert!(
+            is_busy && !processes.lines().any(|process| process == "0"),
+            "cannot enable {KUBELET_CONTROLLERS} in {}: {error}; start the tests with \
+             `systemd-run --scope -p Delegate=yes`",
+            group.display()
+        );
+        for process in processes.lines() {
+            // The process may have ended.
+            let _ = fs::write(tests.join("cgroup.procs"), process);
+        }
+    }
+}
+
 /// Parses a line of `/proc/self/cgroup` into the hierarchy's mount point and the process's cgroup.
 fn hierarchy(line: &str) -> Option<(PathBuf, &str)> {
     let (_, rest) = line.split_once(':')?;
     let (controllers, own) = rest.split_once(':')?;
-    let top = Path::new("/sys/fs/cgroup");
+    let top = Path::new(TOP);
     let mount = match controllers {
         "" if top.join("cgroup.procs").exists() => top.to_owned(),
         "" => top.join("unified"),

@@ -1,7 +1,7 @@
 //! Tests of a real K3s (kubelets, containerd, flannel, etcd) on real hosts. An environment variable
 //! names the binary.
 //!
-//! Kubelets need cgroup v1 here, which [`crate::cgroups`] provides for each machine.
+//! Each kubelet needs its own cgroup, which [`crate::cgroups`] provides.
 //! [`crate::pods`] prepares the rest.
 
 use k3sup_rs::cluster::k3s::installed::config_from_arguments;

@@ -185,7 +185,7 @@ impl Network {
         run_checked("mount", &["-t", "overlay", "-o", &layers, "overlay", text(&root)]);
         let address = format!("{NET}.{last}");
         self.prepare(&root, name, &address, login);
-        let group = Group::new(&self.machine_name(name));
+        let group = Group::new(&self.machine_name(name), self.runs_pods);
         let process = self.start(name, &root, &group);
         let cable = format!("vb-{}", self.machine_name(name));
         let (name, tree) = (name.to_owned(), self.tree.clone());

@@ -18,7 +18,9 @@ pub const IMAGE: &str = "k3sup.test/busybox:1";
 /// Lets a kubelet start: writable cgroups, an empty kernel log, and private copies of the kernel settings that it
 /// insists on, so that it cannot change those of the machine that runs the tests.
 const KUBELET: &str = "#!/bin/sh -e
-for group in /sys/fs/cgroup/*/; do mount -o remount,rw,bind $group; done
+if [ ! -e /sys/fs/cgroup/cgroup.controllers ]; then
+    for group in /sys/fs/cgroup/*/; do mount -o remount,rw,bind $group; done
+fi
 mknod /dev/kmsg c 1 3
 mkdir /run/sysctls
 while read -r name value; do
