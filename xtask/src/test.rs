@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 use xshell::{Cmd, Shell, cmd};
 
-use crate::process::{self, step};
-use crate::tools;
+use crate::process::{self, CmdExt, step};
+use crate::{tools, workspace};
 
 /// The length of the randomised tests in a soak run. The caller's environment takes precedence.
 const SOAK_SETTINGS: [(&str, &str); 7] = [
@@ -19,6 +19,9 @@ const SOAK_SETTINGS: [(&str, &str); 7] = [
 
 /// Selects the tests on real hosts that run pods.
 const KUBERNETES_TESTS: &str = "test(built_in_kubernetes::)";
+
+/// The ordinary user who runs the quick tier.
+const USER: &str = "k3sup-test";
 
 /// Installs the tools and runs all tests. `soak` makes the randomised ones run much longer.
 pub(crate) fn install_tools_and_run(sh: &Shell, soak: bool) -> Result<()> {
@@ -45,15 +48,41 @@ pub(crate) fn with_pods(sh: &Shell) -> Result<Cmd<'_>> {
 /// Runs all other tests, and continues after a failure. The tools must be installed.
 pub(crate) fn run_without_pods(sh: &Shell) -> Result<()> {
     sh.set_var("K3SUP_TEST_ETCDCTL", tools::etcd::install(sh)?);
-    // Tests may create and remove users.
-    sh.set_var("K3SUP_TEST_ROOT", "1");
     let slow = ignored(sh, &format!("not {KUBERNETES_TESTS}"))?
         .arg("--lib")
+        // Tests may create and remove users.
+        .env("K3SUP_TEST_ROOT", "1")
         .env("K3SUP_TEST_HOSTS", tools::host_image::install_default(sh)?);
     process::all_succeeded([
-        step("quick tests", || Ok(cmd!(sh, "cargo test --locked --no-fail-fast").run()?)),
+        step("quick tests", || run_quick_tier(sh)),
         step("slow tests, and tests with tools or hosts", || Ok(slow.run()?)),
     ])
+}
+
+/// Runs `cargo test` with the rights that a contributor has. Cargo itself stays root, so that it
+/// reuses what it has compiled.
+fn run_quick_tier(sh: &Shell) -> Result<()> {
+    if !cmd!(sh, "id {USER}").succeeds() {
+        cmd!(sh, "useradd --create-home --user-group {USER}").run()?;
+    }
+    // The checkout and the build directory may be private, or below root's home.
+    let scratch = workspace::empty_target_dir(sh, "tmp")?;
+    let checkout = sh.current_dir();
+    let ancestors = checkout.ancestors().chain(scratch.ancestors());
+    cmd!(sh, "chmod o+x {ancestors...}").quiet().run()?;
+    let braces = "{}";
+    cmd!(sh, "find . -path ./target -prune -o ! -type l -exec chmod o+rX {braces} +").run()?;
+    cmd!(sh, "chgrp {USER} . {scratch}").run()?;
+    cmd!(sh, "chmod g+rwx . {scratch}").run()?;
+    let login = format!(
+        "setpriv --reuid={USER} --regid={USER} --init-groups \
+         env HOME=/home/{USER} USER={USER} LOGNAME={USER} PATH=/usr/local/bin:/usr/bin:/bin"
+    );
+    // Otherwise insta would ask Cargo, which this user cannot run.
+    let insta = format!("INSTA_WORKSPACE_ROOT={}", checkout.display());
+    let runner: Vec<&str> = login.split(' ').chain([insta.as_str()]).collect();
+    let runner = format!("target.'cfg(unix)'.runner={runner:?}");
+    Ok(cmd!(sh, "cargo test --locked --no-fail-fast --config {runner}").run()?)
 }
 
 fn ignored<'a>(sh: &'a Shell, filter: &str) -> Result<Cmd<'a>> {
