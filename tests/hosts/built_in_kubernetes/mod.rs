@@ -41,8 +41,8 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
         restart_leaves_the_pods_running(cluster),
         a_blocked_drain_is_predicted_and_undone(cluster),
         the_pod_of_an_operator_is_awaited(cluster),
-        no_pod_is_evicted_that_could_not_be_replaced(cluster),
         remove_the_obstacles_to_drains(cluster),
+        no_pod_is_evicted_that_could_not_be_replaced(cluster),
         reboots(cluster),
         upgrades(cluster),
         virtual_ip::serves_kubectl(cluster),
@@ -191,7 +191,9 @@ fn no_pod_is_evicted_that_could_not_be_replaced(cluster: &mut Cluster) {
     cluster.kubectl("label namespace default pod-security.kubernetes.io/enforce=restricted");
     let (code, output) =
         cluster.run("reboot", &["--all", "--yes", "--drain-selector", "app=web", "--limit", &node]);
-    assert!(code != Some(0) && output.contains("violates PodSecurity"), "{output}");
+    cluster.kubectl("label namespace default pod-security.kubernetes.io/enforce-");
+    assert!(code != Some(0) && output.contains("No pod was evicted"), "{output}");
+    assert!(output.contains("violates PodSecurity"), "{output}");
     assert_eq!(cluster.kubectl(pods), before);
 }
 
@@ -199,7 +201,6 @@ fn no_pod_is_evicted_that_could_not_be_replaced(cluster: &mut Cluster) {
 fn remove_the_obstacles_to_drains(cluster: &Cluster) {
     // The next drain must not wait for an owner that is gone.
     cluster.kubectl("delete pod/lone pdb/strict configmap/db --ignore-not-found");
-    cluster.kubectl("label namespace default pod-security.kubernetes.io/enforce-");
 }
 
 /// Each node takes long, and [`upgrades`] drains all of them.
