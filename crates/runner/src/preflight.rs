@@ -178,7 +178,7 @@ pub(super) async fn preflight(run: &mut Run<'_>) -> Result<(), Failure> {
     // is reported by `preflight`, not by every run.
     let is_lab = cluster_facts.hosts.iter().any(checks::HostObservation::is_lab);
     let capacity_checks = [Check::Processors, Check::Memory, Check::Disk];
-    let has_move = depths.iter().any(|depth| depth.network && !depth.basics);
+    let has_move = run.hosts.iter().any(|host| moves_by_choice(run, host));
     let is_relevant = |finding: &Finding| match &finding.host {
         // The other hosts find out that they cannot reach a new address.
         _ if has_move && finding.check == Check::Network => true,
@@ -239,11 +239,9 @@ fn survey_depth(run: &Run<'_>, host: &HostRun) -> SurveyDepth {
         !run.context.options.check
             && !super::firewall_rules::manages_firewall(&run.context.engine, &host.fleet.vars)
     };
+    let moves = moves_by_choice(run, host);
     if !will_start_node(&run.cluster, host) {
-        // A working node must not move to an address that the others cannot reach.
-        let moves = run.cluster.addresses.change_of(host.name()).is_some_and(|it| !it.is_lost);
-        let network = moves && !host.observe_only && can_test_network();
-        return SurveyDepth { network, ..SurveyDepth::default() };
+        return SurveyDepth { network: moves && can_test_network(), ..SurveyDepth::default() };
     }
     let location = run.cluster.locations.get(host.name());
     let is_fresh =
@@ -253,10 +251,16 @@ fn survey_depth(run: &Run<'_>, host: &HostRun) -> SurveyDepth {
     // Lab hosts share one disk, which the user cannot change.
     SurveyDepth {
         basics: true,
-        network: is_fresh && can_test_network(),
+        network: (is_fresh || moves) && can_test_network(),
         disk: is_fresh && has_store && !is_lab,
         node: false,
     }
+}
+
+/// Returns whether the node gives up an address that still works. It must not do so for one that the
+/// others cannot reach. A K3s server then counts as not ready, because it is asked at the new one.
+fn moves_by_choice(run: &Run<'_>, host: &HostRun) -> bool {
+    !host.observe_only && run.cluster.addresses.change_of(host.name()).is_some_and(|it| !it.is_lost)
 }
 
 /// Returns whether a node will be started on `host`, as far as is known.
