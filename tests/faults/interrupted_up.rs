@@ -31,7 +31,8 @@ fn clusters(lab: &Lab) -> BTreeSet<String> {
 /// Returns whether a path differs between clusters or joins.
 fn is_fresh_each_time(path: &str) -> bool {
     let volatile = ["/run/", "/var/log/", "/tmp/", "/db/etcd/", "/k3sup-rs-hash-"];
-    volatile.iter().any(|part| path.contains(part))
+    // A server gets this list if `up` finds it stopped, which depends on the moment of the kill.
+    volatile.iter().any(|part| path.contains(part)) || path.ends_with("/server-addresses/")
 }
 
 /// Returns all files of all hosts, with the contents of configuration files.
