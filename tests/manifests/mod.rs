@@ -41,6 +41,7 @@ fn the_cluster_follows_the_manifests() {
         applying::warnings_and_missing_namespaces_are_reported(fresh()),
         applying::ordinary_edits_succeed(fresh()),
         applying::a_second_run_changes_nothing(fresh()),
+        pruning::a_service_keeps_its_pods_until_their_successor_is_ready(fresh()),
         pruning::deleted_objects_are_named(fresh()),
         pruning::an_empty_source_deletes_nothing(fresh()),
         pruning::an_undefined_variable_deletes_nothing(fresh()),
@@ -193,8 +194,13 @@ fn job(name: &str) -> Json {
 
 /// Reports the `status` of the pod of a stored Job, as a kubelet would.
 fn set_pod_status(lab: &Lab, job: &Json, status: &Json) {
-    let line = format!("get pods -o name -l controller-uid={}", job["metadata"]["uid"]);
-    let pod = crate::support::wait_for("the Job's pod", || {
+    set_status_of_pod(lab, &format!("controller-uid={}", job["metadata"]["uid"]), status);
+}
+
+/// Like [`set_pod_status`], for the pod that has a `label`.
+fn set_status_of_pod(lab: &Lab, label: &str, status: &Json) {
+    let line = format!("get pods -o name -l {label}");
+    let pod = crate::support::wait_for("the pod", || {
         Some(kubectl(lab, &line)).filter(|name| !name.is_empty())
     });
     kubectl(lab, &format!("patch {pod} --subresource status -p '{}'", json!({ "status": status })));

@@ -5,11 +5,33 @@ use std::process::Command;
 use serde_json::json;
 
 use super::{
-    assert_absent, assert_contains, claim, config_map, create, get, object, owned_by, send, up,
-    up_with, workload, write,
+    assert_absent, assert_contains, claim, config_map, create, get, object, owned_by, send,
+    set_status_of_pod, up, up_with, workload, write,
 };
 use crate::support::kubernetes::kubectl;
 use crate::support::{Lab, prerequisites, shown};
+
+pub(super) fn a_service_keeps_its_pods_until_their_successor_is_ready(lab: &Lab) {
+    let application = |name: &str| {
+        let spec = json!({ "selector": { "app": name }, "ports": [{ "port": 80 }] });
+        [workload("Deployment", name), object("v1", "Service", "site", json!({ "spec": spec }))]
+    };
+    let ready =
+        json!({ "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] });
+    let selected = || get(lab, "service site")["spec"]["selector"]["app"].take();
+    up_with(lab, &application("blue"), &[], 0);
+    set_status_of_pod(lab, "app=blue", &ready);
+    let output = up_with(lab, &application("green"), &["-e", "manifests_timeout=2"], 2);
+    assert_contains(&output, "matches no ready pod: Deployment default/green has no ready pod");
+    assert_eq!(selected(), "blue");
+    get(lab, "deployment blue");
+
+    set_status_of_pod(lab, "app=green", &ready);
+    up_with(lab, &application("green"), &[], 0);
+    assert_eq!(selected(), "green");
+    assert_absent(lab, "deployment blue");
+    kubectl(lab, "delete deployment/green service/site");
+}
 
 pub(super) fn deleted_objects_are_named(lab: &Lab) {
     up_with(lab, &[workload("Deployment", "billing")], &[], 0);

@@ -13,7 +13,9 @@ use super::pruning::{StaleObject, stale_objects};
 use super::releases::Releases;
 use super::resolving::resolve;
 use super::unchanged::is_applied;
-use super::{Desired, FIELD_MANAGER, apply_path, find, is_invalid, ownership, services, uid};
+use super::{
+    Desired, FIELD_MANAGER, apply_path, find, is_invalid, ownership, services, successors, uid,
+};
 use crate::Client;
 use crate::client::{POLL_INTERVAL, retry};
 use crate::discovery::Discovery;
@@ -63,7 +65,7 @@ pub(crate) async fn apply(
         releases.check_ready(warnings).await?;
         releases.postpone_until_ready(&mut stale);
     }
-    Box::pin(super::successors::wait(client, &desired, &mut stale, timeout)).await?;
+    Box::pin(successors::wait(client, &desired, &mut stale, timeout)).await?;
     for object in stale.iter().rev() {
         if object.is_deleted() {
             // A Job would orphan its pods by default.
@@ -174,6 +176,7 @@ impl Applier<'_> {
         if live.is_null() && self.ledger.has_started(desired) {
             return Ok(());
         }
+        Box::pin(successors::check_selector(client, &live, desired)).await?;
         let job =
             if is_chart && !live.is_null() { charts::job(client, &live).await? } else { None };
         prepare(client, &path, &live, desired).await?;

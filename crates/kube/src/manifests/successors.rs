@@ -1,20 +1,23 @@
-//! Keeps a workload that has left the inventory until the one that takes over its Service is ready.
+//! Keeps the pods that serve a Service, and the selector that finds them, until the workload that
+//! takes over is ready.
 
 use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::ApiError;
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use super::pruning::{StaleObject, postpone_deletions};
 use super::{Desired, text};
 use crate::client::{POLL_INTERVAL, retry};
 use crate::discovery::ObjectName;
-use crate::{Client, workloads};
+use crate::objects::Pod;
+use crate::{Client, escape, workloads};
 
 /// The time that a successor gets despite a known cause.
 const FAILURE_TIME: Duration = Duration::from_secs(30);
 
+const SELECTOR: &str = "/spec/selector";
 const POD_LABELS: &str = "/spec/template/metadata/labels";
 
 /// Waits up to `timeout` for the successors of the `stale` workloads. Unless they become ready,
@@ -56,15 +59,52 @@ pub(super) async fn wait(
     Ok(())
 }
 
+/// Fails while the new selector of `service` would leave it without the ready pods that it has. The
+/// caller retries, so the Service follows as soon as a successor is ready.
+pub(super) async fn check_selector(
+    client: &Client,
+    live: &Json,
+    service: &Desired<'_>,
+) -> Result<(), ApiError> {
+    let is_new = |selector: &Json| live.pointer(SELECTOR).is_some_and(|old| old != selector);
+    // The pods of a headless Service may need it to find each other.
+    if service.name.kind != "Service"
+        || !service.object.pointer(SELECTOR).is_some_and(|it| it.is_object() && is_new(it))
+        || text(live, "/spec/clusterIP") == "None"
+    {
+        return Ok(());
+    }
+    let path = format!("/api/v1/namespaces/{}/pods", escape(service.name.effective_namespace()));
+    let pods: Vec<Pod> = client.list(&path).await?;
+    let selected = |service: &Json| -> Vec<&Pod> {
+        pods.iter().filter(|pod| matches(service, &json!(pod.metadata.labels))).collect()
+    };
+    let (old, new) = (selected(live), selected(&service.object));
+    if !old.iter().any(|pod| pod.is_ready()) || new.iter().any(|pod| pod.is_ready()) {
+        return Ok(());
+    }
+    let successor = match new.into_iter().find_map(workloads::name_of) {
+        Some(name) => workloads::read(client).await?.into_iter().find(|it| it.name == name),
+        None => None,
+    };
+    let cause = successor.map(|state| format!(": {state}")).unwrap_or_default();
+    Err(ApiError::other(format!(
+        "it keeps its selector, because the new one matches no ready pod{cause}. Correct that and \
+         run the command again; to switch anyway, apply the Service with kubectl"
+    )))
+}
+
 fn workload_name(name: &ObjectName) -> String {
     format!("{} {}/{}", name.kind, name.effective_namespace(), name.name)
 }
 
 fn selects(service: &Json, workload: &Json) -> bool {
-    let selector = service.pointer("/spec/selector").and_then(Json::as_object);
-    selector.zip(workload.pointer(POD_LABELS)).is_some_and(|(selector, labels)| {
-        selector.iter().all(|(key, value)| labels.get(key) == Some(value))
-    })
+    workload.pointer(POD_LABELS).is_some_and(|labels| matches(service, labels))
+}
+
+fn matches(service: &Json, labels: &Json) -> bool {
+    let selector = service.pointer(SELECTOR).and_then(Json::as_object);
+    selector.is_some_and(|it| it.iter().all(|(key, value)| labels.get(key) == Some(value)))
 }
 
 /// Returns a successor of a workload that still serves, while none of its successors does.
