@@ -105,9 +105,13 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
     }
     let workloads = surroundings.workloads();
     if drain.is_some() {
-        admission::require(client, &workloads).await.map_err(|rejections| {
+        let replacement = match surroundings.cordon_problem(&request.node) {
+            Some(problem) => Err(problem),
+            None => admission::require(client, &workloads).await,
+        };
+        replacement.map_err(|problem| {
             ApiError::other(format!(
-                "cannot drain {}: {rejections}. No pod was evicted. Remove the cause, or skip the \
+                "cannot drain {}: {problem}. No pod was evicted. Remove the cause, or skip the \
                  drain with `-e drain=false`",
                 request.node
             ))

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
 
+use super::Record;
 use super::recovery::Workload;
 use crate::objects::{DisruptionBudget, Node, Pod};
+use crate::workloads::placement::fits_without_cordon;
 use crate::{Client, escape};
 
 /// The objects that bear on the maintenance of one node.
@@ -77,6 +79,43 @@ impl Surroundings {
         workloads
     }
 
+    /// Returns the other nodes that may run `workload` once they are not cordoned.
+    fn places(&self, node: &str, workload: &Workload) -> Vec<&Node> {
+        let pod = self.pods.iter().find(|pod| workload.owns(pod));
+        let fits = |other: &&Node| pod.is_some_and(|pod| fits_without_cordon(pod, other));
+        self.nodes.iter().filter(|it| it.metadata.name != node).filter(fits).collect()
+    }
+
+    /// Returns the workloads that have no ready pod on another node.
+    fn confined(&self) -> Vec<Workload> {
+        let mut workloads = self.workloads();
+        workloads.retain(|workload| workload.count_ready(&self.pods) >= workload.ready);
+        workloads
+    }
+
+    /// Describes the workloads that a drain would stop only because of the operator's cordons.
+    pub(super) fn cordon_problem(&self, node: &str) -> Option<String> {
+        let is_cordoned = |other: &&Node| {
+            other.spec.unschedulable && Record::of(other).is_none_or(|record| !record.cordoned)
+        };
+        let (mut names, mut cordoned) = (Vec::new(), BTreeSet::new());
+        for workload in self.confined() {
+            let places = self.places(node, &workload);
+            if !places.is_empty() && places.iter().all(is_cordoned) {
+                cordoned.extend(places.iter().map(|it| it.metadata.name.as_str()));
+                names.push(workload.name);
+            }
+        }
+        (!names.is_empty()).then(|| {
+            format!(
+                "{} would have no ready pod, because the other nodes that fit are cordoned \
+                 (`kubectl uncordon {}`)",
+                names.join(", "),
+                Vec::from_iter(cordoned).join(" ")
+            )
+        })
+    }
+
     pub(super) fn plan(&self, request: &Maintenance) -> MaintenancePlan {
         let (node, workloads) = (&request.node, self.workloads());
         let mut plan =
@@ -98,12 +137,14 @@ impl Surroundings {
             }
         }
         plan.blocking_budgets = blocking_budgets(&self.budgets, &self.pods);
-        let single = workloads.iter().filter(|workload| workload.ready == 1);
-        let single: Vec<&str> = single.map(|workload| workload.name.as_str()).collect();
-        if !single.is_empty() {
+        plan.warnings.extend(self.cordon_problem(node));
+        let mut interrupted = self.confined();
+        interrupted.retain(|it| it.ready == 1 || self.places(node, it).is_empty());
+        let interrupted: Vec<&str> = interrupted.iter().map(|it| it.name.as_str()).collect();
+        if !interrupted.is_empty() {
             plan.warnings.push(format!(
                 "draining {node} interrupts the workloads that have no other ready pod: {}",
-                single.join(", ")
+                interrupted.join(", ")
             ));
         }
         plan
@@ -197,6 +238,27 @@ mod tests {
             ]
         );
         assert!(plan.warnings[0].ends_with("no other ready pod: StatefulSet shop/db"), "{plan:?}");
+    }
+
+    #[test]
+    fn only_the_operators_cordons_that_leave_a_workload_no_node_are_a_problem() {
+        let problem = |second_pod_on: &str, other: Node| {
+            let replica = |name, node| pod(name, node, Some("ReplicaSet"));
+            let neighbours = vec![replica("web-1", "a"), replica("web-2", second_pod_on)];
+            let pods = neighbours.iter().filter(|it| it.spec.node_name == "a").cloned().collect();
+            let nodes = vec![node("a"), other];
+            Surroundings { nodes, pods, neighbours, budgets: Vec::new() }.cordon_problem("a")
+        };
+        let mut cordoned = node("b");
+        let taint = json!({ "key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule" });
+        cordoned.spec = parse(json!({ "unschedulable": true, "taints": [taint] }));
+        let message = problem("a", cordoned.clone()).unwrap();
+        assert!(message.starts_with("ReplicaSet shop/web") && message.contains("uncordon b"));
+        assert_eq!(problem("b", cordoned.clone()), None);
+        assert_eq!(problem("a", node("b")), None);
+        let record = json!({ "cordoned": true }).to_string();
+        cordoned.metadata.annotations.insert(super::super::ANNOTATION.to_owned(), record);
+        assert_eq!(problem("a", cordoned), None);
     }
 
     #[test]

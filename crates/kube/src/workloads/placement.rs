@@ -107,6 +107,13 @@ fn stays(pod: &Pod, node: &Node) -> bool {
     tolerates_all(pod, node, "NoExecute") && (!pod.belongs_to_node() || selects(pod, node))
 }
 
+/// Returns whether `node` may take a copy of `pod` once it is not cordoned, apart from its volumes.
+pub(crate) fn fits_without_cordon(pod: &Pod, node: &Node) -> bool {
+    let mut node = node.clone();
+    node.spec.taints.retain(|taint| taint.key != "node.kubernetes.io/unschedulable");
+    fits(pod, &node, &[])
+}
+
 /// Returns whether `node` may take a copy of `pod`, if it has room.
 fn fits(pod: &Pod, node: &Node, volumes: &[PersistentVolume]) -> bool {
     let claims = pod.spec.volumes.iter().map(|it| &it.persistent_volume_claim.claim_name);
