@@ -103,6 +103,7 @@ fn failed_probe_findings(host: &HostObservation) -> Vec<Finding> {
             ports.join(", "),
             host.node_ip.as_deref().unwrap_or(&host.name),
         );
+        let action = mtu_action(reason, &host.name, to).unwrap_or(action);
         Finding::failure(Check::Network, value.clone(), message).forceable().with_action(action)
     };
     failed.iter().map(finding).collect()
@@ -138,10 +139,21 @@ pub(super) fn blocked_ports(cluster: &ClusterFacts, inspections: &Inspections) -
             "open {ports} from {from} to {to}, in the firewall of {host} or else in between \
              (security groups, nftables, ufw, firewalld)"
         );
+        let action = mtu_action(&reason, from, to).unwrap_or(action);
         let finding = Finding::failure(Check::Network, format!("{ports} blocked"), message);
         findings.push(finding.forceable().with_action(action).for_host(host));
     }
     findings
+}
+
+/// Returns the advice for a probe that has failed because of the size of its packets.
+fn mtu_action(reason: &str, from: &str, to: &str) -> Option<String> {
+    (ProbeOutcome::Failed(reason.to_owned()) == ProbeOutcome::large_packets_lost()).then(|| {
+        format!(
+            "lower the MTU of {from} to what the path to {to} carries (`ping -M do -s 1472` tests \
+             1500), or correct the switch, tunnel or firewall in between"
+        )
+    })
 }
 
 fn port(probe: &ProbeObservation) -> String {

@@ -170,6 +170,13 @@ pub enum ProbeOutcome {
     Stranger,
     /// There was no response.
     TimedOut,
-    /// The probe could not be attempted.
+    /// The probe could not be attempted, or failed for the given reason.
     Failed(String),
+}
+
+impl ProbeOutcome {
+    /// Returns the outcome for a path that carries only small packets.
+    pub fn large_packets_lost() -> Self {
+        Self::Failed("small packets arrive, but full-sized ones are lost".to_owned())
+    }
 }

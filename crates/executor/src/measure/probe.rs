@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::protocol::{ProbeEndpoint, ProbeOutcome};
-use tokio::io::AsyncReadExt as _;
+use k3sup_rs_core::limits::PEER_PORT;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
@@ -18,6 +19,12 @@ const TRIES: usize = 3;
 
 /// The time to wait for a reply before resending a datagram, which may have been lost.
 const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// An amount of data that needs a full-sized packet, even with jumbo frames.
+const LARGE_BYTES: usize = 10_000;
+
+/// The time in which that data must be acknowledged. It allows for `net.ipv4.tcp_mtu_probing`.
+const LARGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Probes `endpoint`. If `greeting` is given, the listener must respond with it; any other listener
 /// is reported as `ProbeOutcome::Stranger`.
@@ -38,11 +45,44 @@ pub(super) async fn probe(
             probe_tcp(address, greeting).await
         }
     };
-    match timeout(limit, attempt).await {
+    let outcome = match timeout(limit, attempt).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(error)) => classify_error(&error),
         Err(_) => ProbeOutcome::TimedOut,
+    };
+    // Connections and heartbeats pass a path with too small an MTU, but replication does not.
+    if matches!(outcome, ProbeOutcome::Yes { .. })
+        && endpoint.port == PEER_PORT
+        && loses_large_packets(address, greeting, limit).await == Some(true)
+    {
+        return ProbeOutcome::large_packets_lost();
     }
+    outcome
+}
+
+/// Sends full-sized packets, and returns whether the peer's kernel fails to acknowledge them. The
+/// program that listens need not respond.
+async fn loses_large_packets(
+    address: SocketAddr,
+    greeting: Option<&str>,
+    limit: Duration,
+) -> Option<bool> {
+    let send = async {
+        let mut stream = TcpStream::connect(address).await?;
+        // With unread data, closing would reset the connection instead of waiting.
+        stream.read_exact(&mut vec![0; greeting.map_or(0, |line| line.len() + 1)]).await?;
+        stream.write_all(&vec![0; LARGE_BYTES]).await?;
+        stream.into_std()
+    };
+    let stream = timeout(limit, send).await.ok()?.ok()?;
+    // Closing then blocks until everything is acknowledged, or for at most this time.
+    rustix::net::sockopt::set_socket_linger(&stream, Some(LARGE_TIMEOUT)).ok()?;
+    let close = move || {
+        let started_at = Instant::now();
+        drop(stream);
+        started_at.elapsed() > LARGE_TIMEOUT * 9 / 10
+    };
+    tokio::task::spawn_blocking(close).await.ok()
 }
 
 fn classify_error(error: &std::io::Error) -> ProbeOutcome {
@@ -139,6 +179,14 @@ mod tests {
             // The port can be reused immediately.
             assert_eq!(listeners.open(wanted, "again", 60_000).await, [ListenOutcome::Open]);
         }
+    }
+
+    #[tokio::test]
+    async fn large_packets_reach_a_listener_that_never_reads() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let limit = Duration::from_millis(LIMIT_MS);
+        let result = loses_large_packets(listener.local_addr().unwrap(), None, limit).await;
+        assert_eq!(result, Some(false));
     }
 
     #[tokio::test]

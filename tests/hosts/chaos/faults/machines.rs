@@ -34,6 +34,11 @@ pub const MACHINES: &[Fault] =
             block(testbed, host, 2380);
         })
         .by_hand(OPEN, unblock),
+        Fault::new("large-packets-lost", RedundantServer, "full-sized", |testbed, host| {
+            let large = "-m length --length 1401:65535";
+            drop_packets(testbed, host, &format!("-i host0 -p tcp --dport 2380 {large}"));
+        })
+        .by_hand("MTU|mtu", unblock),
         Fault::new("client-port-blocked", RedundantServer, "2379", |testbed, host| {
             block(testbed, host, 2379);
         })
