@@ -17,13 +17,16 @@ use crate::{Client, escape};
 const PODS: &str = "/api/v1/namespaces/kube-system/pods";
 const SANDBOX_FAILURES: &str =
     "/api/v1/namespaces/kube-system/events?fieldSelector=reason%3DFailedCreatePodSandBox";
-const LABEL: &str = "k3sup-rs/network-test";
+pub(crate) const LABEL: &str = "k3sup-rs/network-test";
 
 /// The time that each of the two kinds of pods gets.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The time after which a kubelet that has not seen its pod is checked.
 const PICKUP_TIME: Duration = Duration::from_secs(15);
+
+/// The time after which a kubelet that responds is assumed to be cut off from the API.
+const PICKUP_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The number of other nodes that each node tries, which bounds the cost on a large cluster.
 const PEERS_MAX: usize = 8;
@@ -112,7 +115,13 @@ async fn run_pods(
         let failures: Vec<Json> = client.list(SANDBOX_FAILURES).await.unwrap_or_default();
         for pod in &mut pods {
             record_sandbox_failure(pod, &failures);
-            if started.elapsed() > PICKUP_TIME && lacks_kubelet(client, pod).await {
+            let is_unseen = text(pod, "/status/startTime").is_empty();
+            if is_unseen && started.elapsed() > PICKUP_TIME_MAX {
+                give_up(pod, "the kubelet has not seen the pod");
+            } else if is_unseen
+                && started.elapsed() > PICKUP_TIME
+                && lacks_kubelet(client, pod).await
+            {
                 give_up(pod, "the kubelet does not respond");
             }
         }
@@ -143,7 +152,7 @@ fn record_sandbox_failure(pod: &mut Json, events: &[Json]) {
 /// A Node stays Ready for a while after its kubelet has stopped.
 async fn lacks_kubelet(client: &Client, pod: &Json) -> bool {
     let path = format!("/api/v1/nodes/{}/proxy/healthz", escape(text(pod, "/spec/nodeName")));
-    text(pod, "/status/startTime").is_empty() && client.text(&path).await.is_err()
+    client.text(&path).await.is_err()
 }
 
 /// Marks the local copy of a pod that still waits as failed.
