@@ -77,23 +77,64 @@ impl fmt::Display for WorkloadState {
 pub(super) fn assess(objects: &ClusterObjects) -> Vec<Assessment> {
     // A control plane without Nodes is not meant to run pods.
     let workloads = objects.workloads.iter().flatten().filter(|_| !objects.nodes.is_empty());
+    let unconnected = workloads.clone().filter(|it| selects_nothing(it, workloads.clone()));
+    let unconnected = unconnected.map(|service| {
+        Assessment::warning(Aspect::Workloads, format!("{} selects no pod", service.name))
+            .advise("correct its selector, or delete it if its application is gone")
+            .with_value("no pod")
+    });
     workloads
+        .clone()
         .filter(|it| it.desired > 0 && it.ready_on.is_empty())
         .filter(|it| it.kind() != "Service" && it.name != CLUSTER_DNS)
         .map(outage)
+        .chain(unconnected)
         .collect()
 }
 
+/// Returns whether `service` has an address but no pods, and no workload beside it may be the reason.
+fn selects_nothing<'a>(
+    service: &WorkloadState,
+    mut all: impl Iterator<Item = &'a WorkloadState>,
+) -> bool {
+    let is_idle = |it: &WorkloadState| it.kind() != "Service" && it.ready_on.is_empty();
+    service.desired == 0
+        && !service.ports.is_empty()
+        && !all.any(|it| is_idle(it) && namespace(it) == namespace(service))
+}
+
+fn namespace(workload: &WorkloadState) -> &str {
+    workload.name.split([' ', '/']).nth(1).unwrap_or_default()
+}
+
 fn outage(workload: &WorkloadState) -> Assessment {
-    let namespace = workload.name.split([' ', '/']).nth(1).unwrap_or_default();
+    let namespace = namespace(workload);
     let (message, events) = (workload.to_string(), format!("`kubectl -n {namespace} get events`"));
     let assessment = match workload.cause() {
-        WorkloadCause::Cluster => Assessment::bad(Aspect::Workloads, message)
-            .advise(format!("give its pods the node or volume that they lack; see {events}")),
+        WorkloadCause::Cluster => Assessment::bad(Aspect::Workloads, message).advise(format!(
+            "remove what keeps its pods from being created or placed; see {events}"
+        )),
         WorkloadCause::Application => Assessment::warning(Aspect::Workloads, message)
             .advise(format!("correct the application; see its logs and {events}")),
         WorkloadCause::Starting => Assessment::warning(Aspect::Workloads, message)
             .advise(format!("unless it is still starting, see its logs and {events}")),
     };
     assessment.with_value("no ready pod")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_without_pods_is_reported_unless_a_workload_explains_it() {
+        let state =
+            |name: &str| WorkloadState { name: name.to_owned(), ..WorkloadState::default() };
+        let mut service = state("Service shop/web");
+        let mut deployment = state("Deployment shop/web");
+        service.ports.insert("10.43.0.80:80".parse().unwrap(), "80".to_owned());
+        assert!(!selects_nothing(&service, [&service, &deployment].into_iter()));
+        deployment.ready_on.push("a".to_owned());
+        assert!(selects_nothing(&service, [&service, &deployment].into_iter()));
+    }
 }
