@@ -38,6 +38,13 @@ const STORE_FULL: Diagnosis = Diagnosis {
 /// those for symptoms.
 const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
     (
+        &["level=fatal msg=\"yaml: "],
+        Diagnosis {
+            cause: "K3s cannot parse one of its YAML files, such as registries.yaml",
+            remedy: "correct the line that the log names",
+        },
+    ),
+    (
         &["token CA hash does not match the Cluster CA certificate hash"],
         Diagnosis {
             cause: "the token belongs to another cluster: its CA hash does not match the CA that \
@@ -330,6 +337,7 @@ mod tests {
              found and encrypted with different token\"",
             "not the cluster's",
         ),
+        ("connection refused\nlevel=fatal msg=\"yaml: unmarshal errors:", "cannot parse"),
         ("msg=\"failed to get CA certs: dial tcp: i/o timeout\"", "cannot be reached"),
         (
             "level=fatal msg=\"Error: failed to validate server configuration: critical configuration value \

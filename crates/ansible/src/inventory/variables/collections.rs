@@ -206,12 +206,27 @@ impl Normalizer<'_> {
     }
 
     pub(super) fn registries(&mut self, input: &Input<'_>) -> Json {
-        for (key, mark, _) in input.entries() {
-            if !REGISTRIES_KEYS.contains(&key) {
+        for (key, mark, section) in input.entries() {
+            if REGISTRIES_KEYS.contains(&key) {
+                self.require_registry_mappings(&section, 0);
+            } else {
                 self.problems.warnings.push(unknown_key(input, key, &mark, &REGISTRIES_KEYS));
             }
         }
         self.registry_field("", input)
+    }
+
+    /// Rejects another shape where K3s needs a mapping to start: a section, a registry in it, and
+    /// some fields of that.
+    fn require_registry_mappings(&mut self, input: &Input<'_>, depth: u8) {
+        if !input.value.is_object() && !input.value.is_null() && !self.is_template(input) {
+            self.expected(input, "a mapping, as in `mirrors: {docker.io: {endpoint: [URL]}}`");
+        }
+        for (key, _, value) in input.entries() {
+            if depth == 0 || (depth == 1 && ["auth", "rewrite", "tls"].contains(&key)) {
+                self.require_registry_mappings(&value, depth + 1);
+            }
+        }
     }
 
     /// Returns a part of `registries.yaml`, in which every scalar but one is text.

@@ -121,6 +121,7 @@ fn invalid_values_are_refused_at_their_position() {
         ("config: {node-label: node-role.kubernetes.io/worker=true}", "is a reserved label"),
         ("node_taints: ['a=1:NoExecute', 'a:NoExecute']", "`a` is the key of two taints"),
         ("node_labels: [gpu]", "is not a label"),
+        ("k3s_registries: {mirrors: {a: [b]}}", "`k3s_registries.mirrors.a` must be a mapping"),
         ("config: {cluster-cidr: 10.42.0.0}", "7:28: `config.cluster-cidr`: `10.42.0.0` is not a"),
         ("config: {kubelet-arg: [max-pods 9]}", "is not an argument"),
         ("config: {write-kubeconfig-mode: 416}", "probably 0640 converted"),
