@@ -113,6 +113,7 @@ impl Provisioner for K3sProvisioner {
         Box::pin(async move {
             if applies_settings {
                 crate::prepare::networks::check_unchanged(run).await?;
+                crate::prepare::proxy::check_exemptions(run).await?;
             }
             ReleasePlanner::new(run).refuse_cgroup_v1(applies_settings).await
         })

@@ -5,6 +5,7 @@ mod agent_token;
 mod cgroups;
 mod installed;
 pub(crate) mod networks;
+pub(crate) mod proxy;
 mod source;
 mod supervisor;
 mod versions;
