@@ -4,6 +4,9 @@
 
 - name: Apply the inventory's objects
   when: k3sup_api_servers is defined and workload_servers | length > 0 and not run.past_fence
+  vars:
+    # In check mode, a server that has yet to start or join has no API.
+    workload_api_host: "{{ (workload_servers | select('in', k3sup_api_servers) | list + workload_servers) | first }}"
   block:
     - name: List the nodes that run pods
       set_fact:
@@ -13,7 +16,7 @@
         nodes: "{{ ansible_play_hosts | map('extract', hostvars, 'workload_nodes') | flatten }}"
         state: labelled
       run_once: true
-      delegate_to: "{{ workload_servers | first }}"
+      delegate_to: "{{ workload_api_host }}"
       when: k3sup_api_servers | length > 0 or not ansible_check_mode
     - name: Apply the manifests
       kube_manifests:
@@ -21,5 +24,5 @@
         state: "{{ 'started' if k3sup_joining_hosts is defined else 'applied' }}"
         timeout: "{{ manifests_timeout | default(omit) }}"
       run_once: true
-      delegate_to: "{{ workload_servers | first }}"
+      delegate_to: "{{ workload_api_host }}"
       when: ansible_play_hosts | intersect(groups.servers) | length > 0

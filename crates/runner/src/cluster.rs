@@ -193,6 +193,12 @@ impl ClusterState {
         self.api_servers.first().map(String::as_str)
     }
 
+    /// Returns whether `server` was a member, and has to join again as a new one.
+    pub(super) fn rejoins(&self, server: &str) -> bool {
+        let step = self.plan.as_ref().and_then(|plan| plan.step(server));
+        step.is_some_and(|step| step.action == Action::Rejoin || !step.remove.is_empty())
+    }
+
     /// Returns whether the cluster listed `node` at the start of the run.
     pub(super) fn is_registered(&self, node: &str) -> bool {
         self.registered.contains(node)

@@ -52,6 +52,7 @@ pub(super) async fn forecast(
         let action = match host.name() {
             _ if !is_node || host.observe_only || host.is_out => continue,
             name if !installed.contains(name) => "install",
+            name if run.cluster.rejoins(name) => "rejoin",
             name if !run.cluster.is_ready(name) => "start",
             _ if restarting.contains(&index) || is_pending => "restart",
             _ => continue,

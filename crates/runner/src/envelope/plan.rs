@@ -15,7 +15,7 @@ pub struct ChangePlan {
     pub(super) settings: Vec<SettingChange>,
     /// The Kubernetes objects, by what happens to them: `create`, `update` or `delete`.
     pub(super) objects: BTreeMap<&'static str, Vec<String>>,
-    /// The hosts, by what happens to their node: `install`, `start` or `restart`.
+    /// The hosts, by what happens to their node: `install`, `rejoin`, `start` or `restart`.
     pub(super) nodes: BTreeMap<&'static str, Vec<String>>,
     /// Whether applying the earlier inventory would not undo the change.
     #[serde(skip)]

@@ -227,8 +227,7 @@ fn is_late(run: &Run<'_>, agent: &HostRun, repair: &NodeRepair) -> bool {
 
 /// Returns whether the cluster lacks the vote of a server that has to join again.
 fn has_lost_member(run: &Run<'_>, host: &HostRun) -> bool {
-    let rejoins = |step: &Step| step.action == Action::Rejoin || !step.remove.is_empty();
-    bootstrap_step(&run.cluster, host).is_some_and(rejoins) && !has_vote(run, host)
+    run.cluster.rejoins(host.name()) && !has_vote(run, host)
 }
 
 fn plan_repairs(run: &mut Run<'_>) {
