@@ -147,6 +147,12 @@ async fn add_effects(run: &mut Run<'_>, plan: &mut ChangePlan) {
             count => Some(format!("deletes {count} snapshots")),
         };
     }
+    let is_address = |name: &str| ["api_vip", "api_endpoint", "loadbalancer_vip"].contains(&name);
+    for change in plan.settings.iter_mut().filter(|it| is_address(&it.name) && it.before.is_some())
+    {
+        change.effect =
+            Some("afterwards, update your kubeconfig with `k3sup-rs kubeconfig`".to_owned());
+    }
 }
 
 fn find_slips(

@@ -37,6 +37,28 @@ fn the_plan_names_the_setting_its_effect_and_exactly_the_nodes_that_restart() {
 }
 
 #[test]
+fn a_new_endpoint_comes_with_advice_for_kubeconfigs() {
+    let mut project = Project::running(Distribution::Embedded, &["s1"], "api_endpoint: a.test");
+    project.edit(SITE, "a.test", "b.test");
+    project.options.check = true;
+    project.up().unwrap();
+    assert!(project.screen.plan[0].ends_with("`k3sup-rs kubeconfig`"), "{:?}", project.screen.plan);
+}
+
+#[test]
+fn a_proxy_must_exempt_the_servers_of_a_running_k3s() {
+    let mut project = Project::running(Distribution::K3s, &["s1", "s2"], "");
+    project.world().started.clear();
+    project.write(SITE, "k3s_env: {HTTPS_PROXY: 'http://proxy:3128'}");
+    let failure = project.try_up().unwrap_err();
+    assert!(failure.message.contains("through the proxy"), "{failure:?}");
+    assert!(project.world().started.is_empty());
+    project.edit(SITE, "}", ", NO_PROXY: 0.0.0.0/0}");
+    project.up().unwrap();
+    assert_eq!(project.world().started.len(), 2);
+}
+
+#[test]
 fn a_label_restarts_nothing_and_a_new_release_is_preceded_by_a_snapshot() {
     let mut project = Project::running(Distribution::K3s, &["s1", "a1"], "");
     project.write("host_vars/a1.yaml", "node_labels: {zone: b}");
