@@ -147,10 +147,10 @@ impl Envelope {
         !self.state.lock().strangers.is_empty()
     }
 
-    /// Puts the advice for unfinished operations first, since they are a likely cause of `failure`.
+    /// Adds the advice for unfinished operations, which may be the cause of `failure`.
     fn explain(&self, mut failure: Failure) -> Failure {
         if failure.code != k3sup_rs_core::error::ExitCode::WouldChange {
-            failure.hints.splice(..0, self.state.lock().unfinished.iter().cloned());
+            failure.hints.extend(self.state.lock().unfinished.iter().cloned());
         }
         failure
     }

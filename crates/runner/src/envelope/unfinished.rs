@@ -94,8 +94,11 @@ pub(super) fn find(run: &Run<'_>, history: &History) -> Vec<Unfinished> {
         let spec = OperationSpec::named(command).filter(|spec| spec.resume != Resume::Fence);
         let is_repeated = found.iter().any(|it| it.spec.command == command && it.scope == *scope);
         let Some(spec) = spec.filter(|_| !is_repeated) else { continue };
-        let state =
-            if may_be_running(run, operation) { ", and may still be running it" } else { "" };
+        let state = match operation.exit {
+            Some(_) => ", and it failed",
+            None if may_be_running(run, operation) => ", and may still be running it",
+            None => "",
+        };
         let detail =
             format!(": {by} started it at {}{state}", format_time(operation.started_unix_s));
         found.push(Unfinished {

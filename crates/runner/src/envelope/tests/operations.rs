@@ -82,9 +82,9 @@ fn every_command_names_an_unfinished_one_until_that_is_repeated() {
             let failure = project.supervise(spec, async |_, _, _| {
                 Err(Failure::new(ExitCode::Refused, "").hint("other"))
             });
-            assert!(
-                project.has_warning(&advice) && failure.unwrap_err().hints[0].contains(&advice)
-            );
+            let hints = failure.unwrap_err().hints;
+            assert!(project.has_warning(&advice) && hints.last().unwrap().contains(&advice));
+            assert!(!hints[0].contains(&advice), "{}", spec.command);
         }
         project.supervise(killed, async |_, _, supervisor| supervisor.begin().await).unwrap();
         project.admit(OperationSpec::DEFRAG).unwrap();
