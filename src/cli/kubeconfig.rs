@@ -56,8 +56,9 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let path = config.merge(args.file, args.switch)?;
     warn_if_world_readable(&path);
     let name = shell_words::quote(&config.context_name);
+    let option = if args.switch { String::new() } else { format!(" --context {name}") };
     output::line(&format!(
-        "context {name} was saved in {}. To use it:\n  kubectl --context {name} get nodes",
+        "context {name} was saved in {}. To use it:\n  kubectl{option} get nodes",
         path.display()
     ))
 }

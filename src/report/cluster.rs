@@ -213,7 +213,7 @@ fn certificates(view: &ClusterView, now_unix_s: u64) -> String {
 }
 
 fn snapshots(view: &ClusterView, now_unix_s: u64) -> String {
-    let mut rows = table(["SNAPSHOTS OF", "LAST GOOD", "AGE", "IN S3", "NEXT IN", "SCHEDULE"]);
+    let mut rows = table(["SNAPSHOTS OF", "LAST SAVED", "AGE", "IN S3", "NEXT IN", "SCHEDULE"]);
     let ago = |time: Option<u64>| {
         time.map_or("-".to_owned(), |time| age(now_unix_s.saturating_sub(time)))
     };

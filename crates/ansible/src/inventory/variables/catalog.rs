@@ -283,14 +283,14 @@ const OPERATIONS: &[Variable] = &[
         .default_value("180").kubernetes(),
     variable("doctor_image", WORD, "An image with BusyBox, with which `doctor` tests the pod network")
         .default("No test").kubernetes().on(SERVERS),
-    variable("drain", Boolean, "Drain a node before it is upgraded, rebooted, replaced or removed")
+    variable("drain", Boolean, "Drain a node before it is upgraded, rebooted, replaced, removed or reset")
         .default_value("true").on(ALL_ROLES),
     variable("drain_timeout", Text(Syntax::Duration), "How long a drain may take; 0 sets no limit")
         .default_value("120s").on(ALL_ROLES),
     variable("drain_selector", LINE, "A label selector for the pods to evict")
         .default("All pods").on(ALL_ROLES),
     variable("drain_force", Boolean, "Also evict pods that no controller would recreate")
-        .default("`false`; `true` for `remove` and `replace`").on(ALL_ROLES),
+        .default("`false`; `true` for `remove`, `replace` and `reset`").on(ALL_ROLES),
     variable("drain_grace_period", Seconds, "How long an evicted pod may take to stop")
         .default("The pod's own").on(ALL_ROLES),
     variable("drain_ready_timeout", Seconds,
