@@ -1,5 +1,8 @@
 //! Runs every automatic test: the quick tier, the ignored tests, and the tests on real hosts.
 
+use std::collections::BTreeSet;
+use std::path::Path;
+
 use anyhow::{Result, ensure};
 use xshell::{Cmd, Shell, cmd};
 
@@ -70,8 +73,12 @@ fn run_quick_tier(sh: &Shell) -> Result<()> {
     let checkout = sh.current_dir();
     let ancestors = checkout.ancestors().chain(scratch.ancestors());
     cmd!(sh, "chmod o+x {ancestors...}").quiet().run()?;
-    let braces = "{}";
-    cmd!(sh, "find . -path ./target -prune -o ! -type l -exec chmod o+rX {braces} +").run()?;
+    // Untracked files may be secrets, so they keep their modes.
+    let tracked = cmd!(sh, "git -c safe.directory=* ls-files -z").read()?;
+    let paths = tracked.split('\0').flat_map(|file| Path::new(file).ancestors());
+    let mut paths: BTreeSet<&Path> = paths.collect();
+    paths.retain(|path| checkout.join(path).exists() && *path != Path::new(""));
+    cmd!(sh, "chmod o+rX -- {paths...}").quiet().run()?;
     cmd!(sh, "chgrp {USER} . {scratch}").run()?;
     cmd!(sh, "chmod g+rwx . {scratch}").run()?;
     let login = format!(
