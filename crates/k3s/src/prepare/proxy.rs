@@ -52,11 +52,12 @@ pub(crate) async fn check_exemptions(run: &mut dyn RunState) -> Result<(), Failu
     run.read_hosts(reads).await;
     for host in run.hosts() {
         let Some(given) = wanted.get(host.name) else { continue };
-        let current = match read(host).and_then(|read| run.observed(host.name, &read)) {
-            Some(ReadResult::File(Some(text))) => parse(&String::from_utf8_lossy(text)),
-            _ => Environment::new(),
+        let file = match read(host).and_then(|read| run.observed(host.name, &read)) {
+            Some(ReadResult::File(Some(text))) => Some(parse(&String::from_utf8_lossy(text))),
+            _ => None,
         };
         let installed = host.facts.and_then(|facts| facts.k3s.first());
+        let (has_node, current) = (file.is_some() || installed.is_some(), file.unwrap_or_default());
         // An adopted node keeps the variables that the inventory lacks.
         let kept = current.iter().filter(|_| installed.is_some_and(|it| !it.is_own));
         let next = kept.chain(given).map(|(name, text)| (name.clone(), text.clone())).collect();
@@ -66,7 +67,7 @@ pub(crate) async fn check_exemptions(run: &mut dyn RunState) -> Result<(), Failu
         }
         let message = "`k3s_env` sends the traffic to the servers through the proxy";
         let advice = format!("add their network, or {}, to its NO_PROXY", addresses.join(","));
-        if installed.is_some() && proxied(&current, &servers).is_empty() {
+        if has_node && proxied(&current, &servers).is_empty() {
             return Err(Failure::new(ExitCode::BadInput, format!("{}: {message}", host.name))
                 .hint(format!("{advice}. Nothing was changed")));
         }

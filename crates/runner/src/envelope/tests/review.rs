@@ -38,7 +38,7 @@ fn the_plan_names_the_setting_its_effect_and_exactly_the_nodes_that_restart() {
 
 #[test]
 fn a_new_endpoint_comes_with_advice_for_kubeconfigs() {
-    let mut project = Project::running(Distribution::Embedded, &["s1"], "api_endpoint: a.test");
+    let mut project = Project::running(Distribution::K3s, &["s1"], "api_endpoint: a.test");
     project.edit(SITE, "a.test", "b.test");
     project.options.check = true;
     project.up().unwrap();
