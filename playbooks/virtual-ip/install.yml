@@ -7,9 +7,18 @@
     get_checksum: false
   loop: [/usr/sbin/keepalived, /usr/bin/curl]
   register: vip_programs
-- name: Install keepalived and curl
-  package:
-    name: "{{ vip_packages }}"
+- name: Provide keepalived and curl
   vars:
-    vip_packages: "{{ vip_programs.results | rejectattr('stat.exists') | map(attribute='item') | map('basename') | list }}"
-  when: vip_packages | length > 0
+    vip_missing: "{{ vip_programs.results | rejectattr('stat.exists') | map(attribute='item') | list }}"
+  when: vip_missing | length > 0
+  block:
+    - name: Install keepalived and curl
+      package:
+        name: "{{ vip_missing | map('basename') | list }}"
+      register: vip_installation
+    - name: Refuse a package that has lost its program
+      fail:
+        msg: >-
+          `api_vip` needs {{ vip_missing | join(' and ') }}, which the package manager lists as installed. Reinstall
+          {{ vip_missing | map('basename') | join(' and ') }}
+      when: vip_installation is not changed
