@@ -1,7 +1,7 @@
 # Gives the servers the virtual IP `api_vip`, or takes it away (docs/guide/virtual-ip.md).
 #
 #   k3sup_vip             this server's keepalived instance: address, port, interface, source, source_interface, peers,
-#                         router_id, priority and must_restart
+#                         router_id, priority, must_restart and was_down
 #   k3sup_vip_installed   defined if the server had files of the virtual IP when the run started
 #   k3sup_vip_previous    the address in those files, if it is no longer `api_vip`
 
@@ -19,5 +19,5 @@
       listen: reload the virtual IP
       service:
         name: k3sup-vip
-        state: reloaded
+        state: "{{ 'restarted' if k3sup_vip.was_down else 'reloaded' }}"
       when: k3sup_vip is defined and k3sup_vip_installed is defined and not k3sup_vip_restarts | default(false) | bool

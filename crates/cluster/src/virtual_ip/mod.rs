@@ -78,6 +78,8 @@ pub struct VrrpInstance<'a> {
     priority: usize,
     /// Whether keepalived may be stuck, because no server or several hold the address.
     must_restart: bool,
+    /// Whether keepalived was stopped or crashing, in which case it cannot reload.
+    was_down: bool,
 }
 
 impl<'a> VirtualIp<'a> {
@@ -107,6 +109,7 @@ impl<'a> VirtualIp<'a> {
             // A backup waits longer the lower its priority, so wide steps avoid two takeovers.
             priority: 250 - position * 200 / count,
             must_restart: holders.is_empty() || (holders.len() > 1 && server.has(self.address)),
+            was_down: server.service.is_some_and(|service| !service.active),
         })
     }
 

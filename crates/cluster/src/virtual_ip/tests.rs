@@ -127,5 +127,6 @@ fn exactly_one_server_holds_the_address() {
         assert_reports(&check_settings(&vip), "");
         assert_reports(&check_operation(&vip), expected);
         assert_eq!(vip.instance(&vip.servers[0]).unwrap().must_restart, must_restart);
+        assert_eq!(vip.instance(&vip.servers[0]).unwrap().was_down, !active);
     }
 }
