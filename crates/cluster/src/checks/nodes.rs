@@ -53,6 +53,14 @@ fn check_components(host: &HostObservation) -> Option<Diagnostic> {
     Some(match &kubernetes.problem {
         None => Finding::passed(Check::Kubernetes, &kubernetes.version).into(),
         Some(problem) if is_runtime_database_error(problem) => damaged_runtime(host, problem),
+        Some(problem) if problem.contains("address already in use") => {
+            let step = format!(
+                "on {}, stop the process that has this port (`ss -ltnp` names it)",
+                host.name
+            );
+            Finding::failure(Check::Kubernetes, "unhealthy", problem)
+                .with_remedy(Remedy::manual(step).then(Remedy::up()))
+        }
         Some(problem) => {
             let mut remedy = Remedy::up();
             if is_overloaded(host) {
@@ -330,6 +338,15 @@ mod tests {
         assert_eq!(check_components(&host).unwrap().remedy, Remedy::up());
         host.vitals.get_or_insert_default().load_milli = 80_000;
         assert!(check_components(&host).unwrap().remedy.to_string().contains("load on s1"));
+    }
+
+    #[test]
+    fn the_holder_of_a_components_port_must_stop() {
+        let mut view = ClusterView::default();
+        view.kubernetes.get_or_insert_default().problem =
+            Some("listen tcp 127.0.0.1:10259: bind: address already in use".to_owned());
+        let found = check_components(&HostObservation { view: Some(view), ..host() }).unwrap();
+        assert!(found.remedy.to_string().starts_with("on s1, stop the process"), "{found:?}");
     }
 
     #[test]

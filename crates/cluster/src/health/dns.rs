@@ -152,7 +152,8 @@ fn kubelet_settings(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Asses
     let mut servers = facts.hosts.iter().filter(|server| server.has_passed(&service));
     let reason = servers.find_map(|server| server.failure(&probe))?;
     let step = format!(
-        "correct `cluster-dns` or `cluster-domain` in the inventory's kubelet settings for {}",
+        "if the Service kube-dns was recreated with another address, delete it; otherwise correct \
+         `cluster-dns` or `cluster-domain` in the inventory's kubelet settings for {}",
         host.name
     );
     let fault = Assessment::bad(Aspect::Dns, format!("its new pods resolve no Service: {reason}"));
