@@ -17,11 +17,16 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 90 }}
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [checks, tests]
+    timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 120 }}
     # The tests use Debian 12's packages, and boot hosts with systemd-nspawn as root.
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
+      volumes: ["/lib/modules:/lib/modules:ro"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -31,15 +36,23 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
           apt-get update -qq
-          apt-get install -qq --yes python3-venv
+          apt-get install -qq --yes python3-venv kmod
+          # The test hosts are containers, which cannot load modules.
+          modprobe --all br_netfilter overlay nf_conntrack
       # MinIO and cargo-deny come from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: .ci/run
+        if: matrix.part == 'checks'
+      - name: Run all tests, with those that .ci/run leaves out
+        if: matrix.part == 'tests' && github.event_name != 'schedule'
+        run: |
+          program=$(cargo xtask install)
+          K3SUP_TEST_PROGRAM=$program cargo xtask test
       - name: Soak the build of cargo install
-        if: github.event_name == 'schedule'
+        if: matrix.part == 'tests' && github.event_name == 'schedule'
         run: |
           program=$(cargo xtask install)
           cargo xtask try-packages --cargo-install

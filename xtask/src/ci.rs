@@ -11,9 +11,10 @@ use xshell::{Shell, cmd};
 
 use crate::compile::Compilation;
 use crate::process::{self, Job, step};
+use crate::test::Selection;
 use crate::{api, book, check, crates, dist, lint, test, tools, workspace};
 
-/// Runs every check and test.
+/// Runs every check, and all but the longest tests.
 pub(crate) fn run(sh: &Shell) -> Result<()> {
     ensure!(process::is_root(sh)?, "CI needs root, to install packages and to boot test hosts");
     sh.set_var("CARGO_TARGET_DIR", workspace::target_dir(sh, "")?);
@@ -41,7 +42,7 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
 
     // These tests often wait for Kubernetes, and the remaining checks use that time. The first
     // check leaves Cargo's lock free for the start of the tests.
-    let pods = Job::spawn(sh, "pods", test::with_pods(sh)?)?;
+    let pods = Job::spawn(sh, "pods", test::with_pods(sh, Selection::WithoutLongTests)?)?;
     step("docs and public API", || api::check(sh, &compilation))?;
     step("crate archives", || crates::check(sh, &compilation))?;
     step("other targets", || build_with_clippy(sh, &["--all-targets", "--jobs=1"]))?;
@@ -49,7 +50,7 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     process::all_succeeded([
         step("tests on hosts with pods", || pods.wait()),
         step("installation methods", || dist::smoke_test::run(sh, false)),
-        test::run_without_pods(sh),
+        test::run_without_pods(sh, Selection::WithoutLongTests),
     ])
 }
 

@@ -26,6 +26,16 @@ const KUBERNETES_TESTS: &str = "test(built_in_kubernetes::)";
 /// The ordinary user who runs the quick tier.
 const USER: &str = "k3sup-test";
 
+/// The names of the longest tests, one in each line.
+const LONG_TESTS: &str = ".config/long-tests.txt";
+
+/// Which of the ignored tests to run.
+#[derive(Clone, Copy)]
+pub(crate) enum Selection {
+    All,
+    WithoutLongTests,
+}
+
 /// Installs the tools and runs all tests. `soak` makes the randomised ones run much longer.
 pub(crate) fn install_tools_and_run(sh: &Shell, soak: bool) -> Result<()> {
     ensure!(process::is_root(sh)?, "the full test suite needs root; `cargo test` does not");
@@ -36,22 +46,22 @@ pub(crate) fn install_tools_and_run(sh: &Shell, soak: bool) -> Result<()> {
     }
     step("test tools", || tools::install(sh, &[]))?;
     process::all_succeeded([
-        run_without_pods(sh),
-        step("tests on hosts with pods", || Ok(with_pods(sh)?.run()?)),
+        run_without_pods(sh, Selection::All),
+        step("tests on hosts with pods", || Ok(with_pods(sh, Selection::All)?.run()?)),
     ])
 }
 
 /// Returns the command for the tests on hosts with pods. They fail if a call to an application
 /// does, so they must not compete with the many processes of the other tests.
-pub(crate) fn with_pods(sh: &Shell) -> Result<Cmd<'_>> {
+pub(crate) fn with_pods(sh: &Shell, selection: Selection) -> Result<Cmd<'_>> {
     let image = tools::kubernetes::install_hosts(sh)?;
-    Ok(ignored(sh, KUBERNETES_TESTS)?.env("K3SUP_TEST_HOSTS", image))
+    Ok(ignored(sh, KUBERNETES_TESTS, selection)?.env("K3SUP_TEST_HOSTS", image))
 }
 
 /// Runs all other tests, and continues after a failure. The tools must be installed.
-pub(crate) fn run_without_pods(sh: &Shell) -> Result<()> {
+pub(crate) fn run_without_pods(sh: &Shell, selection: Selection) -> Result<()> {
     sh.set_var("K3SUP_TEST_ETCDCTL", tools::etcd::install(sh)?);
-    let slow = ignored(sh, &format!("not {KUBERNETES_TESTS}"))?
+    let slow = ignored(sh, &format!("not {KUBERNETES_TESTS}"), selection)?
         .arg("--lib")
         // Tests may create and remove users.
         .env("K3SUP_TEST_ROOT", "1")
@@ -92,7 +102,13 @@ fn run_quick_tier(sh: &Shell) -> Result<()> {
     Ok(cmd!(sh, "cargo test --locked --no-fail-fast --config {runner}").run()?)
 }
 
-fn ignored<'a>(sh: &'a Shell, filter: &str) -> Result<Cmd<'a>> {
+fn ignored<'a>(sh: &'a Shell, filter: &str, selection: Selection) -> Result<Cmd<'a>> {
     let nextest = tools::cargo_nextest(sh)?;
-    Ok(cmd!(sh, "{nextest} nextest run --locked --test=* --run-ignored=only -E {filter}"))
+    let skipped = match selection {
+        Selection::All => String::new(),
+        Selection::WithoutLongTests => sh.read_file(LONG_TESTS)?,
+    };
+    let skipped = skipped.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let filter = skipped.fold(filter.to_owned(), |all, name| format!("{all} - test(={name})"));
+    Ok(cmd!(sh, "{nextest} nextest run --locked --test=* --run-ignored=only -E {filter}").quiet())
 }
