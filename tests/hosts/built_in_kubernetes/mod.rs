@@ -85,6 +85,15 @@ fn a_manifest_provides_the_network_with_cni_none() {
     }
 }
 
+/// The shortest test of whether a machine can run the tests with pods.
+#[test]
+#[ignore = "needs Kubernetes and root: see docs/internals/testing.md"]
+fn manual_one_server_runs_a_pod() {
+    let mut cluster = Cluster::boot(VERSION, &HOSTS[..1]);
+    cluster.ok("up", &["--yes"]);
+    wait_for("the Service", || cluster.is_serving("server1", WEB).then_some(()));
+}
+
 #[test]
 #[ignore = "needs Kubernetes and root: run `cargo xtask test --soak`"]
 fn soak_faults_of_kubernetes_are_named_and_repaired() {
