@@ -27,7 +27,7 @@ fn the_cluster_follows_the_manifests() {
     define(&lab, "example.test", "Tenant", "Cluster");
     define(&lab, "helm.cattle.io", "HelmChart", "Namespaced");
     define(&lab, "helm.cattle.io", "HelmChartConfig", "Namespaced");
-    kubectl(&lab, "wait --for condition=Established crd --all");
+    kubernetes::wait_for_definitions(&lab);
     // Without the ledger, a scenario leaves the objects of earlier ones alone.
     let fresh = || {
         kubectl(&lab, "-n kube-system delete configmap k3sup-rs-manifests --ignore-not-found");

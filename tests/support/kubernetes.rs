@@ -39,3 +39,15 @@ pub fn kubectl(lab: &Lab, line: &str) -> String {
     assert!(output.status.success(), "kubectl {line}: {}", shown(&output));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
+
+/// Waits until all custom resources are served. `kubectl wait` alone fails on a definition that has
+/// no conditions yet.
+#[track_caller]
+pub fn wait_for_definitions(lab: &Lab) {
+    super::wait_for("the definitions to be established", || {
+        try_kubectl(lab, "wait --for condition=Established crd --all")
+            .status
+            .success()
+            .then_some(())
+    });
+}
