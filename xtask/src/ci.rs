@@ -37,6 +37,8 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     // The tests run the program that is packaged. They read this variable when they are compiled.
     sh.set_var("K3SUP_TEST_PROGRAM", dist::quick_program(sh)?);
     let compilation = step("build and Clippy", || build_with_clippy(sh, &["--lib", "--test=*"]))?;
+    // The last crates of the optimised build leave a core idle.
+    step("crate archives", || crates::check(sh, &compilation))?;
     step("test tools", || test_tools.wait())?;
     step("packages", || packages.wait())?;
 
@@ -44,7 +46,6 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     // check leaves Cargo's lock free for the start of the tests.
     let pods = Job::spawn(sh, "pods", test::with_pods(sh, Selection::WithoutLongTests)?)?;
     step("docs and public API", || api::check(sh, &compilation))?;
-    step("crate archives", || crates::check(sh, &compilation))?;
     step("other targets", || build_with_clippy(sh, &["--all-targets", "--jobs=1"]))?;
     step("xtask", || check_xtask(sh))?;
     process::all_succeeded([
