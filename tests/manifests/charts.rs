@@ -26,6 +26,7 @@ pub(super) fn the_result_of_the_job_is_reported(lab: &Lab) {
     let first = create(lab, &job("helm-install-shop"));
     assert_contains(&run("1", &NO_WAIT, 0), "Helm has not finished");
     set_pod_status(lab, &first, &json!({ "phase": "Succeeded" }));
+    kubectl(lab, "wait --for condition=Complete job/helm-install-shop");
     let output = run("1", &[], 0);
     assert!(output.contains("nothing to change") && !output.contains("HelmChart"), "{output}");
 
