@@ -160,7 +160,7 @@ fn grows(fleet: &mut Fleet) {
     assert_eq!(old(fleet), before, "something was restarted: {said}");
     let config = fleet.on("lb1", "cat /etc/haproxy/haproxy.cfg");
     for server in ["server4", "server5"] {
-        let line = format!("server {server} {}:2379 check", fleet.machine(server).address);
+        let line = format!("server {server} {}:2379 track", fleet.machine(server).address);
         assert!(config.contains(&line), "{config}");
     }
     let members = fleet.etcdctl("member list");

@@ -222,7 +222,8 @@ const LOAD_BALANCERS: &[Variable] = &[
         "The path of HAProxy's health check").default_values("/readyz", "/ping").on(BALANCERS),
     variable("loadbalancer_check_port", PORT, "The port of HAProxy's health check")
         .default("The servers' port").on(BALANCERS),
-    variable("loadbalancer_check_interval", BALANCER_TIME, "The interval of the health check")
+    variable("loadbalancer_check_interval", BALANCER_TIME,
+        "The interval of the health check, which also limits its TLS handshake")
         .default_value("500ms").on(BALANCERS),
     variable("loadbalancer_check_timeout", BALANCER_TIME, "The timeout of the health check")
         .default_value("700ms").on(BALANCERS),
