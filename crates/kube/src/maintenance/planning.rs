@@ -6,7 +6,7 @@ use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
 
 use super::Record;
 use super::recovery::Workload;
-use crate::objects::{DisruptionBudget, Node, Pod};
+use crate::objects::{DisruptionBudget, Node, PersistentVolume, Pod};
 use crate::workloads::placement::fits_without_cordon;
 use crate::{Client, escape};
 
@@ -18,6 +18,7 @@ pub(super) struct Surroundings {
     /// All pods in their namespaces.
     neighbours: Vec<Pod>,
     budgets: Vec<DisruptionBudget>,
+    volumes: Vec<PersistentVolume>,
 }
 
 /// Returns the pods on `node` that match `selector` and can run elsewhere.
@@ -52,12 +53,16 @@ impl Surroundings {
         let pods = movable_pods(client, &request.node, selector).await?;
         let namespaces = pods.iter().map(|pod| pod.metadata.namespace.as_str()).collect();
         let neighbours = pods_in(client, namespaces).await?;
-        let (mut nodes, mut budgets) = (Vec::new(), Vec::new());
+        let (mut nodes, mut budgets, mut volumes) = (Vec::new(), Vec::new(), Vec::new());
         if request.drain.is_some() {
             nodes = client.list("/api/v1/nodes").await?;
             budgets = disruption_budgets(client).await?;
+            let mut mounts = pods.iter().flat_map(|pod| &pod.spec.volumes);
+            if mounts.any(|it| !it.persistent_volume_claim.claim_name.is_empty()) {
+                volumes = client.list("/api/v1/persistentvolumes").await?;
+            }
         }
-        Ok(Self { nodes, pods, neighbours, budgets })
+        Ok(Self { nodes, pods, neighbours, budgets, volumes })
     }
 
     /// Returns the reason that draining `name` would achieve nothing.
@@ -82,7 +87,8 @@ impl Surroundings {
     /// Returns the other nodes that may run `workload` once they are not cordoned.
     fn places(&self, node: &str, workload: &Workload) -> Vec<&Node> {
         let pod = self.pods.iter().find(|pod| workload.owns(pod));
-        let fits = |other: &&Node| pod.is_some_and(|pod| fits_without_cordon(pod, other));
+        let fits =
+            |other: &&Node| pod.is_some_and(|pod| fits_without_cordon(pod, other, &self.volumes));
         self.nodes.iter().filter(|it| it.metadata.name != node).filter(fits).collect()
     }
 
@@ -223,7 +229,7 @@ mod tests {
         let neighbours = [pods.clone(), vec![pod("web-2", "b", Some("ReplicaSet"))]].concat();
         let nodes = nodes.iter().map(|name| node(name)).collect();
         let request = Maintenance { node: "a".to_owned(), drain: Some(DrainOptions::default()) };
-        Surroundings { nodes, pods, neighbours, budgets }.plan(&request)
+        Surroundings { nodes, pods, neighbours, budgets, volumes: Vec::new() }.plan(&request)
     }
 
     #[test]
@@ -247,7 +253,8 @@ mod tests {
             let neighbours = vec![replica("web-1", "a"), replica("web-2", second_pod_on)];
             let pods = neighbours.iter().filter(|it| it.spec.node_name == "a").cloned().collect();
             let nodes = vec![node("a"), other];
-            Surroundings { nodes, pods, neighbours, budgets: Vec::new() }.cordon_problem("a")
+            Surroundings { nodes, pods, neighbours, budgets: Vec::new(), volumes: Vec::new() }
+                .cordon_problem("a")
         };
         let mut cordoned = node("b");
         let taint = json!({ "key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule" });
@@ -259,6 +266,27 @@ mod tests {
         let record = json!({ "cordoned": true }).to_string();
         cordoned.metadata.annotations.insert(super::super::ANNOTATION.to_owned(), record);
         assert_eq!(problem("a", cordoned), None);
+    }
+
+    #[test]
+    fn a_cordon_is_no_problem_for_a_pod_that_its_volume_ties_to_the_node() {
+        let problem = |volumes| {
+            let mut database = pod("db-0", "a", Some("StatefulSet"));
+            database.spec.volumes =
+                parse(json!([{ "persistentVolumeClaim": { "claimName": "db" } }]));
+            let mut nodes = vec![node("a"), node("b")];
+            nodes[1].spec.unschedulable = true;
+            let (pods, neighbours) = (vec![database.clone()], vec![database]);
+            Surroundings { nodes, pods, neighbours, budgets: Vec::new(), volumes }
+                .cordon_problem("a")
+        };
+        let term = json!({ "key": "metadata.name", "operator": "In", "values": ["a"] });
+        let local = parse(json!({ "spec": {
+            "claimRef": { "namespace": "shop", "name": "db" },
+            "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchFields": [term] }] } },
+        } }));
+        assert!(problem(Vec::new()).is_some());
+        assert_eq!(problem(vec![local]), None);
     }
 
     #[test]

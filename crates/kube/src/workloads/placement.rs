@@ -107,11 +107,11 @@ fn stays(pod: &Pod, node: &Node) -> bool {
     tolerates_all(pod, node, "NoExecute") && (!pod.belongs_to_node() || selects(pod, node))
 }
 
-/// Returns whether `node` may take a copy of `pod` once it is not cordoned, apart from its volumes.
-pub(crate) fn fits_without_cordon(pod: &Pod, node: &Node) -> bool {
+/// Returns whether `node` may take a copy of `pod` once it is not cordoned.
+pub(crate) fn fits_without_cordon(pod: &Pod, node: &Node, volumes: &[PersistentVolume]) -> bool {
     let mut node = node.clone();
     node.spec.taints.retain(|taint| taint.key != "node.kubernetes.io/unschedulable");
-    fits(pod, &node, &[])
+    fits(pod, &node, volumes)
 }
 
 /// Returns whether `node` may take a copy of `pod`, if it has room.
