@@ -2,6 +2,7 @@
 //!
 //! Directories are created with mode 0700 and files with mode 0600.
 
+pub mod fstab;
 mod tree;
 
 use std::ffi::OsStr;

@@ -6,9 +6,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use k3sup_rs_core::digest::Sha256;
-use k3sup_rs_core::fs::{create_private_dir, parent, remove_dir_all, sync_dir};
+use k3sup_rs_core::fs::{create_private_dir, fstab, parent, remove_dir_all, sync_dir};
 
 use crate::{Config, Result, at};
+
+const MOUNT_TABLE: &str = "/proc/self/mounts";
 
 /// The start of the names that a restore creates. They are inside a volume that is a mount point.
 pub(crate) const OWN_PREFIX: &str = ".k3sup-";
@@ -46,7 +48,7 @@ impl Directory {
                 "{path} is not a directory; annotate the claim with k3sup-rs/backup=false"
             ));
         }
-        let mounts = mount_points("/proc/self/mounts");
+        let mounts = fstab::mount_points(&read_table(MOUNT_TABLE));
         let mount_point = resolved.ancestors().find(|it| mounts.iter().any(|mount| mount == it));
         let mount_point = mount_point.unwrap_or(Path::new("/")).to_owned();
         // A Btrfs subvolume is in no mount table.
@@ -67,9 +69,7 @@ impl Directory {
 
     /// Returns a mount point of `/etc/fstab` that would hold the directory, but is not mounted.
     pub(crate) fn missing_mount(&self) -> Option<PathBuf> {
-        mount_points("/etc/fstab")
-            .into_iter()
-            .find(|it| self.path.starts_with(it) && !self.mount_point.starts_with(it))
+        fstab::missing_mount(&read_table("/etc/fstab"), &read_table(MOUNT_TABLE), &self.path)
     }
 
     /// Returns whether it holds anything but empty directories, which the kubelet creates for `subPath`.
@@ -170,13 +170,8 @@ fn without_links(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Reads a table in the format of `/etc/fstab`.
-fn mount_points(table: &str) -> Vec<PathBuf> {
-    let text = String::from_utf8_lossy(&fs::read(table).unwrap_or_default()).into_owned();
-    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    lines
-        .filter_map(|line| Some(line.split_whitespace().nth(1)?.replace("\\040", " ").into()))
-        .collect()
+fn read_table(path: &str) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
 /// Returns the application's entries of `directory`.

@@ -101,6 +101,21 @@ pub(super) fn check_eviction(host: &HostObservation) -> Option<Finding> {
     })
 }
 
+/// Checks that the data disk is mounted. Otherwise a server would join again on the disk below it,
+/// and the next mount would bring back the data of the member that it has replaced.
+pub(super) fn check_mount(host: &HostObservation, inspection: &HostInspection) -> Option<Finding> {
+    let point = inspection.missing_mount.as_ref()?;
+    let message = format!("/etc/fstab has a disk for the node's data, but {point} is not mounted");
+    Some(if host.disk.is_some() {
+        Finding::warning(Check::Disk, "not mounted", message)
+            .with_action("remove that entry, because mounting it would hide the current data")
+    } else {
+        Finding::failure(Check::Disk, "not mounted", message).forceable().with_action(format!(
+            "mount it: `mount {point}`. If the disk is lost, remove its entry from /etc/fstab"
+        ))
+    })
+}
+
 /// Checks the inodes. A file system that allocates them on demand reports a total of zero.
 pub(super) fn check_inodes(host: &HostObservation, inspection: &HostInspection) -> Option<Finding> {
     let (total, free) = inspection.inodes?;
@@ -166,7 +181,7 @@ mod tests {
     use crate::checks::limits::MIB;
     use crate::layout::Role;
     use crate::protocol::Facts;
-    use crate::view::{ClusterView, MemberView};
+    use crate::view::{ClusterView, DiskView, MemberView};
 
     const GIB: u64 = 1024 * MIB;
 
@@ -201,6 +216,17 @@ mod tests {
             check_snapshot_space(&host, &inspection).is_some()
         };
         assert_eq!([MIB, 4 * MIB].map(is_reported), [true, false]);
+    }
+
+    #[test]
+    fn a_missing_data_disk_stops_only_a_node_without_data() {
+        let inspection =
+            HostInspection { missing_mount: Some("/data".to_owned()), ..HostInspection::default() };
+        let stops = |disk| {
+            let host = HostObservation { disk, ..server(Vec::new()) };
+            check_mount(&host, &inspection).unwrap().stops(false)
+        };
+        assert_eq!([None, Some(DiskView::default())].map(stops), [true, false]);
     }
 
     #[test]

@@ -39,6 +39,8 @@ pub struct HostInspection {
     pub frozen_pid: Option<u32>,
     /// The total and free inodes of the data directory's file system.
     pub inodes: Option<(u64, u64)>,
+    /// A mount point of `/etc/fstab` that would hold the node's data, but is not mounted.
+    pub missing_mount: Option<String>,
     /// A server's snapshot directory, and the bytes that are free there.
     pub snapshot_space: Option<(String, u64)>,
     /// The content of `/proc/net/route`.

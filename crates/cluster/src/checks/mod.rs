@@ -80,7 +80,9 @@ fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Findi
         }
         let mut host_findings =
             vec![machine::check(cluster, host), disks::check(host), network::check(host)];
-        if let Some(inspection) = inspections.get(&host.name).filter(|it| it.has_kubelet) {
+        let inspection = inspections.get(&host.name);
+        host_findings.push(Vec::from_iter(inspection.and_then(|it| disks::check_mount(host, it))));
+        if let Some(inspection) = inspection.filter(|it| it.has_kubelet) {
             let kubelet = [
                 firewall::check(inspection),
                 disks::check_eviction(host),

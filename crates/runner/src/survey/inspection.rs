@@ -2,12 +2,15 @@
 //!
 //! The functions here ask a [`Reader`] for what they need, and are run again once it has been read.
 
+use std::path::Path;
+
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_cluster::checks::NetworkTopology;
 use k3sup_rs_cluster::checks::{FileFault, FileKind, HostInspection, Inspections};
 use k3sup_rs_cluster::decisions::credentials::{FileStatus, is_passwd_modified};
 use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{HostAnswer, HostErrorKind, HostQuery, Read, ReadResult};
+use k3sup_rs_core::fs::fstab;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_distribution::settings::eval_host_var;
 
@@ -95,6 +98,9 @@ fn inspect_host(
                 reader.script(script, &[]).is_some_and(|it| it.contains("missing"));
         }
     }
+    if host.lab_root().is_empty() {
+        inspection.missing_mount = missing_mount(&location.layout, reader);
+    }
     let is_managed = manages_firewall(&run.context.engine, &host.fleet.vars);
     if inspection.has_kubelet || (is_managed && depth.network) {
         inspection.firewall = inspect_firewall(is_managed, reader);
@@ -107,6 +113,13 @@ fn inspect_host(
         }
     }
     inspection
+}
+
+/// The store may have a disk of its own, below the data directory.
+fn missing_mount(layout: &Layout, reader: &mut Reader<'_>) -> Option<String> {
+    let [table, mounts] = ["/etc/fstab", "/proc/mounts"].map(|path| reader.text(path));
+    let store = Path::new(&layout.data_dir).join("server/db/etcd");
+    Some(fstab::missing_mount(&table?, &mounts?, &store)?.display().to_string())
 }
 
 pub(crate) fn cluster_networks(run: &Run<'_>) -> Vec<(&'static str, String)> {
