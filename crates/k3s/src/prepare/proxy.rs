@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use k3sup_rs_cluster::k3s::installed::parse_environment;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::{RunHost, RunState};
+use serde_json::Value as Json;
 
 use super::value;
 
@@ -32,8 +34,7 @@ pub(crate) async fn check_exemptions(run: &mut dyn RunState) -> Result<(), Failu
             servers.extend(address.and_then(|it| it.parse::<IpAddr>().ok()));
         }
         let environment = value(run.engine(), &vars, "k3s_env | default({})").ok();
-        let environment = environment.and_then(|it| serde_json::from_value(it.0).ok());
-        let environment: Environment = environment.unwrap_or_default();
+        let environment = environment.map(|it| texts(&it.0)).unwrap_or_default();
         if host.k3s.is_some()
             && !host.is_read_only
             && setting(&environment, "HTTPS_PROXY").is_some()
@@ -53,7 +54,9 @@ pub(crate) async fn check_exemptions(run: &mut dyn RunState) -> Result<(), Failu
     for host in run.hosts() {
         let Some(given) = wanted.get(host.name) else { continue };
         let file = match read(host).and_then(|read| run.observed(host.name, &read)) {
-            Some(ReadResult::File(Some(text))) => Some(parse(&String::from_utf8_lossy(text))),
+            Some(ReadResult::File(Some(text))) => {
+                Some(parse_environment(&String::from_utf8_lossy(text)))
+            }
             _ => None,
         };
         let installed = host.facts.and_then(|facts| facts.k3s.first());
@@ -77,9 +80,10 @@ pub(crate) async fn check_exemptions(run: &mut dyn RunState) -> Result<(), Failu
     Ok(())
 }
 
-fn parse(file: &str) -> Environment {
-    let pairs = file.lines().filter_map(|line| line.trim().split_once('='));
-    pairs.map(|(name, text)| (name.to_owned(), text.trim_matches(['\'', '"']).to_owned())).collect()
+/// Returns the variables of `k3s_env` that can name a proxy or a host. Others may be numbers.
+fn texts(variables: &Json) -> Environment {
+    let variables = variables.as_object().into_iter().flatten();
+    variables.filter_map(|(name, text)| Some((name.clone(), text.as_str()?.to_owned()))).collect()
 }
 
 /// Reads a variable as Go does, which prefers the upper-case name.
@@ -108,6 +112,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_number_among_the_variables_does_not_hide_the_proxy() {
+        let environment = texts(&serde_json::json!({ "GOGC": 50, "HTTPS_PROXY": "p" }));
+        assert_eq!(proxied(&environment, &["10.0.0.1".parse().unwrap()]), ["10.0.0.1"]);
+    }
+
+    #[test]
     fn only_an_address_or_a_network_exempts_a_server() {
         let servers = ["10.0.0.1", "10.0.0.2"].map(|it| it.parse().unwrap());
         for (file, expected) in [
@@ -117,7 +127,7 @@ mod tests {
             ("HTTPS_PROXY=p\nNO_PROXY=\nno_proxy=10.0.0.0/24", ""),
             ("HTTPS_PROXY=p\nNO_PROXY=*", ""),
         ] {
-            assert_eq!(proxied(&parse(file), &servers).join(" "), expected, "{file}");
+            assert_eq!(proxied(&parse_environment(file), &servers).join(" "), expected, "{file}");
         }
     }
 }

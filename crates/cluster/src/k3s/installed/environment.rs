@@ -1,8 +1,15 @@
-//! Edits a service's environment file, in the format of the K3s installer.
+//! Reads and edits a service's environment file, in the format of the K3s installer.
 
 use std::collections::BTreeMap;
 
 use super::command::CommandLine;
+
+/// Parses an environment file as described in systemd.exec(5).
+pub fn parse_environment(text: &str) -> BTreeMap<String, String> {
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
+    let lines = lines.map(|line| line.strip_prefix("export ").unwrap_or(line));
+    lines.flat_map(|line| CommandLine::from_arguments(line).pairs()).collect()
+}
 
 /// Returns the file's text with `variables` set. Lines that already have the right value, and all
 /// other variables, are preserved verbatim.

@@ -17,7 +17,7 @@ use std::fmt;
 
 use command::CommandLine;
 pub use command::{stray_words, without_flags};
-pub use environment::with_variables;
+pub use environment::{parse_environment, with_variables};
 use serde::{Deserialize, Serialize};
 pub use settings::{Settings, as_config, changes, config_from_arguments, is_list};
 
@@ -228,12 +228,8 @@ impl InstallationScanner<'_> {
         })
     }
 
-    /// Parses an environment file as described in systemd.exec(5).
     fn read_environment_file(&self, path: &str) -> BTreeMap<String, String> {
-        let text = self.files.text(path).unwrap_or_default();
-        let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
-        let lines = lines.map(|line| line.strip_prefix("export ").unwrap_or(line));
-        lines.flat_map(|line| CommandLine::from_arguments(line).pairs()).collect()
+        parse_environment(&self.files.text(path).unwrap_or_default())
     }
 
     fn build_installation(
