@@ -58,6 +58,11 @@ impl WorkloadState {
         self.name.split(' ').next().unwrap_or_default()
     }
 
+    /// Returns the object's namespace.
+    pub fn namespace(&self) -> &str {
+        self.name.split([' ', '/']).nth(1).unwrap_or_default()
+    }
+
     /// Returns the origin of its problem.
     pub fn cause(&self) -> WorkloadCause {
         self.problem.as_ref().map_or(WorkloadCause::Starting, |problem| problem.0)
@@ -100,15 +105,11 @@ fn selects_nothing<'a>(
     let is_idle = |it: &WorkloadState| it.kind() != "Service" && it.ready_on.is_empty();
     service.desired == 0
         && !service.ports.is_empty()
-        && !all.any(|it| is_idle(it) && namespace(it) == namespace(service))
-}
-
-fn namespace(workload: &WorkloadState) -> &str {
-    workload.name.split([' ', '/']).nth(1).unwrap_or_default()
+        && !all.any(|it| is_idle(it) && it.namespace() == service.namespace())
 }
 
 fn outage(workload: &WorkloadState) -> Assessment {
-    let namespace = namespace(workload);
+    let namespace = workload.namespace();
     let (message, events) = (workload.to_string(), format!("`kubectl -n {namespace} get events`"));
     let assessment = match workload.cause() {
         WorkloadCause::Cluster => Assessment::bad(Aspect::Workloads, message).advise(format!(

@@ -71,11 +71,11 @@ fn unready_successor<'a>(
     after: &'a [WorkloadState],
 ) -> Option<&'a WorkloadState> {
     let is_down = |it: &WorkloadState| it.desired > 0 && it.ready_on.is_empty();
-    let namespace = service.name.split([' ', '/']).nth(1).filter(|_| is_down(service))?;
-    after.iter().filter(|it| it.kind() != "Service" && is_down(it)).find(|it| {
-        it.name.split([' ', '/']).nth(1) == Some(namespace)
-            && before.iter().all(|old| old.name != it.name)
-    })
+    let namespace = is_down(service).then(|| service.namespace())?;
+    after
+        .iter()
+        .filter(|it| it.kind() != "Service" && is_down(it))
+        .find(|it| it.namespace() == namespace && before.iter().all(|old| old.name != it.name))
 }
 
 /// Returns the server from which the ports of Services are tested.
