@@ -39,6 +39,16 @@ pub fn only_clients_use_the_address(cluster: &mut Cluster) {
     assert!(code == Some(6) && output.contains("`api_vpi` is new"), "{output}");
 }
 
+/// The configuration names a missing interface, as after a boot that has renamed it.
+pub fn a_reboot_stops_where_keepalived_does_not_return(cluster: &mut Cluster) {
+    cluster.fleet.on("server2", "sed -i s/host0/gone0/ /etc/k3sup-vip/keepalived.conf");
+    let (code, output) =
+        cluster.run("reboot", &["--all", "--yes", "--limit", "server2", "-e", "drain=false"]);
+    assert!(code == Some(2) && output.contains("server2 cannot hold the virtual IP"), "{output}");
+    cluster.ok("up", &["--yes"]);
+    cluster.fleet.on("server2", "systemctl is-active k3sup-vip");
+}
+
 /// Makes `holder` the server with the address.
 pub fn move_to(cluster: &Cluster, holder: &str) {
     let fleet = &cluster.fleet;
