@@ -47,7 +47,7 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
         upgrades(cluster),
         virtual_ip::serves_kubectl(cluster),
         cluster.stop_clients(),
-        virtual_ip::a_reboot_stops_where_keepalived_does_not_return(cluster),
+        exhaustive(cluster, virtual_ip::a_reboot_stops_where_keepalived_does_not_return),
         unattended::a_node_repairs_itself(cluster),
         doctor_predicts_what_a_power_cut_does(cluster),
         services_recover_from_a_power_cut(cluster),

@@ -42,11 +42,12 @@ pub fn only_clients_use_the_address(cluster: &mut Cluster) {
 /// The configuration names a missing interface, as after a boot that has renamed it.
 pub fn a_reboot_stops_where_keepalived_does_not_return(cluster: &mut Cluster) {
     cluster.fleet.on("server2", "sed -i s/host0/gone0/ /etc/k3sup-vip/keepalived.conf");
-    let (code, output) =
-        cluster.run("reboot", &["--all", "--yes", "--limit", "server2", "-e", "drain=false"]);
+    let reboot = ["--all", "--yes", "--limit", "server2", "-e", "drain=false"];
+    let (code, output) = cluster.run("reboot", &reboot);
     assert!(code == Some(2) && output.contains("server2 cannot hold the virtual IP"), "{output}");
     cluster.ok("up", &["--yes"]);
     cluster.fleet.on("server2", "systemctl is-active k3sup-vip");
+    cluster.ok("reboot", &reboot);
 }
 
 /// Makes `holder` the server with the address.
