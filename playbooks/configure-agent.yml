@@ -60,6 +60,8 @@
     dest: "{{ layout.unit_file }}"
     mode: "{{ '0755' if ansible_facts.service_mgr == 'openrc' else '0644' }}"
   notify: restart the node
+- name: Remove the start limit
+  import_tasks: unlimited-restarts.yml
 - name: Write the service environment
   template:
     src: env.j2

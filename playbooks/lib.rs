@@ -150,6 +150,7 @@ pub static SHARED: &[(&str, &str)] = embed![
     "rollback.yml",
     "start-finish.yml",
     "unblock-service.yml",
+    "unlimited-restarts.yml",
     "upgrade-finish.yml",
     "upgrade-restart.yml",
     "virtual-ip/configure.yml",

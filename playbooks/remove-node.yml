@@ -72,6 +72,15 @@
     path: "/etc/logrotate.d/{{ layout.service }}"
     state: absent
   when: ansible_facts.service_mgr == 'openrc'
+- name: Remove the service's drop-in
+  command:
+    argv: [sh, -s, "{{ layout.unit_file }}.d"]
+    expand_argument_vars: false
+    removes: "{{ layout.unit_file }}.d/k3sup-restarts.conf"
+    stdin: |
+      {% include 'remove-tree.sh.j2' %}
+      remove_entries "$1" k3sup-restarts.conf
+      exit "$failed"
 - name: Remove the node's files
   file:
     path: "{{ item }}"

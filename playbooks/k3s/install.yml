@@ -143,6 +143,8 @@
         dest: "{{ layout.unit_dir }}/{{ layout.service }}.service"
         mode: "0644"
       notify: restart the node
+- name: Remove the start limit
+  import_tasks: unlimited-restarts.yml
 - name: Install the OpenRC service
   when: not k3s_adopted and ansible_facts.service_mgr == 'openrc'
   block:

@@ -381,6 +381,18 @@ impl Machine {
         address.clone_into(&mut self.address);
     }
 
+    /// Lets the next boot continue without the address for some `seconds`, as a slow DHCP server does.
+    pub fn delay_address(&self, seconds: u32) {
+        let path = "etc/systemd/system/address.service.d/late.conf";
+        let unit = format!(
+            "[Service]\nType=simple\nExecStart=\nExecStart=/bin/sh -ec 'rm -f /{path}; \
+             ip link set host0 up; sleep {seconds}; ip addr replace {}/24 dev host0; \
+             ip route replace default via {NET}.1'\n",
+            self.address
+        );
+        write(&self.root.join(path), &unit, 0o644);
+    }
+
     fn disk(&self) -> &Path {
         self.written.parent().expect("a directory")
     }

@@ -35,6 +35,7 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
     crate::scenarios![
         virtual_ip::only_clients_use_the_address(cluster),
         slips::a_copied_inventory_changes_nothing(cluster),
+        virtual_ip::a_running_server_loses_its_start_limit(cluster),
         labels_change_without_a_restart(cluster),
         harm::taints_are_refused_or_undone(cluster),
         unattended::archives_are_imported_pinned_and_released(cluster),
@@ -52,6 +53,7 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
         doctor_predicts_what_a_power_cut_does(cluster),
         services_recover_from_a_power_cut(cluster),
         virtual_ip::serves_kubectl(cluster),
+        virtual_ip::a_server_starts_although_its_address_is_late(cluster),
         replaces_the_server(cluster),
         restores(cluster),
         exhaustive(cluster, total_loss::a_bundle_alone_restores_the_cluster),
@@ -280,8 +282,6 @@ fn services_recover_from_a_power_cut(cluster: &mut Cluster) {
 fn replaces_the_server(cluster: &mut Cluster) {
     let node_uid = "get node server3 -o jsonpath={.metadata.uid}";
     let (before, process) = (cluster.kubectl(node_uid), node_process(cluster));
-    cluster.fleet.switch_on("server3");
-    cluster.fleet.network.wait(cluster.fleet.machine("server3"));
     cluster.ok("replace", &["server3", "--yes", "--force"]);
     assert_ne!(cluster.kubectl(node_uid), before);
     assert_eq!(cluster.kubectl("get nodes --no-headers").matches(" Ready ").count(), 4);

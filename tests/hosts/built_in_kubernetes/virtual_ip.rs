@@ -50,6 +50,32 @@ pub fn a_reboot_stops_where_keepalived_does_not_return(cluster: &mut Cluster) {
     cluster.ok("reboot", &reboot);
 }
 
+/// Earlier releases left systemd's default limit in place.
+pub fn a_running_server_loses_its_start_limit(cluster: &mut Cluster) {
+    let show = |cluster: &Cluster, property: &str| {
+        cluster.fleet.on("server1", &format!("systemctl show --value -p {property} k3sup"))
+    };
+    cluster
+        .fleet
+        .on("server1", "rm -rf /etc/systemd/system/k3sup.service.d; systemctl daemon-reload");
+    let process = show(cluster, "MainPID");
+    cluster.ok("up", &["--yes"]);
+    assert_eq!(show(cluster, "StartLimitIntervalUSec"), "0\n");
+    assert_eq!(show(cluster, "MainPID"), process);
+}
+
+/// Boots `server3`, which must be off. The virtual IP's unit makes the failed starts more frequent.
+pub fn a_server_starts_although_its_address_is_late(cluster: &mut Cluster) {
+    cluster.fleet.machine("server3").delay_address(12);
+    cluster.fleet.switch_on("server3");
+    let (network, server) = (&cluster.fleet.network, cluster.fleet.machine("server3"));
+    network.wait(server);
+    wait_for("the node and keepalived", || {
+        let states = network.on(server, "systemctl is-active k3sup k3sup-vip").stdout;
+        (states == b"active\nactive\n").then_some(())
+    });
+}
+
 /// Makes `holder` the server with the address.
 pub fn move_to(cluster: &Cluster, holder: &str) {
     let fleet = &cluster.fleet;
