@@ -1,29 +1,10 @@
-//! Simulates inventory edits (removing a host, changing its address) and finds the lines that the
-//! user must change.
+//! Simulates inventory edits: removing a host, and changing its address.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::connection::Connection;
 use super::model::Inventory;
 use crate::template::Var;
-
-/// The maximum number of inventory files searched for a host name.
-const FILES_MAX: usize = 1_000;
-
-/// The maximum size of a searched file, in bytes.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
-
-/// A line of the inventory that names a host.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-pub struct HostMention {
-    /// The path of the file.
-    pub file: String,
-    /// The 1-based line number.
-    pub line: usize,
-    /// The trimmed text of the line.
-    pub text: String,
-}
 
 impl Inventory {
     /// Returns the inventory without the host `name`.
@@ -66,40 +47,6 @@ impl Inventory {
         Ok(self)
     }
 
-    /// Returns the lines that mention the host `name`. Unreadable files are skipped.
-    pub fn mentions_of(&self, name: &str) -> Vec<HostMention> {
-        let root = Path::new(&self.file);
-        let mut files = Vec::new();
-        if self.built_in {
-            return Vec::new();
-        }
-        if root.is_dir() {
-            collect_files(root, 3, &mut files);
-        } else {
-            files.push(root.to_owned());
-            for kind in ["host_vars", "group_vars"] {
-                let vars_dir = root.parent().unwrap_or(Path::new(".")).join(kind);
-                collect_files(&vars_dir, 2, &mut files);
-            }
-        }
-        let mut mentions = Vec::new();
-        for file in files {
-            let is_small_enough =
-                file.metadata().is_ok_and(|metadata| metadata.len() <= FILE_BYTES_MAX);
-            let Some(text) = is_small_enough.then(|| std::fs::read_to_string(&file).ok()).flatten()
-            else {
-                continue;
-            };
-            for (index, line) in
-                text.lines().enumerate().filter(|(_, line)| mentions_host(line, name))
-            {
-                let file = file.display().to_string();
-                mentions.push(HostMention { file, line: index + 1, text: line.trim().to_owned() });
-            }
-        }
-        mentions
-    }
-
     /// Sets an extra variable, as if it had been given on the command line.
     pub fn set_extra(&mut self, name: &str, value: impl Into<serde_json::Value>) {
         let mut extra = self.extra.as_ref().clone();
@@ -108,44 +55,11 @@ impl Inventory {
     }
 }
 
-fn collect_files(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) {
-    let Ok(entries) = std::fs::read_dir(directory) else { return };
-    let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    paths.sort();
-    for path in paths {
-        if path.is_dir() && depth > 1 {
-            collect_files(&path, depth - 1, files);
-        } else if path.is_file() && files.len() < FILES_MAX {
-            files.push(path);
-        }
-    }
-}
-
-/// Returns whether `line` contains `name` as a whole word outside a comment.
-fn mentions_host(line: &str, name: &str) -> bool {
-    let line = line.split('#').next().unwrap_or_default();
-    let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    line.match_indices(name).any(|(offset, _)| {
-        let before = line.get(..offset).and_then(|text| text.chars().next_back());
-        let after = line.get(offset + name.len()..).and_then(|text| text.chars().next());
-        !before.is_some_and(is_name_char) && !after.is_some_and(is_name_char)
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-
-    #[test]
-    fn a_name_is_a_word_outside_comments() {
-        assert!(mentions_host("    server1: {ansible_host: 10.0.0.1}", "server1"));
-        assert!(mentions_host("server1 ansible_host=10.0.0.1", "server1"));
-        for other in ["server10:", "my-server1:", "x: 1  # server1", "server1.lan"] {
-            assert!(!mentions_host(other, "server1"), "{other}");
-        }
-    }
 
     #[test]
     fn hosts_can_be_removed_moved_and_located() {

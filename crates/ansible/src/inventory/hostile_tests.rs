@@ -48,6 +48,49 @@ fn hostile_values_are_preserved_or_rejected() {
     }
 }
 
+/// Returns everything that reading this inventory reports.
+fn diagnostics(file: &str, text: &str) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join(file), text).unwrap();
+    match Inventory::load(&dir.path().join(file), ExtraVars::default()) {
+        Ok(inventory) => yaml::report(&inventory.warnings),
+        Err(errors) => yaml::report(&errors),
+    }
+}
+
+#[test]
+fn no_slip_in_the_punctuation_makes_a_message_quote_a_secret() {
+    let yaml = "servers:
+  vars:
+    cluster_name: home
+    token: hunter2
+    snapshot: {retention: 5, s3: {bucket: b, access_key: a, secret_key: hunter2}}
+  hosts:
+    s1: {ansible_port: 22, ansible_become_password: hunter2, ansible_user: pi}
+";
+    let ini = "[servers]
+s1 ansible_port=22 ansible_password=hunter2 ansible_user=pi
+[all:children]
+servers
+[all:vars]
+cluster_name=home
+token=hunter2
+";
+    let mut leaks = Vec::new();
+    for (file, text) in [("inventory.yaml", yaml), ("hosts.ini", ini)] {
+        for (at, _) in text.match_indices(|it: char| !it.is_alphanumeric() && it != '_') {
+            for replacement in ["", " ", ":", "="] {
+                let edited = format!("{}{replacement}{}", &text[..at], &text[at + 1..]);
+                // Without any separator, nothing tells where the name of a secret ends.
+                let is_delimited = !edited.contains("dhunter2") && !edited.contains("nhunter2");
+                let report = diagnostics(file, &edited);
+                leaks.extend((is_delimited && report.contains("hunter2")).then_some(report));
+            }
+        }
+    }
+    assert!(leaks.is_empty(), "{leaks:#?}");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 

@@ -4,7 +4,7 @@
 //! builds groups and hosts from them, `resolve` merges the variables and parses those that this
 //! program uses, and `check` and [`variables`] reject invalid settings.
 //! Everything is pure except `load`, `program`
-//! and `edit`, which searches the files for a name. All diagnostics are reported together, each
+//! and `mentions`, which searches the files for a name. All diagnostics are reported together, each
 //! with a "mark": its file, line and column.
 //!
 //! Does not depend on playbooks or transports.
@@ -18,6 +18,7 @@ mod k3s_ansible;
 mod layers;
 mod literal;
 mod load;
+mod mentions;
 mod model;
 mod names;
 mod origin;
@@ -35,9 +36,9 @@ pub use connection::{
     Become, BecomeMethod, Connection, Container, HostKeys, KNOWN as CONNECTION_VARIABLES, Ssh,
     resolve_connection,
 };
-pub use edit::HostMention;
 pub use extra::{ExtraVars, is_secret_name, secret_variable, variable};
 pub use load::{InventoryRequest, vars_text};
+pub use mentions::HostMention;
 pub use model::{Host, Inventory};
 pub use origin::{InventoryAdditions, InventoryOrigin};
 pub use pattern::{PatternError, select, select_among};

@@ -1,7 +1,11 @@
 //! Source positions, and diagnostics at those positions.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+
+use regex::Regex;
+
+use crate::secret::MASK;
 
 /// The start of the message about a repeated key.
 pub(super) const DUPLICATE_KEY: &str = "duplicate key";
@@ -23,18 +27,38 @@ impl SourcePosition {
         Self { file: file.into(), line, column }
     }
 
-    /// Creates a finding at this position. Control characters in the message, which may quote a
-    /// file, are escaped.
+    /// Creates a finding at this position. The message may quote a file between backticks, so
+    /// secrets are hidden there, and control characters are escaped.
     pub fn finding(&self, message: impl Into<String>) -> SourceDiagnostic {
         let message: String = message.into();
         SourceDiagnostic {
             file: Arc::clone(&self.file),
             line: self.line,
             column: self.column,
-            message: escape_control_chars(message),
+            message: escape_control_chars(hide_quoted_secrets(&message)),
             hint: None,
         }
     }
+}
+
+/// Hides what follows the name of a secret between backticks. One slip, such as `token:abc` for
+/// `token: abc`, turns a secret into part of a name or of another value, which messages quote.
+fn hide_quoted_secrets(message: &str) -> String {
+    static ASSIGNMENT: LazyLock<Option<Regex>> = LazyLock::new(|| {
+        let name = "token|pass(?:word|wd|phrase)?|secret|[_-]key|datastore[_-]endpoint";
+        Regex::new(&format!(r"(?is)((?:{name})(?:\s*[:=]\s*|\s+))[^\s.…].*")).ok()
+    });
+    let parts = message.split('`').enumerate().map(|(index, part)| {
+        // Most quotes are single names, which need no pattern.
+        let is_suspect = index % 2 == 1 && part.contains([':', '=', ' ']);
+        match is_suspect.then(|| ASSIGNMENT.as_ref()).flatten() {
+            Some(pattern) if !part.starts_with("k3sup-rs ") => {
+                pattern.replace(part, format!("${{1}}{MASK}"))
+            }
+            _ => part.into(),
+        }
+    });
+    parts.collect::<Vec<_>>().join("`")
 }
 
 impl fmt::Display for SourcePosition {
