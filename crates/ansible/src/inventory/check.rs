@@ -205,6 +205,14 @@ fn warn_unknown_connection_variables(host: &Host, warnings: &mut Vec<SourceDiagn
     }
 }
 
+/// Returns whether a server counts towards the quorum of the cluster's own store.
+fn is_voter(server: &Host) -> bool {
+    let runs_only_the_api =
+        || Engine::new().condition("server_role == 'control-plane'", &server.vars) == Ok(true);
+    let has = |name| server.vars.get(name).is_some();
+    !(has("datastore_endpoint") || (has("server_role") && runs_only_the_api()))
+}
+
 /// Checks the groups that assign roles.
 pub(super) fn check_role_groups(
     inventory: &Inventory,
@@ -218,6 +226,7 @@ pub(super) fn check_role_groups(
         .filter(|(role, _)| *role == Role::Server)
         .flat_map(|(_, names)| names)
         .find_map(|name| tree.groups.get(*name)?.mark.as_ref());
+    let count = servers.iter().filter(|host| is_voter(host)).count();
     match (server_group_mark, servers.as_slice()) {
         (Some(mark), []) => {
             errors.push(
@@ -225,8 +234,7 @@ pub(super) fn check_role_groups(
                     .hint("a cluster needs at least one server, three to survive the loss of one"),
             );
         }
-        (Some(mark), servers) if servers.len().is_multiple_of(2) => {
-            let count = servers.len();
+        (Some(mark), _) if count > 0 && count.is_multiple_of(2) => {
             warnings.push(
                 mark.finding(format!(
                     "{count} servers tolerate no more failures than {}",

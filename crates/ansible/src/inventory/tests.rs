@@ -27,6 +27,19 @@ pub(super) fn resolve_valid(text: &str) -> Inventory {
     Inventory::resolve(&sources(text)).unwrap_or_else(|findings| panic!("{}", report(&findings)))
 }
 
+#[test]
+fn only_servers_with_the_store_count_for_the_warning_about_an_even_number() {
+    let warns = |hosts: &str| {
+        let text = format!("servers: {{vars: {{distribution: k3s}}, hosts: {{{hosts}}}}}");
+        report(&resolve_valid(&text).warnings).contains("tolerate no more failures")
+    };
+    let api = "c1: {server_role: control-plane}";
+    assert!(!warns(&format!("e1: {{server_role: etcd}}, {api}")));
+    assert!(warns(&format!("e1: {{server_role: etcd}}, e2: {{}}, {api}")));
+    let external = "{datastore_endpoint: 'postgres://db/k3s'}";
+    assert!(!warns(&format!("s1: {external}, s2: {external}")));
+}
+
 pub(super) fn error_report(text: &str) -> String {
     report(&Inventory::resolve(&sources(text)).expect_err("is refused"))
 }
