@@ -32,3 +32,9 @@ pub mod virtual_ip;
 
 pub use k3sup_rs_core::member::MemberId;
 pub use k3sup_rs_core::quorum;
+
+/// Items for the other crates of k3sup-rs. They may change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::rolling::server_order::ServerCondition;
+}

@@ -5,6 +5,7 @@
 
 #[doc(hidden)]
 pub mod gates;
+pub(crate) mod server_order;
 pub mod skew;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,8 @@ mod version;
 
 use k3sup_rs_core::quorum::quorum;
 
+use self::server_order::ServerCondition;
+use super::layout::ServerComponents;
 use super::safety::{SafetyFinding, SafetyRule, node_of};
 use super::view::{ClusterView, MemberView};
 
@@ -20,14 +23,13 @@ use super::view::{ClusterView, MemberView};
 pub const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// Orders servers for a rolling change: unresponsive ones first (stopping them costs nothing, and
-/// the change may revive them), then followers, then the leader. The sort is stable.
+/// the change may revive them), then followers, then the leader, and last the servers that run only
+/// the API. The sort is stable.
 pub fn order(view: Option<&ClusterView>, servers: &mut [String]) {
-    let key = |server: &String| {
-        let member = view.and_then(|view| member_of(view, server));
-        let leads = member.is_some_and(|member| view.is_some_and(|view| is_leader(view, member)));
-        (leads, member.is_some_and(|member| member.healthy))
-    };
-    servers.sort_by_cached_key(key);
+    servers.sort_by_cached_key(|server| {
+        let store = !view.is_some_and(|view| runs_api_alone(view, server));
+        ServerCondition::new(ServerComponents { store, api: true }).in_view(view, server).rank()
+    });
 }
 
 /// Checks in advance that each of `servers` can be stopped in turn. Those that are down count as

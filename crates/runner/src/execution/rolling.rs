@@ -1,10 +1,11 @@
 //! Implements `order: rolling`: the cluster is observed again before each wave (`serial` batch of
-//! hosts). Broken servers go first, and the current leader goes last.
+//! hosts), and [`ServerCondition::rank`] decides which server is next.
 
+use k3sup_rs_cluster::__private::ServerCondition;
 use k3sup_rs_cluster::health::HealthScope;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::rolling;
-use k3sup_rs_cluster::safety::{SafetyFinding, node_of};
+use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
@@ -29,39 +30,28 @@ impl Run<'_> {
         if !is_first_wave && !self.context.options.check {
             self.reobserve_cluster().await;
         }
-        let node =
-            |host: &crate::hosts::host::HostRun| self.cluster.node_name(host.name()).to_owned();
-        let name = |index: &usize| self.hosts.get(*index).map(node);
-        let mut names: Vec<String> = host_indices.iter().filter_map(name).collect();
-        if is_first_wave && let Err(finding) = rolling::check_feasible(self.best_view(), &names) {
+        let hosts = host_indices.iter().filter_map(|index| self.hosts.get(*index));
+        let nodes: Vec<String> =
+            hosts.map(|host| self.cluster.node_name(host.name()).to_owned()).collect();
+        if is_first_wave && let Err(finding) = rolling::check_feasible(self.best_view(), &nodes) {
             return self.refuse(&[finding]);
         }
-        rolling::order(self.best_view(), &mut names);
-        host_indices.sort_by_cached_key(|index| {
-            let host = self.hosts.get(*index);
-            host.and_then(|host| names.iter().position(|name| *name == node(host)))
-        });
-        if guards_kubernetes(self) && host_indices.len() > 1 {
-            self.sort_broken_first(host_indices).await;
-        }
-        Ok(())
-    }
-
-    /// A member that is down stays ahead of all others, because their stop needs its vote.
-    async fn sort_broken_first(&mut self, host_indices: &mut [usize]) {
-        let health = observe_health(self, HealthScope::ControlPlane).await;
+        let health = if guards_kubernetes(self) && host_indices.len() > 1 {
+            Some(observe_health(self, HealthScope::ControlPlane).await)
+        } else {
+            None
+        };
         host_indices.sort_by_cached_key(|index| {
             let host = self.hosts.get(*index)?.name();
-            let mut members = self.best_view().into_iter().flat_map(|view| &view.members);
-            let is_down =
-                members.any(|it| !it.healthy && node_of(&it.name) == self.cluster.node_name(host));
-            // A change that an earlier run has left unjudged must not reach a further node.
-            Some((
-                !is_down,
-                rolling::gates::soundness(&health, host),
-                !self.transactions.is_open(host),
-            ))
+            let mut server = ServerCondition::new(self.cluster.components(host))
+                .in_view(self.best_view(), self.cluster.node_name(host));
+            if let Some(health) = &health {
+                (server.has_working_api, server.works) = rolling::gates::soundness(health, host);
+                server.has_unverified_change = self.transactions.is_open(host);
+            }
+            Some(server.rank())
         });
+        Ok(())
     }
 
     /// Rereads the servers' disk and node state.

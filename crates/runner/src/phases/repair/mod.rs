@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::Play;
 use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::__private::ServerCondition;
 use k3sup_rs_cluster::bootstrap::{Action, Step};
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::{Read, ReadResult, ServiceFacts};
@@ -237,7 +238,10 @@ fn plan_repairs(run: &mut Run<'_>) {
         let repair = repair_of(run, host);
         if host.is_server() {
             has_working_server |= repair.is_none() && run.cluster.is_ready(host.name());
-            servers.push((repair.is_none(), !has_lost_member(run, host), host.name()));
+            let mut server = ServerCondition::new(run.cluster.components(host.name()));
+            (server.is_missing_member, server.works) =
+                (has_lost_member(run, host), repair.is_none());
+            servers.push((server.rank(), host.name()));
         }
         let early = repair.as_ref().filter(|it| host.is_server() || !is_late(run, host, it));
         stages.extend(early.map(|repair| (host.name(), repair.stage)));
@@ -246,12 +250,12 @@ fn plan_repairs(run: &mut Run<'_>) {
             json!(NodeRepair { is_retried, ..repair })
         }));
     }
-    servers.sort_by_key(|(works, has_member, _)| (*has_member, *works));
+    servers.sort_by_key(|(rank, _)| *rank);
     let batches = decision::batches(&stages, has_working_server);
     let plan = json!({
         "hosts": batches.concat(),
         "batches": batches.iter().map(Vec::len).collect::<Vec<_>>(),
-        "servers": servers.iter().map(|server| server.2).collect::<Vec<_>>(),
+        "servers": servers.iter().map(|(_, name)| name).collect::<Vec<_>>(),
     });
     Arc::make_mut(&mut run.special_vars).insert(PLAN_VARIABLE.to_owned(), Var::Plain(plan));
     for (host, variable) in run.hosts.iter_mut().zip(variables) {
