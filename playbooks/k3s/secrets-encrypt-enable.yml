@@ -57,35 +57,39 @@
           when: enable_result.rc | default(0) != 0
 
 # A server without etcd compares `secrets-encryption` with an etcd server at every start (k3s pkg/cluster/bootstrap.go,
-# `compareConfig`), so the etcd servers get the setting first.
-- name: Apply the setting on etcd servers, one at a time
+# `compareConfig`), which is why `order: rolling` starts with the etcd servers. It must have the setting by then, because
+# it loses its leases and exits while the only etcd server restarts.
+- name: Write the setting on the servers without etcd
+  hosts: servers
+  any_errors_fatal: true
+  tasks:
+    - name: Write the configuration
+      import_tasks: k3s/server-config.yml
+      when: not encryption.enable | default(false) and inventory_hostname not in (servers | selectattr('store') | map(attribute='name'))
+  handlers:
+    - name: Defer the restart
+      listen: restart the node
+      debug:
+        msg: the restart follows those of the etcd servers
+
+- name: Apply the setting, one server at a time
   hosts: servers
   order: rolling
   serial: 1
   any_errors_fatal: true
   tasks:
     - name: Apply the setting
-      when: not encryption.enable | default(false) and inventory_hostname in (servers | selectattr('store') | map(attribute='name'))
-      block: &apply_setting
+      when: not encryption.enable | default(false)
+      block:
         - name: Write the configuration
           import_tasks: k3s/server-config.yml
         - name: Restart the service
           import_tasks: k3s/restart-server.yml
-  handlers: &already_restarted
+  handlers:
     - name: Note the restart
       listen: restart the node
       debug:
         msg: restarted with the new configuration
-
-- name: Apply the setting on the other servers, one at a time
-  hosts: servers
-  serial: 1
-  any_errors_fatal: true
-  tasks:
-    - name: Apply the setting
-      when: not encryption.enable | default(false) and inventory_hostname not in (servers | selectattr('store') | map(attribute='name'))
-      block: *apply_setting
-  handlers: *already_restarted
 
 - name: Encrypt all Secrets
   hosts: servers
