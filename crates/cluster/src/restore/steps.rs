@@ -119,7 +119,10 @@ fn restore_steps(
             steps.push(RestoreStep::Open(host.name.clone()));
         }
     }
-    let is_up = |host: &&RestoreServerState| is_in_target(host) && host.running && host.ready;
+    // Only a server that runs no store can be ready without data.
+    let is_up = |host: &&RestoreServerState| {
+        (is_in_target(host) || host.disk.is_none()) && host.running && host.ready
+    };
     if !steps.is_empty() || !hosts.iter().all(is_up) || needs_join(intent, hosts) {
         steps.push(RestoreStep::Join);
     }

@@ -229,6 +229,17 @@ fn intent(operation: FenceOperation, servers: usize, first: usize) -> RestoreInt
     }
 }
 
+#[test]
+fn a_restore_is_complete_although_a_ready_server_runs_no_store() {
+    let mut model = RestoreModel::new(&[true, false], &[true, false]);
+    let intent = intent(FenceOperation::Restore, 2, 0);
+    InterruptedRun::none().run(&mut model, &intent, |_| {});
+    model.server("s1").data = None;
+    assert_eq!(next(&intent, &model.observe()), Ok(Vec::new()));
+    model.server("s1").running = false;
+    assert_eq!(next(&intent, &model.observe()), Ok(vec![RestoreStep::Join]));
+}
+
 fn cut(steps_max: usize) -> impl Strategy<Value = InterruptedRun> {
     (0..steps_max, any::<[u8; 5]>(), any::<[bool; 5]>()).prop_map(|(steps, order, reboots)| {
         InterruptedRun { steps, order: order.into(), reboots: reboots.into() }

@@ -27,6 +27,8 @@ pub(crate) enum ErrorCause {
     UnexpectedReply,
     #[error("`{program}` exited with status {status}: {stderr}")]
     Command { program: String, status: i32, stderr: String },
+    #[error("`{program}` did not finish in time, and was killed")]
+    CommandTimedOut { program: String },
     #[error("{path} does not exist")]
     MissingFile { path: String },
     #[error("no node answers")]

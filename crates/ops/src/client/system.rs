@@ -138,6 +138,9 @@ impl HostClient<'_> {
         if output.status == 0 {
             return Ok(output.stdout);
         }
+        if output.timed_out {
+            return Err(self.error(ErrorCause::CommandTimedOut { program }));
+        }
         let stderr = String::from_utf8_lossy(&output.stderr);
         let mut lines: Vec<&str> = stderr.trim().lines().rev().take(STDERR_LINES).collect();
         lines.reverse();

@@ -44,7 +44,7 @@ async fn save(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
 ) -> Option<ClientResult<String>> {
-    let server = servers.find_serving()?;
+    let server = servers.serving().min_by_key(|server| !job.distribution.runs_store(server))?;
     let name = server.name.clone();
     let request = job.distribution.save_snapshot_request(&server.location, SAFETY_BASE);
     Some(server.client.save_snapshot(request).await.map(|snapshot| {

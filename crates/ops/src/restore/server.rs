@@ -78,6 +78,11 @@ impl RestoreServer {
         self.facts.k3s.iter().find(|installed| installed.is_server)
     }
 
+    /// Returns whether the server's role includes the API.
+    pub(crate) fn runs_api(&self) -> bool {
+        self.location.k3s.as_ref().is_none_or(|node| node.duties.api)
+    }
+
     /// Returns the token in a file, if the file exists and has one.
     pub(crate) async fn read_token(&mut self, path: String) -> Result<Option<Token>, Failure> {
         let content = self.client.read_file(path).await?;

@@ -88,10 +88,15 @@ impl<'a> RestoreServers<'a> {
         self.connected.iter_mut().filter(|server| intent.servers.contains(&server.name))
     }
 
-    /// Returns a server whose node served when it was last observed.
-    pub(super) fn find_serving(&mut self) -> Option<&mut RestoreServer> {
+    /// Returns the servers whose nodes served when they were last observed.
+    pub(super) fn serving(&mut self) -> impl Iterator<Item = &mut RestoreServer> {
         let serves = |view: &ClusterView| view.ready && view.leader_id.is_some();
-        self.connected.iter_mut().find(|server| server.view.as_ref().is_some_and(serves))
+        self.connected.iter_mut().filter(move |server| server.view.as_ref().is_some_and(serves))
+    }
+
+    /// Returns one of the [`Self::serving`] servers, if possible one with the API.
+    pub(super) fn find_serving(&mut self) -> Option<&mut RestoreServer> {
+        self.serving().min_by_key(|server| !server.runs_api())
     }
 
     /// Returns the server `name`.

@@ -59,16 +59,13 @@ impl Execution<'_> {
         let nodes = servers.connected.iter().filter_map(|server| server.location.k3s.as_ref());
         let mut names: Vec<String> = nodes.map(|node| node.name.clone()).collect();
         names.extend(self.job.inventory.agents().map(|host| host.name.clone()));
-        let has_api = |server: &RestoreServer| {
-            server.location.k3s.as_ref().is_some_and(|node| node.duties.api)
-        };
         let first = servers.get(&self.intent.first)?;
-        if has_api(first) {
+        if first.runs_api() {
             return first.forget_passwords(&names).await;
         }
         // The first server only runs etcd, so there is no API until the other servers have joined.
         self.bring_up(Some(self.intent.servers.join(",")), None).await?;
-        match servers.participants(self.intent).find(|server| has_api(server)) {
+        match servers.participants(self.intent).find(|server| server.runs_api()) {
             Some(server) => server.forget_passwords(&names).await,
             None => Ok(()),
         }
