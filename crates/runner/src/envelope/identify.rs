@@ -12,7 +12,7 @@ use super::identity::{
     ClusterIdentity, Comparison, Evidence, HostEvidence, Verdict, VerdictKind, compare,
 };
 use super::observation::{Depth, Observation, observe};
-use super::spec::{IdentityPolicy, Resume, SettingsPolicy};
+use super::spec::{IdentityPolicy, Resume};
 use super::{Envelope, Participation, unfinished};
 use crate::execution::wait::pause;
 use crate::phases::has_phase;
@@ -34,7 +34,7 @@ pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
     // A step works on an edited inventory, and on hosts that are between two states.
     let is_whole_command = run.context.participation.is_none_or(|it| match it {
         Participation::Owner(envelope, _) => envelope.spec.identity == IdentityPolicy::Exact,
-        Participation::Step(envelope) => envelope.spec.settings == SettingsPolicy::Ignore,
+        Participation::Step(envelope) => !envelope.spec.settings.compares(),
     });
     for Verdict { kind, message, procedure, .. } in verdicts.iter().filter(|_| is_whole_command) {
         let text = format!("{message}; {procedure}");
@@ -212,7 +212,7 @@ fn identity_to_record(
     envelope: &Envelope,
     comparison: &Comparison,
 ) -> Option<ClusterIdentity> {
-    if envelope.spec.settings == SettingsPolicy::Ignore {
+    if !envelope.spec.settings.compares() {
         return None;
     }
     let name = run.fleet.cluster_name.clone();

@@ -147,6 +147,11 @@ fn concluded(run: &Run<'_>, envelope: &Envelope, history: &History, exit: ExitCo
             next.applied = Some(applied);
         }
     }
+    if let (SettingsPolicy::RecordOne(name), Some(inputs), Some(applied), ExitCode::Ok) =
+        (envelope.spec.settings, &state.inputs, &mut next.applied, exit)
+    {
+        applied.take_setting(inputs, name);
+    }
     if next != *history {
         next.serial = next.serial.saturating_add(1);
     }

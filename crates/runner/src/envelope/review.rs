@@ -27,7 +27,13 @@ pub(super) async fn review(
     envelope: &Envelope,
     playbook: Option<&Playbook>,
 ) -> Result<(), Failure> {
-    if envelope.spec.settings == SettingsPolicy::Ignore {
+    if let SettingsPolicy::RecordOne(_) = envelope.spec.settings {
+        read_templates(run, envelope).await;
+        let key = envelope.state.lock().digest_key.clone();
+        let inputs = capture(run, envelope, &key);
+        envelope.state.lock().inputs = Some(inputs);
+    }
+    if !envelope.spec.settings.compares() {
         return Ok(());
     }
     let (previous, key, installed) = {
@@ -78,8 +84,7 @@ pub(super) async fn find_cause(
     envelope: &Envelope,
     failure: Failure,
 ) -> Failure {
-    let is_reviewed =
-        envelope.spec.settings != SettingsPolicy::Ignore && !envelope.accepts_inventory;
+    let is_reviewed = envelope.spec.settings.compares() && !envelope.accepts_inventory;
     if !is_reviewed || failure.code == ExitCode::Interrupted {
         return failure;
     }

@@ -93,10 +93,19 @@ pub(crate) enum Marker {
 pub(crate) enum SettingsPolicy {
     /// It applies none.
     Ignore,
+    /// It applies the setting with this name, and records only that.
+    RecordOne(&'static str),
     /// It applies some of them, so it looks for slips.
     Review,
     /// It applies all of them, so it also records them.
     Record,
+}
+
+impl SettingsPolicy {
+    /// Returns whether the inventory is compared with what was last applied.
+    pub(crate) fn compares(self) -> bool {
+        matches!(self, Self::Review | Self::Record)
+    }
 }
 
 /// The snapshot that precedes a command's changes.
@@ -270,7 +279,7 @@ specifications! {
         identity: IdentityPolicy::Exact,
         resume: Resume::Repeat,
         markers: &[],
-        settings: SettingsPolicy::Ignore,
+        settings: SettingsPolicy::RecordOne("config.secrets-encryption"),
         needs: &[],
         confirm: Step::Always,
         snapshot: SnapshotPolicy::Never("it would hold the Secrets in plain text"),

@@ -137,6 +137,13 @@ impl AppliedRecord {
         Self { hosts: &self.hosts | &kept, inputs: inputs.into_values().collect(), ..self.clone() }
     }
 
+    /// Replaces the setting `name` by that of `current`.
+    pub(super) fn take_setting(&mut self, current: &Self, name: &str) {
+        self.inputs.retain(|input| input.name != name);
+        self.inputs.extend(current.inputs.iter().filter(|input| input.name == name).cloned());
+        self.inputs.sort_by_cached_key(Input::essence);
+    }
+
     /// Returns whether the records differ at most in their positions, authors and commits.
     pub(super) fn has_inputs_of(&self, other: &Self) -> bool {
         let essence = |input: &Input| (input.essence(), input.hosts.clone());

@@ -19,6 +19,7 @@ fn row(spec: &OperationSpec) -> String {
     };
     let settings = match spec.settings {
         SettingsPolicy::Ignore => "Not compared",
+        SettingsPolicy::RecordOne(name) => &format!("Not compared; `{name}` is recorded"),
         SettingsPolicy::Review => "Compared",
         SettingsPolicy::Record => "Compared and recorded",
     };
