@@ -27,3 +27,9 @@ mod workloads;
 pub use client::{Client, Transport, escape, retry};
 pub use instructions::{answer, perform};
 pub use local::{DirectConnection, LocalTransport};
+
+/// Items for the other crates of k3sup-rs. They may change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::maintenance::{Cordons, abandon_maintenance};
+}

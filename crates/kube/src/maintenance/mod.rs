@@ -213,6 +213,33 @@ pub(crate) async fn finish(
     client.update(&path, |node| Record::default().store(node)).await
 }
 
+/// The nodes that were cordoned.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Cordons {
+    /// Those that a drain had cordoned, and that are schedulable now.
+    pub undone: Vec<String>,
+    /// Those that the operator has cordoned.
+    pub kept: Vec<String>,
+}
+
+/// Undoes the cordons of all drains, and drops their records without waiting for the workloads.
+pub async fn abandon_maintenance(client: &Client) -> Result<Cordons, ApiError> {
+    let mut cordons = Cordons::default();
+    for node in retry(|| client.list::<Node>("/api/v1/nodes")).await? {
+        let (record, name) = (Record::of(&node), node.metadata.name);
+        if record.is_some() {
+            finish(client, &name, false, Some(Duration::ZERO)).await?;
+        }
+        if record.is_some_and(|record| record.cordoned) {
+            cordons.undone.push(name);
+        } else if node.spec.unschedulable {
+            cordons.kept.push(name);
+        }
+    }
+    Ok(cordons)
+}
+
 fn set_cordon(node: &mut Json, is_cordoned: bool) {
     if let Some(spec) = node.get_mut("spec").and_then(Json::as_object_mut) {
         spec.insert("unschedulable".to_owned(), is_cordoned.into());
