@@ -44,8 +44,8 @@ Examples:
 
 K3s servers restart one at a time, each only when the cluster is safe without it. Built-in servers
 restart only their Kubernetes programs, and only for `rotate-keys`. If the command is interrupted,
-run it again. Earlier snapshots still contain the Secrets in their previous form. See
-docs/operations/secrets.md.")]
+run it again. `enable` also compacts and defragments the store, so only earlier snapshots still
+contain Secrets in plain text. See docs/operations/secrets.md.")]
 #[command(arg = crate::cli::playbook::keep_changes())]
 #[command(mut_arg("limit", crate::cli::playbook::hide_refused))]
 pub struct Change {
@@ -97,7 +97,7 @@ async fn run_locally(args: Change, stage: LocalStage) -> Result<(), Failure> {
 }
 
 async fn status(args: &Status) -> Result<(), Failure> {
-    let state = secrets_encrypt::status(&args.target.context(args.output)).await?;
+    let state = secrets_encrypt::__private::report(&args.target.context(args.output)).await?;
     match args.output {
         Format::Json => output::json(&state),
         Format::Text => {

@@ -1,61 +1,73 @@
 //! Renders the encryption state of a cluster's Secrets.
 
-use crate::ops::secrets_encrypt::EncryptionState;
+use crate::ops::secrets_encrypt::__private::EncryptionReport;
 
-/// Describes `state` and the next step. `inventory` is quoted for a shell, and `stage` is the stage
-/// of the last key rotation.
-pub(crate) fn text(state: &EncryptionState, inventory: &str) -> String {
+/// Describes `report` and the next step. `inventory` is quoted for a shell.
+pub(crate) fn text(report: &EncryptionReport, inventory: &str) -> String {
+    let state = &report.state;
+    let command = |name: &str| format!("k3sup-rs secrets-encrypt {name} -i {inventory}");
     if state.enable != Some(true) {
         let key_note = if state.enable.is_some() { " A key exists." } else { "" };
         return format!(
-            "Secrets are stored as they are, not encrypted.{key_note}\nTo encrypt them: \
-                 k3sup-rs secrets-encrypt enable -i {inventory}"
+            "Secrets are stored as they are, not encrypted.{key_note}\nTo encrypt them: {}",
+            command("enable")
         );
     }
-    if state.stage == "partly_encrypted" {
-        return format!(
-            "New Secrets are encrypted, but some imported ones are not.\nTo encrypt them: k3sup-rs \
-             secrets-encrypt enable -i {inventory}"
-        );
-    }
-    let key = format!("Secrets are encrypted: {}, stage {}", state.active_key, state.stage);
-    if state.stage == "reencrypt_active" {
-        return format!(
-            "{key}\nK3s is re-encrypting Secrets: do not restart a server.\nTo wait for it and load the \
-             new key everywhere: k3sup-rs secrets-encrypt rotate-keys -i {inventory}"
-        );
-    }
-    if state.stage == "rotating" {
-        return format!(
-            "{key}\nA key rotation is unfinished.\nTo complete it: k3sup-rs secrets-encrypt \
-             rotate-keys -i {inventory}"
-        );
-    }
-    if state.same_keys {
-        return format!("{key}\nAll servers have the same keys.");
-    }
-    format!(
-        "{key}\nThe servers have different keys: {}\nTo fix this: k3sup-rs \
-             secrets-encrypt rotate-keys -i {inventory}",
-        state.difference
-    )
+    let key = format!("{}, stage {}", state.active_key, state.stage);
+    let summary = match report.plain_secrets {
+        Some(0) => format!("Secrets are encrypted: {key}"),
+        Some(count) => format!("New Secrets get the key {key}\nStored in plain text: {count}"),
+        None => format!("New Secrets get the key {key}\nThe stored ones could not be inspected."),
+    };
+    let advice = match state.stage.as_str() {
+        "partly_encrypted" => format!("To encrypt them: {}", command("enable")),
+        "reencrypt_active" => format!(
+            "K3s is re-encrypting Secrets: do not restart a server.\nTo wait for it and load the \
+             new key everywhere: {}",
+            command("rotate-keys")
+        ),
+        "rotating" => {
+            format!("A key rotation is unfinished.\nTo complete it: {}", command("rotate-keys"))
+        }
+        _ if state.same_keys => "All servers have the same keys.".to_owned(),
+        _ => format!(
+            "The servers have different keys: {}\nTo fix this: {}",
+            state.difference,
+            command("rotate-keys")
+        ),
+    };
+    format!("{summary}\n{advice}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const ENABLED: &str =
+        "{\"stage\":\"reencrypt_finished\",\"activekey\":\"AES-CBC aescbckey\",\"enable\":true";
+
+    fn render(json: &str, plain_secrets: Option<usize>) -> String {
+        let mut report = EncryptionReport::default();
+        (report.state, report.plain_secrets) = (serde_json::from_str(json).unwrap(), plain_secrets);
+        text(&report, "i.yaml")
+    }
+
     #[test]
     fn each_state_suggests_the_next_step() {
-        let render = |json: &str| text(&serde_json::from_str(json).unwrap(), "i.yaml");
+        let render = |json: &str| render(json, Some(0));
         assert!(render("{\"stage\":\"\",\"activekey\":\"\"}").contains("enable -i i.yaml"));
         assert!(render("{\"stage\":\"start\",\"enable\":false}").contains("A key exists."));
-        let on =
-            "{\"stage\":\"reencrypt_finished\",\"activekey\":\"AES-CBC aescbckey\",\"enable\":true";
-        assert!(render(&format!("{on},\"hashmatch\":true}}")).ends_with("the same keys."));
+        assert!(render(&format!("{ENABLED},\"hashmatch\":true}}")).ends_with("the same keys."));
         let active = render("{\"stage\":\"reencrypt_active\",\"enable\":true}");
         assert!(active.contains("do not restart a server"), "{active}");
-        let differ = render(&format!("{on},\"hasherror\":\"hash does not match on s2\"}}"));
+        let differ = render(&format!("{ENABLED},\"hasherror\":\"hash does not match on s2\"}}"));
         assert!(differ.contains("s2") && differ.contains("rotate-keys -i i.yaml"), "{differ}");
+    }
+
+    #[test]
+    fn secrets_are_called_encrypted_only_if_no_stored_one_is_plain() {
+        let json = format!("{ENABLED},\"hashmatch\":true}}");
+        let says_so = |plain| render(&json, plain).contains("Secrets are encrypted");
+        assert_eq!([Some(0), Some(2), None].map(says_so), [true, false, false]);
     }
 }

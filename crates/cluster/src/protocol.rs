@@ -19,7 +19,7 @@ mod mark;
 mod measure;
 mod parts;
 mod pods;
-mod store;
+pub(crate) mod store;
 
 pub use answers::{
     Cgroups, ChangeResult, Facts, HostError, HostErrorKind, Inode, Output, PackageFacts, PathFacts,

@@ -87,6 +87,7 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
             return Ok(ApiAnswer::Manifests(report));
         }
         ApiAction::Put { path, object } => retry(|| put(client, &path, &object)).await?,
+        ApiAction::RewriteSecrets => crate::credentials::rewrite_secrets(client).await?,
         ApiAction::Delete(path) => delete(client, &path).await?,
         _ => return Err(unknown_instruction()),
     }

@@ -14,7 +14,7 @@ use k3sup_rs_k3s::host as k3s;
 use k3sup_rs_kube::{Client, LocalTransport};
 
 use crate::measure::{certificates, credential_files, metrics};
-use crate::{maintenance, profile, snapshots};
+use crate::{maintenance, profile, secrets, snapshots};
 
 /// Handles the instructions of both distributions.
 #[derive(Debug)]
@@ -93,6 +93,9 @@ async fn read(read: Read) -> HostResult<ReadResult> {
         Read::Kubernetes { query: ApiQuery::Host(HostQuery::K3sPeerUrl { store_dir }), .. } => {
             blocking(move || Ok(HostAnswer::PeerUrl(k3s::peer_url::recorded(&store_dir)).into()))
                 .await
+        }
+        Read::Kubernetes { query: ApiQuery::Host(HostQuery::StoredSecrets(endpoint)), .. } => {
+            secrets::inspect(&endpoint).await.map(|it| HostAnswer::StoredSecrets(it).into())
         }
         Read::Kubernetes { api, query } => k3sup_rs_kube::answer(&kubernetes_client(&api), query)
             .await

@@ -9,6 +9,7 @@ mod dispatch;
 mod maintenance;
 mod measure;
 mod profile;
+mod secrets;
 mod snapshots;
 
 pub use dispatch::Dispatcher;

@@ -25,7 +25,7 @@ use crate::profile;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The timeout for one attempt at a quick request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for one attempt at compaction or defragmentation.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -183,7 +183,7 @@ async fn probe_write(mut client: Client) -> Result<(), Status> {
 }
 
 /// Repeats `attempt` while the member is unavailable, for as long as `endpoint` allows.
-async fn retry<T, F>(
+pub(crate) async fn retry<T, F>(
     endpoint: &StoreEndpoint,
     action: &str,
     limit: Duration,

@@ -8,6 +8,8 @@ use k3sup_rs_store::rpc::client::TlsFiles;
 pub(crate) struct NodeProfile {
     /// Returns the client credentials for the store, given the data directory.
     pub(crate) store_tls_files: fn(&str) -> TlsFiles,
+    /// Returns the socket that serves the etcd API in place of a member, given the data directory.
+    pub(crate) store_socket: fn(&str) -> Option<String>,
     /// The port on which the store serves its metrics without TLS.
     pub(crate) store_metrics_port: Option<u16>,
     /// The number of log lines to search for the cause of a failure.
@@ -16,6 +18,7 @@ pub(crate) struct NodeProfile {
 
 static BUILT_IN: NodeProfile = NodeProfile {
     store_tls_files: k3sup_rs_builtin::host::tls_files,
+    store_socket: |_| None,
     store_metrics_port: None,
     // The node logs little, and its log ends with the cause of a failure.
     log_lines: 20,
@@ -23,6 +26,7 @@ static BUILT_IN: NodeProfile = NodeProfile {
 
 static K3S: NodeProfile = NodeProfile {
     store_tls_files: k3sup_rs_k3s::host::store_tls_files,
+    store_socket: k3sup_rs_k3s::__private::kine_socket,
     store_metrics_port: Some(K3S_METRICS_PORT),
     log_lines: SEARCHED_LINES,
 };

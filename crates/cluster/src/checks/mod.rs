@@ -28,6 +28,7 @@ mod nodes;
 mod remedy;
 pub mod requirements;
 mod routes;
+pub(crate) mod secrets;
 mod snapshots;
 mod store;
 mod symptoms;

@@ -10,9 +10,10 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::store::StoredSecrets;
 use super::{
     ApiAction, ApiAnswer, ApiQuery, Change, ChangeResult, KubernetesApi, LogPage, LogQuery, Read,
-    ReadResult, TaskConditions,
+    ReadResult, StoreEndpoint, TaskConditions,
 };
 
 const NO_API: KubernetesApi = KubernetesApi { kubeconfig: String::new(), k3s: None };
@@ -43,6 +44,9 @@ pub enum HostQuery {
     },
     /// The umask with which the executor was started: [`HostAnswer::Umask`].
     LoginUmask,
+    /// The form in which a server's datastore holds the Secrets: [`HostAnswer::StoredSecrets`].
+    #[doc(hidden)]
+    StoredSecrets(StoreEndpoint),
 }
 
 /// An instruction that changes the host. It converts into a [`Change`].
@@ -81,6 +85,9 @@ pub enum HostAnswer {
     Log(LogPage),
     /// The permission bits that new files do not get.
     Umask(u32),
+    /// The Secrets in the datastore, without their content.
+    #[doc(hidden)]
+    StoredSecrets(StoredSecrets),
 }
 
 impl fmt::Display for HostAction {

@@ -190,6 +190,9 @@ pub enum ApiAction {
         /// The timeout, in milliseconds.
         timeout_ms: u64,
     },
+    /// Writes every Secret back unchanged, so that the API server stores it with its current key.
+    #[doc(hidden)]
+    RewriteSecrets,
 }
 
 impl ApiAction {
@@ -212,6 +215,7 @@ impl ApiAction {
             Self::ProbePods { nodes, timeout_ms } => {
                 timeout_ms.saturating_mul(nodes.len().div_ceil(super::POD_PROBES_AT_ONCE) as u64)
             }
+            Self::RewriteSecrets => REWRITE_WAIT_MS,
             _ => 2 * API_WAIT_MS,
         }
     }
@@ -220,6 +224,9 @@ impl ApiAction {
 /// The time that an action waits for the API server or its controllers to fail over, in
 /// milliseconds.
 pub const API_WAIT_MS: u64 = 90_000;
+
+/// The time for writing all Secrets of a large cluster, in milliseconds.
+const REWRITE_WAIT_MS: u64 = 3_600_000;
 
 /// The result of a query or an action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,7 @@
 //! Maintenance of the etcd member that runs on a host: K3s's, or the built-in node's.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 /// The parameters with which the executor connects to the member on its own host.
@@ -70,5 +72,36 @@ impl std::fmt::Debug for StorePage {
     /// Leaves out the values, which may be Secrets.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} keys at revision {}", self.pairs.len(), self.revision)
+    }
+}
+
+/// The start of every value that an API server has encrypted (Kubernetes
+/// `staging/src/k8s.io/apiserver/pkg/server/options/encryptionconfig/config.go`).
+const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
+
+/// The Secrets in a datastore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StoredSecrets {
+    /// The number of encrypted ones.
+    pub encrypted: usize,
+    /// The others, as `namespace/name`.
+    pub plain: BTreeSet<String>,
+    /// Whether the datastore is the cluster's own, whose history `defrag` can erase.
+    pub is_in_own_store: bool,
+}
+
+impl StoredSecrets {
+    /// The prefix of their keys.
+    pub const PREFIX: &str = "/registry/secrets/";
+
+    /// Counts the Secret with this key and stored value.
+    pub fn add(&mut self, key: &[u8], value: &[u8]) {
+        if value.starts_with(ENCRYPTED_PREFIX) {
+            self.encrypted += 1;
+        } else {
+            let name = key.strip_prefix(Self::PREFIX.as_bytes()).unwrap_or(key);
+            self.plain.insert(String::from_utf8_lossy(name).into_owned());
+        }
     }
 }

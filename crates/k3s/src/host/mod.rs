@@ -11,7 +11,7 @@ pub mod peer_url;
 mod removal;
 mod settings;
 pub mod snapshots;
-mod store;
+pub(crate) mod store;
 pub mod token;
 mod view;
 mod wal;

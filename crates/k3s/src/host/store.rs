@@ -37,6 +37,17 @@ pub fn tls_files(data_dir: &str) -> TlsFiles {
     TlsFiles { ca: file("server-ca.crt"), cert: file("client.crt"), key: file("client.key") }
 }
 
+/// Returns whether the server has an etcd member, and the certificate to connect to it.
+pub(super) fn has_member(data_dir: &str) -> bool {
+    Path::new(data_dir).join("server/db/etcd/member").exists() && tls_files(data_dir).cert.exists()
+}
+
+/// Returns the socket on which a server without etcd serves the etcd API from SQLite or an external
+/// database (`pkg/cluster/cluster.go`, `startStorage`).
+pub fn kine_socket(data_dir: &str) -> Option<String> {
+    (!has_member(data_dir)).then(|| format!("{data_dir}/server/kine.sock"))
+}
+
 fn client(data_dir: &str, endpoint: &str) -> Result<Client, String> {
     connect(&[endpoint.to_owned()], Some(&tls_files(data_dir))).map_err(|error| error.to_string())
 }

@@ -33,8 +33,7 @@ const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// Handles [`k3sup_rs_cluster::protocol::Read::K3sTokenHash`]. Reads the hash from the store or, if this
 /// server has no etcd, derives it from the token on disk.
 pub async fn hash(data_dir: &str) -> HostResult<String> {
-    let exists = |path: &str| Path::new(data_dir).join(path).exists();
-    if !exists("server/db/etcd/member") || !exists("server/tls/etcd/client.crt") {
+    if !store::has_member(data_dir) {
         return Ok(short_hash(&stored_password(data_dir)?));
     }
     let to_host_error =

@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
+use k3sup_rs_cluster::__private::StoredSecrets;
 use k3sup_rs_cluster::addresses::address_of_url;
 use k3sup_rs_cluster::fence::{FENCE_PATH, LAST_RESTORE_PATH};
 use k3sup_rs_cluster::layout::K3sNode;
@@ -153,6 +154,15 @@ impl HostClient<'_> {
     ) -> ClientResult<StoreStatus> {
         let reply = self.read(Read::Measure(MeasureRequest::Store(endpoint))).await?;
         expect_reply!(self, reply, ReadResult::Measured(MeasureResult::Store(status)) => status)
+    }
+
+    /// Returns the form in which the server's datastore holds the Secrets.
+    pub(crate) async fn stored_secrets(
+        &mut self,
+        endpoint: StoreEndpoint,
+    ) -> ClientResult<StoredSecrets> {
+        let reply = self.read(HostQuery::StoredSecrets(endpoint).into()).await?;
+        expect_reply!(self, reply.host_answer(), Some(HostAnswer::StoredSecrets(it)) => it.clone())
     }
 
     /// Returns a revision, and the hash of the member's data at that revision.

@@ -25,6 +25,9 @@ use crate::operation::{Operation, OperationRequest, OperationSpec};
 use crate::step_journal::StepJournal;
 use crate::units::bytes;
 
+/// The time for which [`erase_history`] retries a member, which may just have been restarted.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Options for defragmenting.
 #[derive(Clone, Copy, Debug)]
 pub struct DefragRequest {
@@ -70,6 +73,15 @@ pub struct Defrag<'a> {
     was_full: bool,
     /// Keeps the connections of the members' sessions open.
     _connector: InventoryConnector,
+}
+
+/// Drops the store's history and free pages as a step of `operation`. Snapshots contain both.
+pub(crate) async fn erase_history(operation: &Operation<'_>) -> Result<(), Failure> {
+    let request = DefragRequest { timeout: STEP_TIMEOUT, force: false };
+    let mut defrag = Defrag::prepare(operation.context, request).await?;
+    let mut journal = StepJournal::start(operation.context, "defrag", &defrag.inventory)?;
+    let result = defrag.run_locked(operation, &mut journal).await;
+    journal.end(result)
 }
 
 impl<'a> Defrag<'a> {

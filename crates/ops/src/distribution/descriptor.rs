@@ -21,6 +21,8 @@ pub struct Descriptor {
     pub store_hash_is_best_effort: bool,
     /// Whether every cluster serves the Kubernetes API, whatever its inventory says.
     pub has_kubernetes: bool,
+    /// Whether its API servers encrypt Secrets without any setting.
+    pub always_encrypts_secrets: bool,
     /// Whether the node is this program.
     pub(crate) is_this_program: bool,
     /// Whether a node joins only with a token that contains the hash of the cluster's CA.

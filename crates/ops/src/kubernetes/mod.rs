@@ -10,7 +10,9 @@ use futures::future::BoxFuture;
 pub use health::health;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::protocol::{ApiBody, ApiError, ApiRequest, KubernetesApi};
+use k3sup_rs_cluster::protocol::{
+    ApiAction, ApiBody, ApiError, ApiRequest, ApiVerb, Change, KubernetesApi,
+};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_kube::{Client, Transport};
@@ -42,15 +44,38 @@ pub(crate) fn api_servers(inventory: &Inventory) -> impl Iterator<Item = &Host> 
     inventory.servers().filter(move |host| k3sup_rs_k3s::server_components(&engine, &host.vars).api)
 }
 
+/// Returns the servers that run the store, or connect to an external one.
+pub(crate) fn store_servers(inventory: &Inventory) -> impl Iterator<Item = &Host> {
+    let engine = Engine::new();
+    inventory.servers().filter(move |it| k3sup_rs_k3s::server_components(&engine, &it.vars).store)
+}
+
 /// Returns a client of the first server whose API responds.
 pub(crate) async fn connect(
     inventory: &Inventory,
     connector: &InventoryConnector,
 ) -> Result<Client, Failure> {
+    find_api_server(inventory, connector).await.map(Client::new)
+}
+
+/// Has the first server whose API responds perform `action`, which takes one round trip.
+pub(crate) async fn perform(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+    action: ApiAction,
+) -> Result<(), Failure> {
+    let ExecutorTransport { api, client } = find_api_server(inventory, connector).await?;
+    Ok(client.into_inner().apply(vec![Change::Kubernetes { api, action }]).await?)
+}
+
+async fn find_api_server(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+) -> Result<ExecutorTransport, Failure> {
     let mut reasons = Vec::new();
     for host in api_servers(inventory) {
         match connect_to(inventory, connector, host).await {
-            Ok(client) => return Ok(client),
+            Ok(transport) => return Ok(transport),
             Err(reason) => reasons.push(reason),
         }
     }
@@ -61,12 +86,12 @@ pub(crate) async fn connect(
     ))
 }
 
-/// Returns a client of the API server on `host`.
+/// Connects to the API server on `host`.
 async fn connect_to(
     inventory: &Inventory,
     connector: &InventoryConnector,
     host: &Host,
-) -> Result<Client, Failure> {
+) -> Result<ExecutorTransport, Failure> {
     let failed = |message: String| Failure::new(ExitCode::HostFailed, message);
     let ServerSession { name, location, client, .. } =
         ServerSession::open(inventory, connector, host).await?;
@@ -74,12 +99,11 @@ async fn connect_to(
         .kubernetes
         .and_then(|node| node.api)
         .ok_or_else(|| failed(format!("{name} runs no Kubernetes")))?;
-    let client = Client::new(ExecutorTransport { api, client: Mutex::new(client) });
-    client
-        .text("/api/v1/nodes?limit=1")
-        .await
-        .map_err(|error| failed(format!("{name}: {error}")))?;
-    Ok(client)
+    let transport = ExecutorTransport { api, client: Mutex::new(client) };
+    let request =
+        ApiRequest { verb: ApiVerb::Get, path: "/api/v1/nodes?limit=1".to_owned(), body: None };
+    transport.send(request).await.map_err(|error| failed(format!("{name}: {error}")))?;
+    Ok(transport)
 }
 
 struct ExecutorTransport {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_kube::Client;
 use k3sup_rs_kube::removed_apis::in_use;
 use k3sup_rs_runner::reach::InventoryConnector;
 
@@ -21,9 +22,9 @@ pub(crate) async fn check(
     let mut apis = BTreeSet::new();
     for host in super::api_servers(inventory) {
         let used = match super::connect_to(inventory, connector, host).await {
-            Ok(client) => {
-                in_use(&client, minor).await.map_err(|error| format!("{}: {error}", host.name))
-            }
+            Ok(client) => in_use(&Client::new(client), minor)
+                .await
+                .map_err(|error| format!("{}: {error}", host.name)),
             Err(failure) => Err(failure.message),
         };
         match used {

@@ -18,6 +18,7 @@ use k3sup_rs_runner::reach::{InventoryConnector, fleet};
 use k3sup_rs_runner::{Job, Library, Options, SurveyPurpose, examine};
 use k3sup_rs_ssh::Progress;
 
+use crate::secrets_encrypt::stored;
 use crate::{Context, journal, kubernetes};
 
 /// Options for the preflight checks.
@@ -48,7 +49,11 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
     let limit = context.options.limit.as_deref();
     let has_kubernetes = kubernetes::is_enabled(&inventory);
     // All wait for the same unreachable hosts.
-    let (backups, findings, workloads) = futures::join!(
+    let (secrets, backups, findings, workloads) = futures::join!(
+        OptionFuture::from(
+            (has_kubernetes && limit.is_none())
+                .then(|| Box::pin(stored::examine(&inventory, &connector)))
+        ),
         OptionFuture::from(
             limit.is_none().then(|| Box::pin(backups::examine(&inventory, &connector)))
         ),
@@ -73,6 +78,7 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
         }
         findings.push(finding);
     }
+    findings.extend(secrets.flatten());
     findings.extend(backups.unwrap_or_default());
     // The servers have no record of a first `up`, or of a run of an earlier release.
     if findings.iter().all(|finding| finding.value != "interrupted") {

@@ -1,23 +1,27 @@
 //! Verifies and cleans up a restored cluster: compares the members' stores, removes nodes that only
-//! the snapshot knew, and waits for the agents.
+//! the snapshot knew, undoes the cordons of drains, waits for the agents, and encrypts the Secrets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::Host;
+use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::fence::FenceOperation;
 use k3sup_rs_cluster::restore::RestoreIntent;
 use k3sup_rs_cluster::view::NodeView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_kube::__private::{Cordons, abandon_maintenance};
+use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_runner::waiter::Waiter;
 
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
+use crate::secrets_encrypt::stored;
 use crate::step_journal::StepJournal;
+use crate::{failures, kubernetes};
 
 /// The time to wait for an unknown node to send a heartbeat or become not ready. It exceeds the
 /// validity of a heartbeat.
@@ -58,6 +62,12 @@ pub(super) async fn run(
         journal.record_step("all", &format!("remove stale node {node}"), Ok(None));
         job.report_notice("forgotten", &text)?;
     }
+    let inventory = job.leave_out.iter().fold(job.inventory.clone(), |rest, it| rest.without(it));
+    let connector = job.context.connector(&inventory)?;
+    let has_api = kubernetes::is_enabled(&inventory) && servers.find_serving().is_some();
+    if has_api {
+        undo_cordons(job, &inventory, &connector).await?;
+    }
     let not_ready = await_agents(job, servers).await?;
     if !not_ready.is_empty() {
         let not_ready = not_ready.join(", ");
@@ -67,6 +77,53 @@ pub(super) async fn run(
         );
         journal.record_failure("all", "wait for agents", text.clone());
         job.report_notice("missed", &text)?;
+    }
+    if has_api && intent.operation == FenceOperation::Restore {
+        let encryption = stored::encrypt_after_restore(job.operation, &inventory, &connector);
+        let count = Box::pin(encryption).await.map_err(|failure| {
+            failures::prefixed(
+                "the cluster is restored, but not all Secrets are encrypted",
+                failure,
+            )
+        })?;
+        if count > 0 {
+            let text =
+                format!("encrypted the Secrets that the snapshot has in plain text ({count})");
+            journal.record_step("all", "encrypt the Secrets", Ok(Some(text.clone())));
+            job.report_notice("encrypted", &text)?;
+        }
+    }
+    Ok(())
+}
+
+/// Undoes the cordons of the operations that were running when the data was saved, and names those
+/// of the operator.
+async fn undo_cordons(
+    job: &RestoreJob<'_>,
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+) -> Result<(), Failure> {
+    let result = match kubernetes::connect(inventory, connector).await {
+        Ok(client) => abandon_maintenance(&client).await.map_err(|error| error.to_string()),
+        Err(failure) => Err(failure.message),
+    };
+    let Cordons { undone, kept, .. } = match result {
+        Ok(cordons) => cordons,
+        Err(reason) => {
+            let text = format!("nodes may be cordoned: {reason}; `k3sup-rs doctor` lists them");
+            return job.report_notice("cordoned", &text);
+        }
+    };
+    for node in undone {
+        let text = format!("uncordoned {node}: it was being drained when the data was saved");
+        job.report_notice("uncordoned", &text)?;
+    }
+    for node in kept {
+        let text = format!(
+            "{node} is cordoned, as it was when the data was saved; to let it run pods: kubectl \
+             uncordon {node}"
+        );
+        job.report_notice("cordoned", &text)?;
     }
     Ok(())
 }
@@ -116,8 +173,10 @@ async fn compare(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
 ) -> Result<Option<StoreComparison>, Failure> {
-    let queried =
-        |server: &&mut RestoreServer| !job.is_left_out(&server.name) && server.view.is_some();
+    let queried = |server: &&mut RestoreServer| {
+        let is_member = !job.is_left_out(&server.name) && job.distribution.runs_store(server);
+        is_member && server.view.is_some()
+    };
     let mut queried = servers.connected.iter_mut().filter(queried);
     let Some(server) = queried.next() else { return Ok(None) };
     // Revision 0 requests the first member's current revision, at which the others are then

@@ -22,7 +22,6 @@ impl Encryption for Builtin {
         let status = read_status(inventory, connector).await?;
         let stage = match status.encryption_keys.as_slice() {
             [_, _, ..] => "rotating",
-            _ if status.unencrypted_secrets > 0 => "partly_encrypted",
             [only] if only == "key1" => "start",
             _ => "reencrypt_finished",
         };

@@ -33,6 +33,7 @@ static DESCRIPTOR: Descriptor = Descriptor {
     data_dir_mode: 0o700,
     store_hash_is_best_effort: false,
     has_kubernetes: false,
+    always_encrypts_secrets: true,
     is_this_program: true,
     joins_with_ca_hash: true,
     token_rotation_restarts: false,

@@ -32,6 +32,7 @@ static DESCRIPTOR: Descriptor = Descriptor {
     data_dir_mode: 0o755,
     store_hash_is_best_effort: true,
     has_kubernetes: true,
+    always_encrypts_secrets: false,
     is_this_program: false,
     joins_with_ca_hash: false,
     token_rotation_restarts: true,

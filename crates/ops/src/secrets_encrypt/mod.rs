@@ -1,15 +1,18 @@
 //! Shows and changes the encryption of a cluster's Secrets at rest.
 
+pub(crate) mod stored;
+
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde::{Deserialize, Serialize};
 
 use crate::operation::{OperationRequest, OperationSpec};
 use crate::playbook_run::PlaybookRun;
-use crate::{Context, distribution, kubernetes, preflight};
+use crate::{Context, distribution, kubernetes};
 
 /// The state that K3s reports (`EncryptionState` in its `pkg/server/handlers/secrets-encrypt.go`).
-/// The built-in node has the stages `start`, `partly_encrypted`, `rotating` and `reencrypt_finished`.
+/// The built-in node has the stages `start`, `rotating` and `reencrypt_finished`. Both distributions
+/// have `partly_encrypted` if no rotation is running, but a stored Secret is in plain text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct EncryptionState {
@@ -48,9 +51,48 @@ pub async fn rotate_keys(context: &Context) -> Result<(), Failure> {
 
 /// Returns the encryption state, as the first API server that answers reports it.
 pub async fn status(context: &Context) -> Result<EncryptionState, Failure> {
-    let (inventory, connector) = preflight::open(context, k3sup_rs_runner::SurveyPurpose::Doctor)?;
-    require_kubernetes(&inventory)?;
-    distribution::select(inventory.distribution).encryption_state(&inventory, &connector).await
+    __private::report(context).await.map(|report| report.state)
+}
+
+/// Items for the other crates of k3sup-rs. They may change in any release.
+#[doc(hidden)]
+pub mod __private {
+    use k3sup_rs_core::error::Failure;
+    use k3sup_rs_runner::SurveyPurpose;
+    use serde::Serialize;
+
+    use super::{EncryptionState, require_kubernetes, stored};
+    use crate::{Context, distribution, preflight};
+
+    /// The configured encryption, and what the datastore holds.
+    #[derive(Debug, Default, Serialize)]
+    #[non_exhaustive]
+    pub struct EncryptionReport {
+        /// The state that the servers report.
+        #[serde(flatten)]
+        pub state: EncryptionState,
+        /// The number of Secrets that are stored in plain text, if the datastore was inspected.
+        pub plain_secrets: Option<usize>,
+    }
+
+    /// Reads the encryption state and, if encryption is on, inspects the stored Secrets.
+    pub async fn report(context: &Context) -> Result<EncryptionReport, Failure> {
+        let (inventory, connector) = preflight::open(context, SurveyPurpose::Doctor)?;
+        require_kubernetes(&inventory)?;
+        let distribution = distribution::select(inventory.distribution);
+        let mut state = distribution.encryption_state(&inventory, &connector).await?;
+        let mut plain_secrets = None;
+        if state.enable == Some(true) {
+            match stored::inspect(&inventory, &connector).await {
+                Ok(secrets) => plain_secrets = Some(secrets.plain.len()),
+                Err(failure) => context.warning(&format!("warning: {}", failure.message)),
+            }
+        }
+        if plain_secrets > Some(0) && matches!(&*state.stage, "start" | "reencrypt_finished") {
+            "partly_encrypted".clone_into(&mut state.stage);
+        }
+        Ok(EncryptionReport { state, plain_secrets })
+    }
 }
 
 async fn run_change_playbook(
@@ -75,7 +117,12 @@ async fn run_change_playbook(
                 return context.progress("All Secrets are encrypted already: nothing to change.");
             };
             operation.begin(question).await?;
-            PlaybookRun::of(spec, playbook).run_to_success(context).await.map(drop)
+            PlaybookRun::of(spec, playbook).run_to_success(context).await?;
+            if change == EncryptionChange::Enable && !context.options.check {
+                let connector = context.connector(&inventory)?;
+                Box::pin(stored::leave_no_plain_text(operation, &inventory, &connector)).await?;
+            }
+            Ok(())
         })
         .await
 }

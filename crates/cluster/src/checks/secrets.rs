@@ -1,0 +1,52 @@
+//! Checks that the datastore holds no Secret in plain text.
+
+use super::finding::{Check, Finding};
+use super::workloads::names;
+use crate::protocol::store::StoredSecrets;
+
+impl StoredSecrets {
+    /// Describes the Secrets that are in plain text, if there are any.
+    pub fn problem(&self) -> Option<String> {
+        let plain: Vec<String> = self.plain.iter().cloned().collect();
+        (!plain.is_empty())
+            .then(|| format!("these Secrets are stored in plain text: {}", names(&plain)))
+    }
+}
+
+/// Returns the finding about the `stored` Secrets, or about the reason that they could not be read.
+/// There is none for a cluster that neither `is_configured` to encrypt them nor has encrypted any.
+pub fn check_secrets(stored: Result<&StoredSecrets, &str>, is_configured: bool) -> Option<Finding> {
+    let stored = match stored {
+        Ok(stored) => stored,
+        Err(reason) => return is_configured.then(|| Finding::unknown(Check::Kubernetes, reason)),
+    };
+    (is_configured || stored.encrypted > 0).then(|| match stored.problem() {
+        None => Finding::passed(Check::Kubernetes, "Secrets are encrypted"),
+        Some(problem) => Finding {
+            why: "whoever can read a server's disk or a snapshot can read those Secrets",
+            ..Finding::warning(Check::Kubernetes, "Secrets in plain text", problem)
+                .with_action("run `k3sup-rs secrets-encrypt enable`")
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checks::Severity;
+
+    #[test]
+    fn only_the_stored_values_show_that_secrets_are_encrypted() {
+        let severity = |values: &[&str], is_configured| {
+            let mut stored = StoredSecrets::default();
+            values.iter().for_each(|it| stored.add(b"/registry/secrets/shop/db", it.as_bytes()));
+            check_secrets(Ok(&stored), is_configured).map(|finding| finding.severity)
+        };
+        let (plain, encrypted) = ("k8s\0password", "k8s:enc:aescbc:v1:key:…");
+        assert_eq!(severity(&[encrypted], true), Some(Severity::Good));
+        assert_eq!(severity(&[plain], true), Some(Severity::Warning));
+        assert_eq!(severity(&[plain, encrypted], false), Some(Severity::Warning));
+        assert_eq!(severity(&[plain], false), None, "the default of K3s");
+        assert_eq!(check_secrets(Err("down"), true).unwrap().severity, Severity::Unknown);
+    }
+}
