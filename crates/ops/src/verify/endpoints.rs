@@ -8,6 +8,8 @@ use k3sup_rs_distribution::settings::{
     configured_address, configured_vip, eval_host_var, server_url,
 };
 
+use crate::kubernetes;
+
 /// The client URLs of a cluster.
 pub(crate) struct Endpoints {
     /// The name and the URLs of each server.
@@ -25,13 +27,15 @@ pub(super) struct Route<'a> {
 }
 
 impl Endpoints {
-    /// Collects the `urls` of each server, and the load balancers that forward `port`.
+    /// Collects the `urls` of each server that serves clients, and the load balancers that forward `port`.
     pub(crate) fn new(
         inventory: &Inventory,
         port: u16,
         urls: impl Fn(&Host) -> Vec<String>,
     ) -> Self {
-        let servers = inventory.servers().map(|host| (host.name.clone(), urls(host))).collect();
+        let servers = kubernetes::api_servers(inventory)
+            .map(|host| (host.name.clone(), urls(host)))
+            .collect();
         Self { servers, balancers: balancers(inventory, port) }
     }
 

@@ -28,7 +28,7 @@ use virtual_ip::VirtualIpProbe;
 use crate::distribution::verify::Workload;
 use crate::operation::{Operation, OperationRequest, OperationSpec};
 use crate::playbook_run::{PlaybookRun, Purpose};
-use crate::{Context, distribution, server};
+use crate::{Context, distribution, kubernetes, server};
 
 /// The failures to inject.
 #[derive(Clone, Copy, Debug)]
@@ -133,7 +133,8 @@ fn with_drill_vars(context: &Context, request: VerifyRequest) -> Result<Context,
         return Err(Failure::new(ExitCode::BadInput, message));
     }
     let inventory = context.inventory()?;
-    let servers: Vec<String> = inventory.servers().map(|host| host.name.clone()).collect();
+    let servers: Vec<String> =
+        kubernetes::store_servers(&inventory).map(|host| host.name.clone()).collect();
     let stop_count = (servers.len() + 1).saturating_sub(quorum::quorum(servers.len()));
     let stopped: Vec<&String> = servers.iter().take(stop_count).collect();
     let vars = serde_json::json!({ "verify_seconds": request.seconds, "verify_stopped": stopped });

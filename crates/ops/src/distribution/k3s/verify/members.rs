@@ -8,6 +8,7 @@ use k3sup_rs_cluster::protocol::Read;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::client::ClientResult;
+use crate::kubernetes;
 use crate::server::ServerSession;
 use crate::verify::{DrillState, MemberHashes};
 
@@ -21,13 +22,13 @@ const COMPARISONS: usize = 3;
 /// The delay between two comparisons.
 const COMPARISON_PAUSE: Duration = Duration::from_secs(2);
 
-/// Connects to all servers.
+/// Connects to the servers that run etcd.
 pub(super) async fn connect(
     inventory: &Inventory,
     connector: &InventoryConnector,
 ) -> ClientResult<Vec<ServerSession>> {
     let mut servers = Vec::new();
-    for host in inventory.servers() {
+    for host in kubernetes::store_servers(inventory) {
         servers.push(ServerSession::open(inventory, connector, host).await?);
     }
     Ok(servers)

@@ -137,7 +137,8 @@ mod tests {
     #[test]
     fn endpoints_use_certificate_addresses_and_load_balancers() {
         let inventory = inventory_of(
-            "servers:\n  hosts: {s1: {ansible_host: 203.0.113.1}, s2: {ansible_host: 10.0.0.2}}\n  \
+            "servers:\n  hosts: {s1: {ansible_host: 203.0.113.1}, s2: {ansible_host: 10.0.0.2}, \
+             s3: {server_role: etcd}}\n  \
              vars: {config: {https-listen-port: 7443}}\nloadbalancers:\n  hosts:\n    \
              lb1: {ansible_host: 10.0.0.8, loadbalancer_vip: 'fd00::9/64'}\n    \
              lb2: {ansible_host: 10.0.0.7, loadbalancer_vip: 'fd00::9/64'}\n    \
