@@ -12,6 +12,9 @@ use crate::workspace::text;
 /// Only crates with this prefix belong to the API.
 const CRATE_PREFIX: &str = "k3sup_rs";
 
+/// The name of the modules whose items only the workspace's own crates may use.
+const PRIVATE_MODULE: &str = "__private";
+
 /// Returns the public paths of `crates`, following re-exports from one crate into another.
 pub(super) fn collect(crates: &[JsonValue]) -> BTreeSet<String> {
     let mut collector = Collector::default();
@@ -133,7 +136,9 @@ impl<'a> Collector<'a> {
         for member in item.members() {
             if let ("use", import) = member.kind() {
                 self.add_reexport(item.krate, import, path);
-            } else if let Some(name) = member.json["name"].as_str() {
+            } else if let Some(name) = member.json["name"].as_str()
+                && name != PRIVATE_MODULE
+            {
                 self.add(member, &format!("{path}::{name}"));
             }
         }
@@ -193,6 +198,11 @@ mod tests {
             paths_of(source),
             ["Kind", "Kind::Server", "Kind{1}", "Part", "Part::Server", "Part{1}"]
         );
+    }
+
+    #[test]
+    fn private_modules_are_not_offered() {
+        assert_eq!(paths_of("pub fn f() {} pub mod __private { pub fn g() {} }"), ["f/0"]);
     }
 
     #[test]
