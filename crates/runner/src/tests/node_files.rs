@@ -71,9 +71,9 @@ fn user_data_has_exactly_the_files_that_up_writes() {
     let mut external = shared.clone();
     external["datastore_endpoint"] = "postgres://db.example.com:5432/k3s".into();
     for (distribution, vars, count) in [
-        (Distribution::Embedded, &shared, 7),
-        (Distribution::K3s, &shared, 10),
-        (Distribution::K3s, &external, 10),
+        (Distribution::Embedded, &shared, 8),
+        (Distribution::K3s, &shared, 11),
+        (Distribution::K3s, &external, 11),
     ] {
         let mut cluster = cluster(distribution, "server1", vars);
         let vars =
