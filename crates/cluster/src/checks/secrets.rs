@@ -39,7 +39,9 @@ mod tests {
     fn only_the_stored_values_show_that_secrets_are_encrypted() {
         let severity = |values: &[&str], is_configured| {
             let mut stored = StoredSecrets::default();
-            values.iter().for_each(|it| stored.add(b"/registry/secrets/shop/db", it.as_bytes()));
+            for value in values {
+                stored.add(b"/registry/secrets/shop/db", value.as_bytes());
+            }
             check_secrets(Ok(&stored), is_configured).map(|finding| finding.severity)
         };
         let (plain, encrypted) = ("k8s\0password", "k8s:enc:aescbc:v1:key:…");
