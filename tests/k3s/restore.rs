@@ -56,7 +56,7 @@ fn assert_healthy(lab: &Lab, nodes: usize) {
     assert!(state["disturbed"].is_null(), "a server ran during a reset");
 }
 
-fn lose(lab: &Lab, host: &str) {
+pub(super) fn lose(lab: &Lab, host: &str) {
     lab.lab("kill", host);
     std::fs::remove_dir_all(lab.host_dir(host)).unwrap();
 }

@@ -81,6 +81,7 @@ def found(state: Json, config: Json, token: str, data_dir: str, external: str | 
         "ca_hash": ca_hash(data_dir), "ca": read(ca), "password": password_of(token), "external": external, "members": [], "nodes": {},
         "passwords": {}, "critical": {key: config.get(key) for key in CRITICAL},
         "passwd": passwords(password_of(token), agent_password(config)),
+        "stored_secrets": {"database": bool(config.get("secrets-encryption"))},
     }
     state["clusters"][cluster["ca_hash"]] = cluster
     state["founded"] = state.get("founded", 0) + 1
@@ -96,6 +97,10 @@ def join(state: Json, config: Json, token: str, data_dir: str) -> Json:
     if cluster is None:
         fatal(f"Error: failed to get CA certs: Get \\\"{config['server']}/cacerts\\\": dial tcp: connect: connection refused")
     check_token(cluster, token)
+    # A server accepts the token that it was started with (pkg/daemons/control/deps/deps.go, genUsers).
+    for peer in state["started_servers"].values():
+        if config["server"] in peer["urls"] and alive(state, peer["name"]) and peer["password"] != password_of(token):
+            fatal("Error: preparing server: failed to bootstrap cluster data: not authorized")
     for key in CRITICAL:
         if config.get(key) != cluster["critical"].get(key):
             log("warning", f"critical configuration mismatched: {key}")

@@ -44,8 +44,11 @@ def kubectl(args: list[str]) -> None:
             respond_about_node(state, cluster, "DELETE", rest[2], {})
         elif rest[:2] == ["delete", "secret"]:
             for secret in rest[2:]:
-                if respond_about_secret(cluster, "DELETE", secret, {})[0] == 500:
+                if respond_about_secret(state, cluster, "DELETE", secret, {})[0] == 500:
                     sys.exit("Unable to connect to the server: net/http: request canceled")
+                # kubectl waits until the name is gone (Kubernetes staging/src/k8s.io/kubectl/pkg/cmd/wait/delete.go, v1.34).
+                if "--wait=false" not in args and respond_about_secret(state, cluster, "GET", secret, {})[0] == 200:
+                    sys.exit("error: timed out waiting for the condition")
         elif rest[:2] == ["delete", "pods"] and "--all-namespaces" in args:
             print("No resources found")
         elif rest[:2] == ["create", "configmap"]:
@@ -57,6 +60,9 @@ def kubectl(args: list[str]) -> None:
         elif rest[0] == "cordon":
             cluster["nodes"][rest[1]]["spec"]["unschedulable"] = True
             print(f"node/{rest[1]} cordoned")
+        elif rest[:2] == ["annotate", "node"]:
+            key, _, value = rest[3].partition("=")
+            cluster["nodes"][rest[2]]["metadata"]["annotations"][key] = value
         else:
             print(f"the fake has no {rest}", file=sys.stderr)
             sys.exit(1)

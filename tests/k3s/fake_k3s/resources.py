@@ -48,7 +48,7 @@ def respond_about_node(state: Json, cluster: Json, method: str, name: str, body:
     return 200, node
 
 
-def respond_about_secret(cluster: Json, method: str, name: str, body: Json) -> Response:
+def respond_about_secret(state: Json, cluster: Json, method: str, name: str, body: Json) -> Response:
     """Read, store or delete a Secret of kube-system, which may be a node's password."""
     if method in ("POST", "PUT"):
         cluster.setdefault("secrets", {})[body["metadata"]["name"]] = body
@@ -58,7 +58,8 @@ def respond_about_secret(cluster: Json, method: str, name: str, body: Json) -> R
         return 500, ("InternalError", "etcdserver: leader changed")
     node = name.removesuffix(".node-password.k3s")
     if node != name and node in cluster["passwords"]:
-        if method == "DELETE":
+        # After a reset, a server creates its own password again (K3s pkg/nodepassword/validate.go, `ensureSecret`, v1.34).
+        if method == "DELETE" and state.get("recreates_password") != [node, state["alive"].get(node)]:
             del cluster["passwords"][node]
         return 200, {"metadata": {"name": name}}
     secret = cluster.get("secrets", {}).get(name)
@@ -90,7 +91,11 @@ def respond(state: Json, cluster: Json, method: str, url: str, body: Json) -> Re
     if (node := path.removeprefix(LEASES)) in cluster["nodes"]:
         return 200, lease(cluster, node, alive(state, node))
     if path.startswith(SECRETS):
-        return respond_about_secret(cluster, method, path.removeprefix(SECRETS + "/"), body)
+        return respond_about_secret(state, cluster, method, path.removeprefix(SECRETS + "/"), body)
+    if path == "/api/v1/secrets" or path.startswith("/api/v1/namespaces/default/secrets/"):
+        from .stored_secrets import respond_about_stored_secrets
+
+        return respond_about_stored_secrets(state, cluster, method, path)
     if path.startswith(MONITOR_OBJECTS):
         return respond_about_monitor(cluster, method, unquote(url))
     if path in ("/api/v1/services", "/api/v1/persistentvolumes", "/api/v1/persistentvolumeclaims"):

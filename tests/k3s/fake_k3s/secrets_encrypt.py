@@ -62,7 +62,7 @@ def overwrite_keys(files: Json, data_dir: str) -> None:
 def take_keys(state: Json, cluster: Json, config: Json, data_dir: str, is_new: bool) -> None:
     """Load the cluster's keys at a server's start. If it has none, the server generates keys that no other has."""
     name = config["node-name"]
-    follows_reset = note_start(state, config) and len(cluster["members"]) == 1
+    follows_reset = note_start(state, cluster, config) and len(cluster["members"]) == 1
     if cluster.get("reencryption", {}).get("server") == name:
         del cluster["reencryption"]
         state["abandoned_reencryptions"] = state.get("abandoned_reencryptions", 0) + 1
@@ -166,6 +166,7 @@ def finish_rotation(cluster: Json, server: Json) -> None:
     """Drop the old key, record the stage, and save both to the datastore (`reencryptAndRemoveKey`)."""
     data_dir = server["data_dir"]
     cluster.pop("reencryption", None)
+    cluster["stored_secrets"] = dict.fromkeys(cluster["stored_secrets"], True)
     write_keys(data_dir, read_keys(data_dir)[:1])
     annotation = cluster["encryption_hashes"][server["name"]] = stage_and_hash(data_dir, "reencrypt_finished")
     write(path_of(data_dir, STAGE), annotation)

@@ -8,6 +8,7 @@ from . import release
 from .bootstrap import ca_hash, check_token, found, join, own_cluster, password_of
 from .etcd import add_member, from_shelf, start_etcd
 from .files import CERTIFICATES, read, write
+from .kine import serve_datastore
 from .log import fatal, log
 from .nodes import register
 from .reconcile import agent_password, reconcile, write_passwords
@@ -74,6 +75,7 @@ def server(config: Json) -> None:
         # Source: pkg/cluster/managed.go, deleteNodePasswdSecret (v1.21 to v1.36).
         if os.path.exists(f"{db}/reset-flag"):
             cluster["passwords"].pop(name, None)
+            state["recreates_password"] = [name, os.getpid()]
             os.remove(f"{db}/reset-flag")
         cluster["agent_password"] = agent_password(config)
         take_keys(state, cluster, config, data_dir, not cluster["nodes"])
@@ -112,6 +114,8 @@ def server(config: Json) -> None:
     else:
         ports.append(6443)
     listen(config["node-ip"], ports)
+    if not config.get("disable-etcd"):
+        serve_datastore(data_dir, hash_)
     # A server notifies systemd only when etcd has a quorum. Source: pkg/cli/server/server.go, run (v1.21 to v1.36).
     while True:
         with State() as state:
@@ -120,4 +124,15 @@ def server(config: Json) -> None:
         time.sleep(0.1)
     log("info", "k3s is up and running")
     come_up()
-    live(lambda state: member is None or any(one["name"] == member["name"] for one in state["clusters"][hash_]["members"]))
+    live(lambda state: keeps_running(state["clusters"].get(hash_), config, member))
+
+
+def keeps_running(cluster: Json | None, config: Json, member: Json | None) -> bool:
+    """Return whether the server still belongs to its cluster, or exit if it has lost its leases."""
+    if member:
+        return bool(cluster) and any(one["name"] == member["name"] for one in cluster["members"])
+    # K3s 1.34 was seen to exit whenever the only etcd server restarted. The fake does so only where that matters.
+    if cluster and config.get("disable-etcd") and len(cluster["members"]) == 1:
+        if cluster["critical"].get("secrets-encryption") and not config.get("secrets-encryption"):
+            fatal("leaderelection lost")
+    return True

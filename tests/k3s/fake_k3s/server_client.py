@@ -9,7 +9,7 @@ from .log import fatal
 from .state import Json, alive, local_nodes
 
 
-def note_start(state: Json, config: Json) -> bool:
+def note_start(state: Json, cluster: Json, config: Json) -> bool:
     """Record how a starting server is configured. Return whether a cluster reset happened since its last start."""
     servers = state.setdefault("started_servers", {})
     resets = state.get("resets", 0)
@@ -21,6 +21,7 @@ def note_start(state: Json, config: Json) -> bool:
     servers[config["node-name"]] = {
         "name": config["node-name"], "data_dir": config["data-dir"], "urls": [f"https://{address}:{port}" for address in addresses],
         "join_url": config.get("server"), "knows_keys": bool(config.get("secrets-encryption")), "resets": resets,
+        "password": cluster["password"],
     }
     state["server_starts"] = state.get("server_starts", []) + [config["node-name"]]
     return follows_reset

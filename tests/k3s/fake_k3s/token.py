@@ -24,7 +24,7 @@ def save_bootstrap(cluster: Json, config: Json) -> None:
 def rotate(state: Json, cluster: Json, config: Json, new: str) -> str:
     """Change the token in K3s's order, on disk and then in the datastore. Return the error, if any."""
     data_dir = config["data-dir"]
-    if not quorum(state, cluster):
+    if not cluster["external"] and not quorum(state, cluster):
         return "etcdserver: request timed out"
     old = password_of(read(f"{data_dir}/server/token").strip())
     write(f"{data_dir}/server/token", f"K10{ca_hash(data_dir)}::server:{new}\n")
