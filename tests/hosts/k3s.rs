@@ -1,10 +1,14 @@
-//! Tests of a real K3s (kubelets, containerd, flannel, etcd) on real hosts. An environment variable
-//! names the binary.
+//! Tests of a real K3s (kubelets, containerd, flannel, etcd) on real hosts. Environment variables
+//! name the binaries of two releases, and each has its `install.sh` and air-gap images beside it.
 //!
 //! Each kubelet needs its own cgroup, which [`crate::cgroups`] provides.
 //! [`crate::pods`] prepares the rest.
 
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
 use k3sup_rs::cluster::k3s::installed::config_from_arguments;
+use serde_json::{Value as Json, json};
 
 use crate::fleet::{Fleet, MachineSpec};
 use crate::machines::{Login, Network, tree};
@@ -31,25 +35,98 @@ pub fn node_flags() -> String {
     )
 }
 
-/// The additional flags of servers. K3s's packaged components are disabled, because they need images.
+/// The additional flags of servers. K3s's packaged components are disabled unless a test needs them.
 pub const SERVER_FLAGS: &str = "--disable=coredns --disable=traefik --disable=metrics-server \
     --disable=local-storage --disable=servicelb --disable-network-policy";
 
+/// Returns the binary of the release under test.
+pub fn binary() -> String {
+    prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary")
+}
+
+/// Returns the binary of the release that tests upgrade from.
+pub fn older_binary() -> String {
+    prerequisites::variable("K3SUP_TEST_K3S_OLDER", "a K3s binary to upgrade from")
+}
+
+/// Returns the file beside `binary` whose name begins with `start`.
+#[track_caller]
+pub fn beside(binary: &str, start: &str) -> PathBuf {
+    let files = std::fs::read_dir(Path::new(binary).parent().expect("a directory")).unwrap();
+    let file = files.flatten().find(|file| file.file_name().to_string_lossy().starts_with(start));
+    file.unwrap_or_else(|| panic!("put the release's {start}* beside {binary}")).path()
+}
+
+fn images_of(binary: &str) -> String {
+    beside(binary, "k3s-airgap-images").display().to_string()
+}
+
+/// Returns the version of a K3s binary.
+pub fn version_of(binary: &str) -> String {
+    let output = Command::new(binary).arg("--version").output().expect("K3s runs");
+    k3sup_rs::version::k3s_binary_version(&output.stdout).expect("a version")
+}
+
+/// Changes a variable of all hosts, whose value is in JSON.
+fn edit_variable(fleet: &mut Fleet, name: &str, edit: impl FnOnce(&mut Json)) {
+    let start = format!("    {name}: ");
+    let old = fleet.common.lines().find_map(|line| line.strip_prefix(&start)).expect("a variable");
+    let mut value = serde_json::from_str(old).expect("JSON");
+    edit(&mut value);
+    fleet.common = fleet.common.replace(&format!("{start}{old}"), &format!("{start}{value}"));
+}
+
+/// Returns the binary in the inventory.
+pub fn binary_of(fleet: &Fleet) -> String {
+    let binary = fleet.common.lines().find_map(|line| line.strip_prefix("    k3s_binary: "));
+    binary.expect("a binary").to_owned()
+}
+
+/// Sets a key of `config` for all hosts.
+pub fn configure(fleet: &mut Fleet, key: &str, value: Json) {
+    edit_variable(fleet, "config", |config| config[key] = value);
+}
+
+/// Adds an image archive to the inventory.
+pub fn add_images(fleet: &mut Fleet, archive: &str) {
+    edit_variable(fleet, "k3s_airgap_images", |it| it.as_array_mut().unwrap().push(archive.into()));
+}
+
+/// Lets K3s run these packaged components, and gives the hosts the images of its release.
+pub fn enable_components(fleet: &mut Fleet, names: &[&str]) {
+    edit_variable(fleet, "config", |config| {
+        let disabled = config["disable"].as_array_mut().expect("a list");
+        disabled.retain(|name| !names.contains(&name.as_str().expect("a name")));
+    });
+    add_images(fleet, &images_of(&binary_of(fleet)));
+}
+
+/// Replaces the release of the binary `old` in the inventory by that of `new`.
+pub fn use_release(fleet: &mut Fleet, old: &str, new: &str) {
+    let images = fleet.common.replace(&images_of(old), &images_of(new));
+    fleet.common = images.replace(&format!(" {old}\n"), &format!(" {new}\n"));
+}
+
 /// Boots machines that can run pods, with an inventory for the real K3s. Hosts get their group by their name.
 pub fn fleet(hosts: &[MachineSpec]) -> Fleet {
-    let binary = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
+    boot(&binary(), hosts)
+}
+
+/// Like [`fleet`], with the older release.
+pub fn older_fleet(hosts: &[MachineSpec]) -> Fleet {
+    boot(&older_binary(), hosts)
+}
+
+fn boot(binary: &str, hosts: &[MachineSpec]) -> Fleet {
     let tree = tree();
     let mut network = Network::new(tree.clone());
     network.runs_pods = true;
     let images = pods::image_archive(&tree, network.dir.path());
     let mut fleet = Fleet::boot_in(network, hosts);
-    let config = serde_json::Value::Object(config_from_arguments(&format!(
-        "{} {SERVER_FLAGS}",
-        node_flags()
-    )));
+    let config = Json::Object(config_from_arguments(&format!("{} {SERVER_FLAGS}", node_flags())));
     fleet.common = format!(
         "    distribution: k3s\n    k3s_binary: {binary}\n    k3s_airgap_images: {}\n    config: {config}\n",
-        images.display()
+        json!([images])
     );
     for (name, ..) in hosts {
         let group = match name.trim_end_matches(char::is_numeric) {
@@ -66,7 +143,7 @@ pub fn fleet(hosts: &[MachineSpec]) -> Fleet {
 }
 
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_a_real_k3s_lives_on_real_hosts() {
     let fleet = fleet(&HOSTS);
     fleet.ok("up", &["--yes"]);
@@ -99,7 +176,7 @@ fn kubectl(fleet: &Fleet, line: &str) -> Option<String> {
 
 fn members(fleet: &Fleet) -> Option<(usize, Vec<String>)> {
     let output = fleet.run(&["status", "-i", &fleet.inventory(), "--output", "json"]);
-    let status: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
+    let status: Json = serde_json::from_slice(&output.stdout).ok()?;
     let members = status["members"].as_array()?;
     let healthy = members.iter().filter(|member| member["healthy"] == true).count();
     let names = members.iter().filter_map(|member| member["name"].as_str());
@@ -124,7 +201,7 @@ fn serves_while_each_server_is_stopped(fleet: &Fleet) {
 /// Checks that the failure drill loses no writes and leaves a healthy, consistent cluster.
 fn is_drilled(fleet: &Fleet) {
     let report = verdict(&fleet.ok("verify", &["--yes", "--seconds", "2", "--output", "json"]));
-    assert_eq!(report["lost"], serde_json::json!([]), "{report:#}");
+    assert_eq!(report["lost"], json!([]), "{report:#}");
     assert!(
         report["acknowledged"].as_u64() > Some(0) && report["uncompared"].is_null(),
         "{report:#}"

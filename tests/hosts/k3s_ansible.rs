@@ -2,16 +2,15 @@
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use crate::fleet::Fleet;
-use crate::k3s::{SERVER_FLAGS, node_flags};
+use crate::k3s::{SERVER_FLAGS, beside, binary_of, node_flags, version_of};
 use crate::support::{prerequisites, shown};
 
 /// Writes the air-gap files and an inventory for the fleet's groups, and returns the inventory's path.
 pub fn write_inventory(fleet: &Fleet) -> PathBuf {
-    let binary = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
-    let installer = prerequisites::variable("K3SUP_TEST_K3S_INSTALLER", "K3s's install.sh");
+    let binary = binary_of(fleet);
+    let installer = beside(&binary, "install.sh");
     let directory = fleet.network.dir.path();
     let airgap = directory.join("airgap");
     std::fs::create_dir(&airgap).expect("a directory");
@@ -29,7 +28,6 @@ pub fn write_inventory(fleet: &Fleet) -> PathBuf {
             text
         })
     };
-    let version = Command::new(&binary).arg("--version").output().expect("K3s runs");
     let text = format!(
         "k3s_cluster:\n  children:\n    server:\n      hosts:\n{servers}    agent:\n      hosts:\n{agents}  vars:\n    \
          ansible_user: root\n    ansible_ssh_private_key_file: {key}\n    k3s_version: {version}\n    token: s3cret\n    \
@@ -38,7 +36,7 @@ pub fn write_inventory(fleet: &Fleet) -> PathBuf {
         servers = hosts("servers"),
         agents = hosts("agents"),
         key = fleet.network.key().display(),
-        version = k3sup_rs::version::k3s_binary_version(&version.stdout).expect("a version"),
+        version = version_of(&binary),
         endpoint = fleet.machine("server1").address,
         airgap = airgap.display(),
         flags = node_flags(),

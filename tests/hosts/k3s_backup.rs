@@ -26,11 +26,11 @@ impl Cluster for Fleet {
 }
 
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_a_deleted_namespace_of_a_real_k3s_comes_back() {
     let api_server = kubernetes::programs(kubernetes::VERSION).join("kube-apiserver");
     let mut fleet = crate::k3s::fleet(&[("server1", 11, Login::Root)]);
-    fleet.common = fleet.common.replace("config: {", "config: {\"secrets-encryption\":true,");
+    crate::k3s::configure(&mut fleet, "secrets-encryption", true.into());
     fleet.ok("up", &["--yes"]);
     fleet.wait_ready(1);
     shop::populate(&fleet);

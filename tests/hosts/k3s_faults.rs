@@ -3,11 +3,11 @@
 use k3sup_rs::rpc::client::TlsFiles;
 
 use crate::fleet::Fleet;
-use crate::k3s::fleet;
+use crate::k3s::{binary, older_fleet};
 use crate::machines::Login;
 use crate::pods;
 use crate::support::store::Store;
-use crate::support::{prerequisites, shown, wait_for};
+use crate::support::{shown, wait_for};
 
 /// Runs a command that must fail, and returns its output.
 #[track_caller]
@@ -22,13 +22,12 @@ fn kubectl(fleet: &Fleet, line: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_real_k3s_survives_faults() {
-    let newer = prerequisites::variable("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to");
-    let fleet = fleet(&[("server1", 11, Login::Root), ("agent1", 21, Login::Root)]);
+    let fleet = older_fleet(&[("server1", 11, Login::Root), ("agent1", 21, Login::Root)]);
     up_fails_while_no_pod_can_start(&fleet);
     a_full_store_is_diagnosed_and_repaired(&fleet);
-    a_refused_drain_changes_nothing(&fleet, &newer);
+    a_refused_drain_changes_nothing(&fleet, &binary());
     fleet.ok("restart", &["--yes"]);
 }
 

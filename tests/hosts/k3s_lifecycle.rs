@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use crate::fleet::{Fleet, MachineSpec};
-use crate::k3s::{SERVER_FLAGS, fleet, node_flags};
+use crate::k3s::{SERVER_FLAGS, beside, binary, node_flags, older_binary, older_fleet};
 use crate::machines::{Login, NET};
 use crate::support::k3s_lifecycle::{self, Hosts, SERVERS, edit, ok};
-use crate::support::{prerequisites, shown, wait_for};
+use crate::support::{shown, wait_for};
 use crate::{k3s_ansible, pods};
 
 const HOSTS: [MachineSpec; 4] = [
@@ -34,11 +34,7 @@ struct RealCluster {
 impl RealCluster {
     /// Boots the machines; nothing is installed yet.
     fn boot() -> Self {
-        let binaries = (
-            prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary"),
-            prerequisites::variable("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to"),
-        );
-        let fleet = fleet(&HOSTS);
+        let (binaries, fleet) = ((older_binary(), binary()), older_fleet(&HOSTS));
         let inventory = fleet.inventory().into();
         let (data_dir, resource_version) = ("/var/lib/rancher/k3s", RefCell::default());
         Self { fleet, inventory, data_dir, binaries, resource_version }
@@ -170,7 +166,7 @@ impl Hosts for RealCluster {
 }
 
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_real_k3s_made_by_up() {
     let cluster = RealCluster::boot();
     ok(&cluster, &["up", "--yes"]);
@@ -178,9 +174,9 @@ fn manual_real_k3s_made_by_up() {
 }
 
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_real_k3s_made_by_the_installer() {
-    let installer = prerequisites::variable("K3SUP_TEST_K3S_INSTALLER", "K3s's install.sh");
+    let installer = beside(&older_binary(), "install.sh");
     let mut cluster = RealCluster::boot();
     cluster.data_dir = "/data/k3s";
     let images = cluster.file("busybox.tar");
@@ -226,7 +222,7 @@ fn manual_real_k3s_made_by_the_installer() {
 }
 
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_real_k3s_made_by_k3s_ansible() {
     let mut cluster = RealCluster::boot();
     cluster.inventory = k3s_ansible::write_inventory(&cluster.fleet);

@@ -6,7 +6,7 @@ use crate::machines::Login;
 use crate::support::wait_for;
 
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_real_k3s_shrinks_to_one_server() {
     let hosts = [("server1", 11), ("server2", 12), ("server3", 13)];
     let mut fleet = fleet(&hosts.map(|(name, address)| (name, address, Login::Root)));

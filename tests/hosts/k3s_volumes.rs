@@ -7,8 +7,8 @@ use serde_json::json;
 
 use crate::built_in_kubernetes::cluster::Cluster;
 use crate::built_in_kubernetes::volumes::{self, TWO_HOSTS, apply, in_pod, workload};
-use crate::pods::{IMAGE, pack_image};
-use crate::support::prerequisites;
+use crate::k3s;
+use crate::pods::pack_image;
 
 const POSTGRES: &str = "k3sup.test/postgres:1";
 
@@ -40,35 +40,6 @@ fn postgres_image(cluster: &Cluster) -> PathBuf {
     archive
 }
 
-fn start_provisioner(cluster: &Cluster) {
-    let program =
-        prerequisites::variable("K3SUP_TEST_LOCAL_PATH", "a static local-path-provisioner");
-    let paths = json!({ "nodePathMap": [{ "node": "DEFAULT_PATH_FOR_NON_LISTED_NODES", "paths": ["/var/lib/rancher/k3s/storage"] }] });
-    let helper = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "helper" }, "spec": { "containers": [{ "name": "helper", "image": IMAGE }] } });
-    let data = json!({
-        "config.json": paths.to_string(),
-        "helperPod.yaml": helper.to_string(),
-        "setup": "/busybox mkdir -m 0777 -p \"$VOL_DIR\"",
-        "teardown": "/busybox rm -rf \"$VOL_DIR\"",
-    });
-    let class = json!({
-        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
-        "metadata": { "name": "local", "annotations": { "defaultVolumeType": "local" } },
-        "provisioner": "rancher.io/local-path", "volumeBindingMode": "WaitForFirstConsumer",
-    });
-    apply(
-        cluster,
-        &[
-            class,
-            json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "local-path-config" }, "data": data }),
-        ],
-    );
-    std::fs::copy(program, cluster.fleet.machine("server1").root.join("opt/provisioner")).unwrap();
-    let options =
-        "--kubeconfig /etc/rancher/k3s/k3s.yaml --namespace default --service-account-name default";
-    cluster.fleet.on("server1", &format!("systemd-run /opt/provisioner start {options}"));
-}
-
 /// Loads the dump into a new database, and compares it and the restored one with the `rows` before the backup.
 fn assert_rows(cluster: &Cluster, rows: &str) {
     let query = format!("-Atc 'select sum(n), count(*) >= {} from t'", rows.trim());
@@ -80,24 +51,20 @@ fn assert_rows(cluster: &Cluster, rows: &str) {
 }
 
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_real_k3s_restores_postgresql_with_its_dump() {
-    let cluster = &mut Cluster { fleet: crate::k3s::fleet(&TWO_HOSTS) };
+    let cluster = &mut Cluster { fleet: k3s::fleet(&TWO_HOSTS) };
     let image = postgres_image(cluster);
     let _stores = volumes::configure(cluster);
-    let busybox = cluster.file("busybox.tar").display().to_string();
-    cluster.fleet.common =
-        cluster.fleet.common.replace(&busybox, &json!([busybox, image]).to_string());
-    // Old releases of K3s reach S3 only over TLS, so the snapshot is kept as a file.
-    cluster.fleet.common = cluster.fleet.common.replace("snapshot: ", "# ");
+    k3s::enable_components(&mut cluster.fleet, &["local-storage"]);
+    k3s::add_images(&mut cluster.fleet, image.to_str().unwrap());
     cluster.ok("up", &[]);
-    start_provisioner(cluster);
     cluster.kubectl("create namespace shop");
     let env =
         json!([{ "name": "PGDATA", "value": "/data/pg" }, { "name": "PGHOST", "value": "/tmp" }]);
     let container =
         json!({ "image": POSTGRES, "env": env, "securityContext": { "runAsUser": 999 } });
-    apply(cluster, &workload("db", "local", container, DUMP));
+    apply(cluster, &workload("db", "local-path", container, DUMP));
     let rows = in_pod(
         cluster,
         "db -n shop",
@@ -110,10 +77,8 @@ fn manual_real_k3s_restores_postgresql_with_its_dump() {
     cluster.ok("restore", &["--snapshot", "latest", "--namespace", "shop", "--yes"]);
     assert_rows(cluster, &rows);
 
-    let snapshot = cluster.file("snapshot").display().to_string();
-    cluster.ok("snapshot", &["fetch", "latest", "--plain", "-o", &snapshot]);
     volumes::lose_everything(cluster);
-    cluster.ok("restore", &["--snapshot", &snapshot, "--yes"]);
+    cluster.ok("restore", &["--snapshot", "latest", "--yes"]);
     assert_rows(cluster, &rows);
 
     cluster.ok("remove", &["agent1", "--yes", "--no-drain"]);

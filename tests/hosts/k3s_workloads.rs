@@ -2,11 +2,14 @@
 //!
 //! These tests also need the kubectl that `cargo xtask tools` installs.
 
+use std::process::Command;
+
 use serde_json::{Value as Json, json};
 
 use crate::built_in_kubernetes::cluster::{Cluster, HOSTS, SINGLE, WEB, application};
 use crate::built_in_kubernetes::harm;
-use crate::k3s::{SERVER_FLAGS, fleet, node_flags};
+use crate::k3s::{self, SERVER_FLAGS, binary, fleet, node_flags, older_binary, older_fleet};
+use crate::k3s_upgrade::assert_nodes_run;
 use crate::machines::{Login, NET};
 use crate::pods::{IMAGE, network_plugin};
 use crate::support::k3s_lifecycle::edit;
@@ -19,46 +22,44 @@ const HOOKS: &str = "    hooks: {before: 'echo before $K3SUP_NODE >>/var/log/hoo
 
 /// The steps share one cluster, which takes minutes to create.
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_real_k3s_keeps_applications_serving() {
-    let newer = prerequisites::variable("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to");
-    let mut cluster = Cluster { fleet: fleet(&HOSTS) };
-    write_manifest(&cluster, "web.json", &web_server("web", WEB, 3));
+    let mut cluster = Cluster { fleet: older_fleet(&HOSTS) };
+    write_manifest(&cluster, "web.json", &application("web", WEB, 3));
     let common = &mut cluster.fleet.common;
     *common = format!("{common}    manifests: [manifests]\n    doctor_image: {IMAGE}\n");
     cluster.ok("up", &["--yes"]);
     cluster.wait_for_replicas("web", "3");
     assert!(cluster.ok("up", &["--yes"]).contains(UP_TO_DATE));
     cluster.start_clients();
+    upgrades(&mut cluster);
     labels_change_without_a_restart(&mut cluster);
     manifests_follow_the_inventory(&mut cluster);
     a_changed_file_restarts_its_node(&mut cluster);
     a_blocked_drain_is_predicted_and_undone(&mut cluster);
     reboots_between_the_hooks(&mut cluster);
-    upgrades(&mut cluster, &newer);
     cluster.stop_clients();
     doctor_names_what_depends_on_one_node(&mut cluster);
     remove_moves_the_pods_first(&mut cluster);
 }
 
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_real_k3s_undoes_harmful_edits_and_upgrades_through_up() {
-    let newer = prerequisites::variable("K3SUP_TEST_K3S_NEWER", "a K3s binary to upgrade to");
-    let mut cluster = Cluster { fleet: fleet(&HOSTS) };
-    write_manifest(&cluster, "web.json", &web_server("web", WEB, 3));
+    let mut cluster = Cluster { fleet: older_fleet(&HOSTS) };
+    write_manifest(&cluster, "web.json", &application("web", WEB, 3));
     cluster.fleet.common += "    manifests: [manifests]\n";
     cluster.ok("up", &["--yes"]);
     cluster.wait_for_replicas("web", "3");
     cluster.start_clients();
     harm::taints_are_refused_or_undone(&mut cluster);
 
-    let (code, output) = harm::up_with(&mut cluster, &format!("k3s_binary: {newer}"), &["--yes"]);
+    let (code, output) =
+        harm::up_with(&mut cluster, &format!("k3s_binary: {}", binary()), &["--yes"]);
     assert!(code == Some(0) && output.contains("drained for a new release"), "{output}");
     cluster.assert_no_call_failed("an upgrade");
     cluster.stop_clients();
-    let older = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
-    cluster.fleet.common = cluster.fleet.common.replace(&older, &newer);
+    k3s::use_release(&mut cluster.fleet, &older_binary(), &binary());
     assert!(cluster.ok("snapshot", &["list"]).contains("k3sup-safety"));
 
     let (code, output) = harm::up_with(&mut cluster, "{kubelet-arg: [pod-max-pids=1]}", &[]);
@@ -66,14 +67,6 @@ fn manual_real_k3s_undoes_harmful_edits_and_upgrades_through_up() {
     let (code, output) = harm::up_with(&mut cluster, "{kubelet-arg: [max-pods=50]}", &[]);
     assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_output("get nodes -o jsonpath={..capacity.pods}", "50 50 50 50");
-}
-
-/// Returns [`application`] for a Kubernetes without the `sleep` action, which is new in 1.29.
-fn web_server(name: &str, address: &str, replicas: u32) -> Json {
-    let mut objects = application(name, address, replicas);
-    let container = &mut objects["items"][0]["spec"]["template"]["spec"]["containers"][0];
-    container["lifecycle"]["preStop"] = json!({ "exec": { "command": ["sleep", "6"] } });
-    objects
 }
 
 fn write_manifest(cluster: &Cluster, name: &str, object: &Json) {
@@ -184,19 +177,16 @@ fn reboots_between_the_hooks(cluster: &mut Cluster) {
     }
 }
 
-fn upgrades(cluster: &mut Cluster, newer: &str) {
-    let versions = |cluster: &Cluster| cluster.kubectl("get nodes -o jsonpath={..kubeletVersion}");
-    let before = versions(cluster);
-    cluster.ok("upgrade", &["--to", newer, "--yes"]);
+fn upgrades(cluster: &mut Cluster) {
+    cluster.ok("upgrade", &["--to", &binary(), "--yes"]);
     cluster.assert_no_call_failed("upgrade");
-    assert!(versions(cluster).split(' ').all(|version| !before.contains(version)));
+    assert_nodes_run(cluster, &binary());
     assert!(cluster.ok("snapshot", &["list"]).contains("pre-upgrade"));
-    let older = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
-    cluster.fleet.common = cluster.fleet.common.replace(&older, newer);
+    k3s::use_release(&mut cluster.fleet, &older_binary(), &binary());
 }
 
 fn doctor_names_what_depends_on_one_node(cluster: &mut Cluster) {
-    write_manifest(cluster, "single.json", &web_server("single", SINGLE, 1));
+    write_manifest(cluster, "single.json", &application("single", SINGLE, 1));
     cluster.ok("up", &["--yes"]);
     cluster.wait_for_replicas("single", "1");
     let node = cluster.kubectl("get pods -l app=single -o jsonpath={..nodeName}");
@@ -226,30 +216,25 @@ fn remove_moves_the_pods_first(cluster: &mut Cluster) {
 }
 
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_real_k3s_gets_its_network_from_a_manifest() {
     let mut cluster = Cluster { fleet: fleet(&HOSTS[..1]) };
     cluster.fleet.on("server1", "mkdir -p /opt/cni && ln -s /usr/lib/cni /opt/cni/bin");
     write_manifest(&cluster, "network.json", &network_plugin());
-    write_manifest(&cluster, "web.json", &web_server("web", WEB, 1));
-    let common = cluster.fleet.common.replace("config: {", "config: {flannel-backend: none, ");
-    cluster.fleet.common = common
-        + "    manifests: [manifests]\n    \
-           charts: [{name: shop, chart: shop, version: 1.2.3, values: {replicas: 2}}]\n";
+    write_manifest(&cluster, "web.json", &application("web", WEB, 1));
+    k3s::configure(&mut cluster.fleet, "flannel-backend", "none".into());
+    cluster.fleet.common += "    manifests: [manifests]\n";
     cluster.ok("up", &["--yes"]);
     wait_for("the Service", || cluster.is_serving("server1", WEB).then_some(()));
     assert!(!cluster.fleet.on("server1", "ip -brief link").contains("flannel"));
-    let chart = "-n kube-system get helmchart shop -o jsonpath={.spec.valuesContent}";
-    assert_eq!(cluster.kubectl(chart), "replicas: 2\n");
-    cluster.wait_for_output("-n kube-system get jobs -o name", "job.batch/helm-install-shop\n");
     assert!(cluster.ok("up", &["--yes"]).contains(UP_TO_DATE));
 }
 
 #[test]
-#[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_real_k3s_that_was_adopted_is_relabelled_without_a_restart() {
-    let installer = prerequisites::variable("K3SUP_TEST_K3S_INSTALLER", "K3s's install.sh");
-    let binary = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
+    let binary = binary();
+    let installer = k3s::beside(&binary, "install.sh");
     let cluster = Cluster { fleet: fleet(&[("server1", 11, Login::Root)]) };
     let (fleet, inventory) = (&cluster.fleet, cluster.file("adopted.yaml"));
     let root = &fleet.machine("server1").root;
@@ -288,4 +273,31 @@ fn manual_real_k3s_that_was_adopted_is_relabelled_without_a_restart() {
     let labels = kubectl("get node server1 -o jsonpath={.metadata.labels}").unwrap();
     assert!(labels.contains("row") && !labels.contains("rack"), "{labels}");
     assert_eq!(processes(&cluster, ["server1"]), before);
+}
+
+#[test]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
+fn manual_real_k3s_installs_upgrades_and_uninstalls_a_chart() {
+    let cluster = &mut Cluster { fleet: fleet(&HOSTS[..1]) };
+    k3s::enable_components(&mut cluster.fleet, &[]);
+    let repository = format!("http://{NET}.11:8080");
+    let directory = cluster.fleet.machine("server1").root.join("srv");
+    let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/chart");
+    for arguments in [&["package", chart][..], &["repo", "index", "."]] {
+        let mut helm = Command::new(prerequisites::tool("K3SUP_TEST_HELM", "helm/bin/helm"));
+        assert!(helm.args(arguments).current_dir(&directory).status().unwrap().success());
+    }
+    cluster.fleet.on("server1", "systemd-run busybox httpd -f -p 8080 -h /srv");
+    let without_charts = cluster.fleet.common.clone();
+    let theme = "-n blog get configmaps --field-selector=metadata.name=blog -o jsonpath={..theme}";
+    for value in ["light", "dark"] {
+        let chart = json!({ "name": "blog", "chart": "blog", "repo": repository, "version": "1.0.0", "namespace": "blog", "values": { "theme": value } });
+        cluster.fleet.common = format!("{without_charts}    charts: [{chart}]\n");
+        cluster.ok("up", &["--yes"]);
+        assert_eq!(cluster.kubectl(theme), value);
+        assert!(cluster.ok("up", &["--yes"]).contains(UP_TO_DATE));
+    }
+    cluster.fleet.common = format!("{without_charts}    charts: []\n");
+    cluster.ok("up", &["--yes"]);
+    cluster.wait_for_output(theme, "");
 }

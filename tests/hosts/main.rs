@@ -25,6 +25,8 @@ mod k3s_backup;
 mod k3s_faults;
 mod k3s_lifecycle;
 mod k3s_membership;
+mod k3s_shapes;
+mod k3s_upgrade;
 mod k3s_volumes;
 mod k3s_workloads;
 mod lifecycle;

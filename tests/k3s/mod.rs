@@ -12,6 +12,7 @@ mod operations;
 mod restore;
 mod restore_faults;
 mod settings;
+mod shapes;
 mod snapshots;
 mod token;
 mod uninstall;

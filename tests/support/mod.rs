@@ -20,6 +20,7 @@ pub mod drill;
 pub mod etcd;
 pub mod k3s;
 pub mod k3s_lifecycle;
+pub mod k3s_shapes;
 pub mod kubernetes;
 pub mod member;
 pub mod mirror;

@@ -26,6 +26,11 @@ impl Report {
         if std::env::var("K3SUP_TEST_SCENARIO").is_ok_and(|filter| !name.contains(&filter)) {
             return;
         }
+        self.run_always(name, scenario);
+    }
+
+    /// Runs a scenario that the caller has selected, and prints its duration.
+    pub fn run_always(&mut self, name: &'static str, scenario: impl FnOnce()) {
         let started_at = Instant::now();
         let verdict = if catch_unwind(AssertUnwindSafe(scenario)).is_ok() {
             self.passed += 1;

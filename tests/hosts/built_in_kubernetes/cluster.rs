@@ -33,7 +33,7 @@ const COREDNS_IMAGE: &str = "k3sup.test/coredns:1";
 /// leaves an untranslated conntrack entry for two minutes, and a later call between the same ports
 /// would match that entry and hang.
 const CLIENT_UNIT: &str = r#"[Unit]
-After=network.target k3sup.service k3sup-agent.service
+After=network.target k3sup.service k3sup-agent.service k3s.service k3s-agent.service
 [Service]
 KillMode=mixed
 ExecStart=/bin/sh -c 'call() { busybox timeout $1 busybox wget -qO- http://10.43.0.80:$2/ 2>&1; }; \
@@ -79,6 +79,12 @@ impl Cluster {
         Self { fleet }
     }
 
+    /// Returns the names of the inventory's servers and agents.
+    pub fn nodes(&self) -> impl Iterator<Item = &str> {
+        let groups = ["servers", "agents"].into_iter().filter_map(|it| self.fleet.groups.get(it));
+        groups.flatten().map(String::as_str)
+    }
+
     /// Returns the path of a file next to the inventory.
     pub fn file(&self, name: &str) -> PathBuf {
         self.fleet.network.dir.path().join(name)
@@ -110,7 +116,9 @@ impl Cluster {
         kubectl.arg("--cache-dir").arg(self.file("kubectl")).current_dir(self.file(""));
         // An overload can move the virtual IP, which would break a call that is not retried.
         if self.fleet.common.contains("api_vip") && !line.contains("--server") {
-            kubectl.arg("--server=https://10.77.0.11:6443");
+            // With split roles, the first server has no API.
+            let number = if self.file("host_vars/server1.yaml").exists() { 2 } else { 1 };
+            kubectl.arg(format!("--server=https://10.77.0.1{number}:6443"));
         }
         kubectl.args(shell_words::split(line).unwrap()).output().unwrap()
     }
@@ -149,7 +157,7 @@ impl Cluster {
 
     /// Starts a client of [`WEB`] on every host. It starts again after a reboot.
     pub fn start_clients(&self) {
-        for (host, ..) in HOSTS {
+        for host in self.nodes() {
             wait_for("the Service to be routed", || self.is_serving(host, WEB).then_some(()));
             let unit = CLIENT_UNIT.replace('$', "$$");
             std::fs::write(
@@ -164,7 +172,7 @@ impl Cluster {
     /// Asserts that every client has made calls since the last time, and that none failed.
     #[track_caller]
     pub fn assert_no_call_failed(&self, during: &str) {
-        for (host, ..) in HOSTS {
+        for host in self.nodes() {
             let log = wait_for("calls of the client", || {
                 let log = self
                     .fleet
@@ -177,8 +185,16 @@ impl Cluster {
         }
     }
 
+    /// Drops the calls so far, after a step that interrupts the application.
+    pub fn forget_calls(&self) {
+        for host in self.nodes() {
+            self.fleet
+                .on(host, "systemctl stop client; rm -f /var/log/calls; systemctl start client");
+        }
+    }
+
     pub fn stop_clients(&self) {
-        for (host, ..) in HOSTS {
+        for host in self.nodes() {
             self.fleet.on(host, "systemctl --quiet disable --now client");
         }
     }

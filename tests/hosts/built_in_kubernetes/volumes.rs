@@ -86,10 +86,16 @@ pub fn workload(name: &str, class: &str, mut container: Json, dump: &str) -> [Js
         }),
         json!({
             "apiVersion": "apps/v1", "kind": "Deployment",
-            "metadata": { "name": name, "namespace": "shop" },
+            "metadata": { "name": name, "namespace": "shop", "labels": { "app": name } },
             "spec": { "selector": { "matchLabels": { "app": name } }, "template": { "metadata": { "labels": { "app": name } }, "spec": pod } },
         }),
     ]
+}
+
+/// Returns the [`workload`] `files`, which fills an empty volume.
+pub fn writer(class: &str) -> [Json; 2] {
+    let container = json!({ "image": IMAGE, "command": ["sh", "-c", WRITER], "readinessProbe": { "tcpSocket": { "port": 80 }, "periodSeconds": 1 } });
+    workload("files", class, container, "[ ! -e /tmp/fail ] && echo rows >/data/dump")
 }
 
 pub fn apply(cluster: &Cluster, items: &[Json]) {
@@ -127,7 +133,8 @@ pub fn lose_everything(cluster: &mut Cluster) {
     std::fs::remove_dir_all(cluster.fleet.bundle()).unwrap();
 }
 
-fn describe(cluster: &Cluster, namespace: &str) -> String {
+/// Returns the names, owners, modes and checksums of the files of [`writer`].
+pub fn describe(cluster: &Cluster, namespace: &str) -> String {
     in_pod(
         cluster,
         &format!("files -n {namespace}"),
@@ -178,9 +185,7 @@ fn start_application(cluster: &Cluster) {
         "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [on_agent] }] } },
     });
     let volume = json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "files" }, "spec": spec });
-    let container = json!({ "image": IMAGE, "command": ["sh", "-c", WRITER], "readinessProbe": { "tcpSocket": { "port": 80 }, "periodSeconds": 1 } });
-    let [claim, deployment] =
-        workload("files", "", container, "[ ! -e /tmp/fail ] && echo rows >/data/dump");
+    let [claim, deployment] = writer("");
     cluster.kubectl("create namespace shop");
     apply(cluster, &[volume, claim, deployment]);
     cluster.wait_for_replicas("files -n shop", "1");

@@ -1,0 +1,100 @@
+//! The steps of `support::k3s_shapes` on the fake K3s. `tests/hosts` runs them on a real K3s.
+
+use std::process::Output;
+
+use crate::support::Lab;
+use crate::support::k3s::{self, Release};
+use crate::support::k3s_shapes::{self, Cluster, Shape};
+
+struct FakeCluster {
+    lab: Lab,
+    shape: Shape,
+}
+
+impl FakeCluster {
+    fn newer_binary(&self) -> String {
+        Release::of("v1.36.4+k3s1").write(&self.lab.dir.path().join("newer/k3s"))
+    }
+}
+
+impl Cluster for FakeCluster {
+    fn shape(&self) -> Shape {
+        self.shape
+    }
+
+    fn is_real(&self) -> bool {
+        false
+    }
+
+    fn run(&mut self, arguments: &[&str]) -> Output {
+        self.lab.command(arguments).env("HOME", self.lab.dir.path()).output().unwrap()
+    }
+
+    fn kubectl(&self, arguments: &[&str]) -> Option<String> {
+        let server = self.shape.api_server();
+        let is_installed = self.lab.host_dir(server).join("usr/local/bin/k3s").exists();
+        is_installed.then(|| k3s::kubectl(&self.lab, server, arguments).ok()).flatten()
+    }
+
+    fn join_arguments(&self) -> Vec<String> {
+        let (net, key) = (&self.lab.net, k3s::beside(&self.lab, "client_key"));
+        let line = format!(
+            "--ip {net}.21 --server-ip {} --ssh-port 2222 --ssh-key {} -e k3s_binary={}",
+            self.lab.server_address(self.shape.servers()),
+            key.display(),
+            self.newer_binary()
+        );
+        line.split(' ').map(str::to_owned).collect()
+    }
+
+    fn use_newer_release(&mut self) {
+        self.lab.replace_in_inventory(k3s::fake(), &self.newer_binary());
+    }
+
+    fn configure_encryption(&mut self) {
+        self.lab.add_vars("    config: {secrets-encryption: true}\n");
+    }
+
+    fn lose_store(&mut self, server: &str) {
+        super::restore::lose(&self.lab, server);
+    }
+}
+
+fn run(shape: Shape) {
+    let lab = k3s::lab(shape.servers(), 1, "");
+    for number in 1..=shape.servers() {
+        if let Some(role) = shape.role(number) {
+            let host = format!("server{number}: {{");
+            lab.replace_in_inventory(&host, &format!("{host}server_role: {role}, "));
+        }
+    }
+    if shape == Shape::ExternalDatastore {
+        lab.add_vars("    datastore_endpoint: postgres://k3s@db.example.com/k3s\n");
+    }
+    k3s::issue_certificates(&lab);
+    k3s_shapes::run(&mut FakeCluster { lab, shape });
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn one_server_meets_every_command() {
+    run(Shape::OneServer);
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn three_servers_meet_every_command() {
+    run(Shape::ThreeServers);
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn split_roles_meet_every_command() {
+    run(Shape::SplitRoles);
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn an_external_datastore_meets_every_command() {
+    run(Shape::ExternalDatastore);
+}
