@@ -60,7 +60,7 @@ impl Testbed {
             self.eventually(|testbed| testbed.probe(&host));
         }
         self.assert_no_write_is_lost();
-        if self.platform == Platform::Pods {
+        if self.platform.has_pods() {
             self.assert_application_is_intact();
         }
         self.eventually(|testbed| match testbed.doctor().iter().find(|it| it.is_bad()) {
@@ -79,7 +79,7 @@ impl Testbed {
             let result = self.store(host).put("chaos/probe", "");
             result.map_err(|error| format!("{host} accepts no write: {error}"))?;
         }
-        if self.platform == Platform::Pods { self.probe_application(host) } else { Ok(()) }
+        if self.platform.has_pods() { self.probe_application(host) } else { Ok(()) }
     }
 
     /// Also detects a split brain, because each server must have the writes of all others.

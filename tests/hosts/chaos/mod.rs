@@ -64,7 +64,8 @@ pub fn doctor_names_the_quick_faults_of_kubernetes(fleet: Fleet) {
     let settings = Settings { servers: 1, agents: 0, ..Settings::new(Platform::Pods) };
     let quick = faults::KUBERNETES.iter().filter(|fault| !fault.is_slow);
     assert!(passes(|| {
-        let mut testbed = Testbed::new(&settings, "table", Box::new(Machines::enter(fleet)));
+        let mut testbed =
+            Testbed::new(&settings, "table", Box::new(Machines::enter(fleet, Platform::Pods)));
         testbed.start_application();
         for step in Generator::new(&settings, settings.seed).table(quick) {
             step.run(&mut testbed);

@@ -29,6 +29,8 @@ pub struct Operation {
     pub needs_health: bool,
     /// Whether the writes during the operation may be lost.
     pub discards_writes: bool,
+    /// Whether the operation would not have its effect on K3s.
+    pub is_built_in_only: bool,
 }
 
 impl Operation {
@@ -42,6 +44,7 @@ impl Operation {
             finish: nothing,
             needs_health: false,
             discards_writes: false,
+            is_built_in_only: false,
         }
     }
 
@@ -67,6 +70,10 @@ impl Operation {
         Self { needs_health: true, ..self }
     }
 
+    const fn built_in_only(self) -> Self {
+        Self { is_built_in_only: true, ..self }
+    }
+
     const fn discarding_writes(self) -> Self {
         Self { discards_writes: true, ..self.without_faults() }
     }
@@ -83,7 +90,10 @@ const GENERAL: &[Operation] = &[
     Operation::new("rotate-ca", Cluster, "certificate rotate-ca"),
     Operation::new("replace", RedundantNode, "replace HOST"),
     Operation::new("remove", RedundantNode, "remove HOST").then(|testbed, _| _ = testbed.ok("up")),
-    Operation::new("upgrade", Cluster, "upgrade").after(switch_build).then(assert_upgraded),
+    Operation::new("upgrade", Cluster, "upgrade")
+        .after(switch_build)
+        .then(assert_upgraded)
+        .built_in_only(),
     Operation::new("restore", Cluster, "restore --snapshot ./restored.age --identity identity")
         .after(choose_oldest_backup)
         .then(assert_restored)
@@ -94,15 +104,15 @@ const GENERAL: &[Operation] = &[
     Operation::edit("edit-setting", Server, |testbed, host| {
         testbed.configure(host, "etcd-snapshot-name", testbed.unique_name());
     })
-    .then(|testbed, host| assert_edited(testbed, host, "etc/k3sup/config.yaml")),
+    .then(|testbed, host| assert_edited(testbed, host, "CONFIG/config.yaml")),
     Operation::edit("edit-tls-san", Cluster, |testbed, _| {
         testbed.set("tls_san", [format!("{}.test", testbed.unique_name())]);
     })
-    .then(|testbed, _| assert_edited(testbed, "server1", "etc/k3sup/config.yaml")),
+    .then(|testbed, _| assert_edited(testbed, "server1", "CONFIG/config.yaml")),
     Operation::edit("edit-agent-token", Cluster, |testbed, _| {
         testbed.set("agent_token", format!("agent-secret-of-{}", testbed.unique_name()));
     })
-    .then(|testbed, _| assert_edited(testbed, "agent1", "etc/k3sup/token")),
+    .then(|testbed, _| assert_edited(testbed, "agent1", "CONFIG/token")),
     Operation::mistake("mistake-unknown-key", Node, |testbed, host| {
         try_mistake(testbed, "no-such-key", |it| it.configure(host, "no-such-key", true));
     }),
@@ -111,7 +121,8 @@ const GENERAL: &[Operation] = &[
         let file =
             json!({ "dest": "/etc/k3sup/config.yaml.d/own.yaml", "content": "no-such-key: 1" });
         try_mistake(testbed, "no-such-key", |it| it.set_for(host, "files", [file]));
-    }),
+    })
+    .built_in_only(),
     Operation::mistake("mistake-token", Cluster, |testbed, _| {
         try_mistake(testbed, "token", |it| it.set("token", "mistaken"));
     }),
@@ -170,7 +181,9 @@ const KUBERNETES: &[Operation] = &[
     Operation::mistake("mistake-image", Cluster, |testbed, _| {
         fs::write(testbed.directory.join("broken.tar"), "not an archive").unwrap();
         try_mistake(testbed, "broken.tar", |it| {
-            let images = &mut it.inventory["all"]["vars"]["kubernetes_images"];
+            let is_k3s = it.platform == Platform::K3s;
+            let name = if is_k3s { "k3s_airgap_images" } else { "kubernetes_images" };
+            let images = &mut it.inventory["all"]["vars"][name];
             images.as_array_mut().unwrap().push("broken.tar".into());
         });
     }),
@@ -179,7 +192,9 @@ const KUBERNETES: &[Operation] = &[
 pub fn available_on(platform: Platform) -> impl Iterator<Item = &'static Operation> {
     let groups =
         [(Platform::Lab, GENERAL), (Platform::Machines, MACHINES), (Platform::Pods, KUBERNETES)];
-    groups.into_iter().filter(move |(needed, _)| *needed <= platform).flat_map(|(_, group)| group)
+    let groups = groups.into_iter().filter(move |(needed, _)| *needed <= platform);
+    let all = groups.flat_map(|(_, group)| group);
+    all.filter(move |it| !it.is_built_in_only || platform != Platform::K3s)
 }
 
 /// Asserts that `up` fails on a wrong inventory, names `cause`, and leaves every node serving.
@@ -233,7 +248,7 @@ fn switch_build(testbed: &mut Testbed, _: &str) {
 fn assert_upgraded(testbed: &mut Testbed, _: &str) {
     let expected = fs::metadata(&testbed.control.program).unwrap().len();
     for host in &testbed.nodes {
-        let installed = fs::metadata(testbed.path(host, "usr/local/bin/k3sup-rs")).unwrap().len();
+        let installed = fs::metadata(testbed.path(host, "BINARY")).unwrap().len();
         assert_eq!(installed, expected, "[{}] {host} has the other build", testbed.label);
     }
 }
@@ -251,6 +266,6 @@ fn assert_restored(testbed: &mut Testbed, _: &str) {
 
 fn lose_quorum(testbed: &mut Testbed, _: &str) {
     for host in ["server1", "server3"] {
-        wipe(testbed, host, "var/lib/k3sup");
+        wipe(testbed, host, "DATA");
     }
 }

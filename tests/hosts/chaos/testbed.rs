@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use k3sup_rs::rpc::client::TlsFiles;
 use k3sup_rs_core::yaml;
+use k3sup_rs_k3s::host::store_tls_files;
 use serde_json::Value as Json;
 
 use super::control_node::{ControlNode, Outcome};
@@ -51,13 +52,13 @@ impl Testbed {
             _ => Box::new(Machines::boot(settings)),
         };
         let mut testbed = Self::new(settings, label, hosts);
-        if settings.platform == Platform::Pods {
+        if settings.platform.has_pods() {
             // By default, a node takes no pods for five minutes after its disk was full.
             testbed.inventory["all"]["vars"]["config"]["kubelet-arg"] =
                 ["eviction-pressure-transition-period=10s"].into();
         }
         testbed.ok("up");
-        if settings.platform == Platform::Pods {
+        if settings.platform.has_pods() {
             testbed.start_application();
         }
         testbed.assert_invariants();
@@ -126,9 +127,10 @@ impl Testbed {
         format!("{subnet}.{}", (last.parse::<u8>().unwrap() + 100) % 200)
     }
 
-    /// Returns the location of a host's file, whose `path` is relative to the host's root.
+    /// Returns the location of a host's file, whose `path` is relative to the host's root and
+    /// [expanded](Platform::expand).
     pub fn path(&self, host: &str, path: &str) -> PathBuf {
-        self.hosts.root(host).join(path)
+        self.hosts.root(host).join(self.platform.expand(path))
     }
 
     pub fn fleet(&self) -> &Fleet {
@@ -148,14 +150,18 @@ impl Testbed {
 
     /// Returns a server's admin credentials, so that checks do not depend on the control node.
     pub fn credentials(&self, server: &str) -> TlsFiles {
-        let file = |name| self.path(server, "var/lib/k3sup/server/tls").join(name);
-        let ca = file("server-ca-bundle.crt");
+        let file = |name| self.path(server, "DATA/server/tls").join(name);
+        let is_k3s = self.platform == Platform::K3s;
+        let ca = file(if is_k3s { "server-ca.crt" } else { "server-ca-bundle.crt" });
         TlsFiles { ca, cert: file("client-admin.crt"), key: file("client-admin.key") }
     }
 
     /// Returns a client of one server, or of a lab agent's proxy.
     pub fn store(&self, host: &str) -> Store {
-        let credentials = self.credentials(if is_server(host) { host } else { &self.servers[0] });
+        let credentials = match self.platform {
+            Platform::K3s => store_tls_files(self.path(host, "DATA").to_str().unwrap()),
+            _ => self.credentials(if is_server(host) { host } else { &self.servers[0] }),
+        };
         Store::with(&[format!("https://{}:2379", self.hosts.address(host))], &credentials)
     }
 

@@ -7,33 +7,36 @@ use rustix::process::Signal;
 
 use super::Fault;
 use crate::chaos::generator::Target::{Agent, Node, RedundantServer, Server};
+use crate::chaos::hosts::Platform;
 use crate::chaos::testbed::Testbed;
 
-const BINARY: &str = "usr/local/bin/k3sup-rs";
-const CONFIG: &str = "etc/k3sup/config.yaml";
-const DROP_IN: &str = "etc/k3sup/config.yaml.d/local.yaml";
-const AGENT_KEY: &str = "var/lib/k3sup/agent/client.key";
-const TOKEN: &str = "etc/k3sup/token";
-const CERTIFICATE: &str = "var/lib/k3sup/server/tls/etcd/peer-server-client.crt";
-const DATA: &str = "var/lib/k3sup";
-const STORE: &str = "var/lib/k3sup/server/db/etcd";
+const BINARY: &str = "BINARY";
+const CONFIG: &str = "CONFIG/config.yaml";
+const DROP_IN: &str = "CONFIG/config.yaml.d/local.yaml";
+const AGENT_KEY: &str = "DATA/agent/client.key";
+const TOKEN: &str = "CONFIG/token";
+const CERTIFICATE: &str = "DATA/server/tls/etcd/peer-server-client.crt";
+const DATA: &str = "DATA";
+const STORE: &str = "DATA/server/db/etcd";
 
 /// The content of a damaged file.
 const GARBAGE: &[u8] = b"{garbage\n";
 
 pub const FILES: &[Fault] = &[
-    Fault::new("binary-missing", Node, "binary|bin/k3sup-rs", |testbed, host| {
+    Fault::new("binary-missing", Node, "binary|bin/k3s", |testbed, host| {
         delete(testbed, host, BINARY);
     }),
-    Fault::new("binary-damaged", Node, "binary|bin/k3sup-rs", |testbed, host| {
+    Fault::new("binary-damaged", Node, "binary|bin/k3s", |testbed, host| {
         damage(testbed, host, BINARY);
     }),
-    Fault::new("binary-not-executable", Node, "binary|bin/k3sup-rs", |testbed, host| {
+    Fault::new("binary-not-executable", Node, "binary|bin/k3s", |testbed, host| {
         fs::set_permissions(testbed.path(host, BINARY), fs::Permissions::from_mode(0o644)).unwrap();
         testbed.hosts.signal_node(host, Signal::KILL);
     }),
     Fault::new("drop-in-invalid", Node, "local.yaml", |testbed, host| {
-        fs::write(testbed.path(host, DROP_IN), "no-such-key: 1").unwrap();
+        // A K3s server skips unknown keys.
+        let text = if testbed.platform == Platform::K3s { GARBAGE } else { b"no-such-key: 1" };
+        fs::write(testbed.path(host, DROP_IN), text).unwrap();
         testbed.hosts.signal_node(host, Signal::KILL);
     })
     // `remove` may have deleted the file already.
@@ -59,7 +62,8 @@ pub const FILES: &[Fault] = &[
         if !is_intact(testbed, host, AGENT_KEY) {
             _ = fs::remove_file(testbed.path(host, AGENT_KEY));
         }
-    }),
+    })
+    .built_in_only(),
     Fault::new("store-wiped", RedundantServer, "data|store", |testbed, host| {
         wipe(testbed, host, STORE);
     })
@@ -111,7 +115,8 @@ pub fn wipe(testbed: &mut Testbed, host: &str, directory: &str) {
 /// Overwrites the start of each segment of the write-ahead log.
 fn damage_log(testbed: &mut Testbed, host: &str) {
     testbed.hosts.switch_off(host);
-    for segment in fs::read_dir(testbed.path(host, STORE).join("wal")).unwrap() {
+    let log = if testbed.platform == Platform::K3s { "member/wal" } else { "wal" };
+    for segment in fs::read_dir(testbed.path(host, STORE).join(log)).unwrap() {
         let file = fs::File::options().write(true).open(segment.unwrap().path()).unwrap();
         file.write_all_at(&GARBAGE.repeat(100), 0).unwrap();
     }

@@ -12,15 +12,18 @@ pub const KUBERNETES: &[Fault] = &[
     })
     .by_hand(OPEN, unblock),
     Fault::new("kubelet-hung", Node, "kubelet", |testbed, host| freeze(testbed, host, "kubelet"))
-        .gone_if(has_no_frozen_process),
+        .gone_if(has_no_frozen_process)
+        .built_in_only(),
     Fault::new("api-server-hung", Server, "apiserver|api server", |testbed, host| {
         freeze(testbed, host, "kube-apiserver");
     })
+    .built_in_only()
     .gone_if(has_no_frozen_process)
     .slow(),
     Fault::new("scheduler-hung", Server, "scheduler", |testbed, host| {
         freeze(testbed, host, "kube-scheduler");
     })
+    .built_in_only()
     .gone_if(has_no_frozen_process)
     .slow(),
     Fault::new("containerd-hung", Node, "containerd", |testbed, host| {
@@ -31,12 +34,14 @@ pub const KUBERNETES: &[Fault] = &[
     Fault::new("kube-proxy-hung", Node, "kube-proxy", |testbed, host| {
         freeze(testbed, host, "kube-proxy");
     })
+    .built_in_only()
     .gone_if(has_no_frozen_process)
     .slow(),
     Fault::new("kubelet-missing", Node, "kubelet", |testbed, host| {
         testbed
             .shell(host, "pid=$(pidof kubelet) && rm $(readlink /proc/$pid/exe) && kill -9 $pid");
     })
+    .built_in_only()
     .slow(),
     Fault::new("runc-broken", Agent, "runc|container|sandbox", |testbed, host| {
         let failure = r#"case "$*" in *" create "*) exit 1;; esac # fault"#;
@@ -80,6 +85,8 @@ pub const KUBERNETES: &[Fault] = &[
         for side in ["-s", "-d"] {
             drop_packets(testbed, host, &format!("-i host0 {side} 10.42.0.0/16"));
         }
+        // K3s tunnels that traffic.
+        drop_packets(testbed, host, "-i host0 -p udp --dport 8472");
     })
     .by_hand(OPEN, unblock)
     .slow(),
@@ -87,7 +94,8 @@ pub const KUBERNETES: &[Fault] = &[
 
 /// Stops a program that the node has started. On an overloaded machine, it may be between two runs.
 fn freeze(testbed: &mut Testbed, host: &str, program: &str) {
-    let script = format!("kill -STOP $(pgrep -x {program} -P $(pgrep -d, -x k3sup-rs))");
+    let node = format!("$(systemctl show -P MainPID {})", testbed.platform.service(host));
+    let script = format!("kill -STOP $(pgrep -x {program} -P {node})");
     let error = || format!("{program} does not run on {host}");
     testbed.eventually(|it| it.succeeds(host, &script).then_some(()).ok_or_else(error));
 }

@@ -4,7 +4,6 @@ use rustix::process::Signal;
 
 use super::Fault;
 use crate::chaos::generator::Target::{Node, RedundantServer, Server};
-use crate::chaos::hosts::service;
 use crate::chaos::testbed::Testbed;
 
 pub(super) const OPEN: &str = "open|allow|firewall";
@@ -50,23 +49,26 @@ pub const MACHINES: &[Fault] =
         })
         .by_hand("free", |testbed, host| testbed.fleet().machine(host).free_disk()),
         Fault::new("disk-read-only", Server, "read-only", |testbed, host| {
-            testbed.shell(host, "mount --bind -o ro /var/lib/k3sup /var/lib/k3sup");
+            testbed.shell(host, &testbed.platform.expand("mount --bind -o ro /DATA /DATA"));
             testbed.hosts.signal_node(host, Signal::KILL);
         })
         .by_hand("mount|writable", |testbed, host| {
             let script = "! mountpoint $d || { mount -o remount,bind,rw $d && umount --lazy $d; }";
-            testbed.shell(host, &format!("d=/var/lib/k3sup; {script}"));
+            testbed.shell(host, &testbed.platform.expand(&format!("d=/DATA; {script}")));
         }),
         Fault::new("unit-masked", Node, "masked", |testbed, host| {
             testbed.hosts.stop_node(host);
             testbed.shell(
                 host,
-                &format!("ln -sf /dev/null /etc/systemd/system/{}.service", service(host)),
+                &format!(
+                    "ln -sf /dev/null /etc/systemd/system/{}.service",
+                    testbed.platform.service(host)
+                ),
             );
             testbed.hosts.reload_units(host);
         })
         .by_hand("systemctl unmask", |testbed, host| {
-            testbed.shell(host, &format!("systemctl unmask {}", service(host)));
+            testbed.shell(host, &format!("systemctl unmask {}", testbed.platform.service(host)));
         }),
     ];
 

@@ -37,6 +37,8 @@ pub struct Fault {
     pub is_latent: bool,
     /// Whether CI leaves the fault to the soak tier.
     pub is_slow: bool,
+    /// Whether the fault concerns a file or a process that K3s does not have.
+    pub is_built_in_only: bool,
 }
 
 impl Fault {
@@ -55,6 +57,7 @@ impl Fault {
             is_gone: None,
             is_latent: false,
             is_slow: false,
+            is_built_in_only: false,
         }
     }
 
@@ -70,6 +73,10 @@ impl Fault {
         Self { is_latent: true, ..self }
     }
 
+    const fn built_in_only(self) -> Self {
+        Self { is_built_in_only: true, ..self }
+    }
+
     const fn slow(self) -> Self {
         Self { is_slow: true, ..self }
     }
@@ -83,5 +90,7 @@ pub fn available_on(platform: Platform) -> impl Iterator<Item = &'static Fault> 
         (Platform::Machines, MACHINES),
         (Platform::Pods, KUBERNETES),
     ];
-    groups.into_iter().filter(move |(needed, _)| *needed <= platform).flat_map(|(_, group)| group)
+    let groups = groups.into_iter().filter(move |(needed, _)| *needed <= platform);
+    let all = groups.flat_map(|(_, group)| group);
+    all.filter(move |it| !it.is_built_in_only || platform != Platform::K3s)
 }

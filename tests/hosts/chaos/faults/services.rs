@@ -7,7 +7,6 @@ use rustix::process::Signal;
 
 use super::Fault;
 use crate::chaos::generator::Target::{Node, RedundantCluster, Server};
-use crate::chaos::hosts::service;
 use crate::chaos::testbed::Testbed;
 
 const SWITCH_ON: &str = "switch|power|start";
@@ -38,7 +37,7 @@ pub const SERVICES: &[Fault] = &[
     .gone_if(|testbed, host| !testbed.hosts.is_node_frozen(host)),
     Fault::new("unit-missing", Node, "unit|no node service", |testbed, host| {
         testbed.hosts.stop_node(host);
-        let unit = format!("etc/systemd/system/{}.service", service(host));
+        let unit = format!("etc/systemd/system/{}.service", testbed.platform.service(host));
         fs::remove_file(testbed.path(host, &unit)).unwrap();
         testbed.hosts.reload_units(host);
     }),
@@ -48,5 +47,5 @@ pub const SERVICES: &[Fault] = &[
 
 fn boot_link(testbed: &Testbed, host: &str) -> PathBuf {
     let wants = testbed.path(host, "etc/systemd/system/multi-user.target.wants");
-    wants.join(format!("{}.service", service(host)))
+    wants.join(format!("{}.service", testbed.platform.service(host)))
 }

@@ -9,7 +9,7 @@ use k3sup_rs_executor::lab::{Request, call};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 
-use super::{Hosts, service};
+use super::{Hosts, Platform};
 use crate::chaos::settings::Settings;
 use crate::support::{Lab, shown, wait_for};
 
@@ -36,7 +36,7 @@ impl LabHosts {
     }
 
     fn node_pid(&self, host: &str) -> Option<i32> {
-        let file = self.root(host).join(format!("run/{}.pid", service(host)));
+        let file = self.root(host).join(format!("run/{}.pid", Platform::Lab.service(host)));
         fs::read_to_string(file).ok()?.split(' ').next()?.parse().ok()
     }
 }
@@ -73,7 +73,7 @@ impl Hosts for LabHosts {
     }
 
     fn stop_node(&self, host: &str) {
-        let request = Request::Stop { name: service(host).to_owned() };
+        let request = Request::Stop { name: Platform::Lab.service(host) };
         call(&self.root(host), &request, Duration::from_secs(300)).unwrap();
     }
 

@@ -5,14 +5,16 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
 
-use super::{Hosts, Platform, service};
+use super::{Hosts, Platform};
 use crate::built_in_kubernetes::cluster::{Cluster, HOSTS, WEB, application};
 use crate::chaos::settings::Settings;
 use crate::fleet::{Fleet, MachineSpec};
+use crate::k3s;
 use crate::support::kubernetes::VERSION;
 
 pub struct Machines {
     fleet: Fleet,
+    platform: Platform,
     switched_off: BTreeSet<String>,
 }
 
@@ -23,26 +25,34 @@ impl Machines {
         let is_used = |spec: &MachineSpec| names.iter().any(|name| name == spec.0);
         let specs: Vec<_> = HOSTS.into_iter().filter(is_used).collect();
         let mut fleet = match settings.platform {
-            Platform::Pods => boot_for_pods(&specs),
+            Platform::Pods => with_application(Cluster::boot(VERSION, &specs)),
+            Platform::K3s => with_application(boot_for_k3s(&specs)),
             _ => Fleet::boot(&specs),
         };
         fleet.groups.insert("servers", settings.server_names());
         fleet.groups.insert("agents", settings.agent_names());
         fleet.use_build(&settings.program);
-        Self::enter(fleet)
+        Self::enter(fleet, settings.platform)
     }
 
     /// Moves this thread into the network of running machines.
-    pub fn enter(fleet: Fleet) -> Self {
+    pub fn enter(fleet: Fleet, platform: Platform) -> Self {
         fleet.network.enter();
-        Self { fleet, switched_off: BTreeSet::new() }
+        Self { fleet, platform, switched_off: BTreeSet::new() }
     }
 }
 
-fn boot_for_pods(specs: &[MachineSpec]) -> Fleet {
-    let cluster = Cluster::boot(VERSION, specs);
+fn boot_for_k3s(specs: &[MachineSpec]) -> Cluster {
+    let mut fleet = k3s::fleet(specs);
+    k3s::enable_components(&mut fleet, &["coredns"]);
+    k3s::configure(&mut fleet, "secrets-encryption", true.into());
+    fleet.common += "    manifests: [web.yaml]\n";
+    Cluster { fleet }
+}
+
+fn with_application(cluster: Cluster) -> Fleet {
     // Replicas never share a node, so a drain needs a spare one.
-    let web = application("web", WEB, u32::try_from(specs.len() - 1).unwrap());
+    let web = application("web", WEB, u32::try_from(cluster.nodes().count() - 1).unwrap());
     std::fs::write(cluster.file("web.yaml"), web.to_string()).unwrap();
     // Behind a link, the mount table has other paths for the volumes than the kubelet has.
     cluster.fleet.on("agent1", "mkdir /srv/kubelet && ln -s /srv/kubelet /var/lib");
@@ -87,16 +97,17 @@ impl Hosts for Machines {
     }
 
     fn stop_node(&self, host: &str) {
-        self.fleet.on(host, &format!("systemctl stop {}", service(host)));
+        self.fleet.on(host, &format!("systemctl stop {}", self.platform.service(host)));
     }
 
     fn signal_node(&self, host: &str, signal: Signal) {
-        let (signal, service) = (signal.as_raw(), service(host));
+        let (signal, service) = (signal.as_raw(), self.platform.service(host));
         self.fleet.on(host, &format!("systemctl kill --kill-who=main -s {signal} {service}"));
     }
 
     fn is_node_frozen(&self, host: &str) -> bool {
-        self.fleet.on(host, "ps -o stat= -C k3sup-rs || true").contains('T')
+        let pid = format!("$(systemctl show -P MainPID {})", self.platform.service(host));
+        self.fleet.on(host, &format!("ps -o stat= {pid} || true")).contains('T')
     }
 
     fn reload_units(&self, host: &str) {
@@ -109,7 +120,7 @@ impl Hosts for Machines {
             "systemd-run -q --collect --unit=listener systemd-socket-activate --accept -l {port} cat
             until ss -ltn | grep -q :{port}; do sleep 0.1; done
             systemctl start --no-block {}",
-            service(host)
+            self.platform.service(host)
         );
         self.fleet.on(host, &script);
     }

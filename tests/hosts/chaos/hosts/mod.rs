@@ -12,13 +12,37 @@ pub use self::lab::LabHosts;
 pub use self::machines::Machines;
 use crate::fleet::Fleet;
 
-/// A kind of host. Each supports the faults and operations of those before it.
+/// A kind of host. Each supports the faults and operations of those before it, except that K3s lacks
+/// those that are [built-in only](crate::chaos::faults::Fault::is_built_in_only).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Platform {
     Lab,
     Machines,
     /// Machines that run Kubernetes.
     Pods,
+    /// Machines that run a real K3s.
+    K3s,
+}
+
+impl Platform {
+    pub fn has_pods(self) -> bool {
+        self >= Self::Pods
+    }
+
+    /// Returns the name of the node's service.
+    pub fn service(self, host: &str) -> String {
+        let name = if self == Self::K3s { "k3s" } else { "k3sup" };
+        if is_server(host) { name.to_owned() } else { format!("{name}-agent") }
+    }
+
+    /// Replaces `BINARY`, `CONFIG` and `DATA` in `text` by the node's paths, relative to the root.
+    pub fn expand(self, text: &str) -> String {
+        let [binary, config, data] = match self {
+            Self::K3s => ["usr/local/bin/k3s", "etc/rancher/k3s", "var/lib/rancher/k3s"],
+            _ => ["usr/local/bin/k3sup-rs", "etc/k3sup", "var/lib/k3sup"],
+        };
+        text.replace("BINARY", binary).replace("CONFIG", config).replace("DATA", data)
+    }
 }
 
 impl FromStr for Platform {
@@ -29,6 +53,7 @@ impl FromStr for Platform {
             "lab" => Ok(Self::Lab),
             "hosts" => Ok(Self::Machines),
             "pods" => Ok(Self::Pods),
+            "k3s" => Ok(Self::K3s),
             _ => Err(()),
         }
     }
@@ -82,9 +107,4 @@ pub trait Hosts {
 
 pub fn is_server(host: &str) -> bool {
     host.starts_with("server")
-}
-
-/// Returns the name of the node's service.
-pub fn service(host: &str) -> &'static str {
-    if is_server(host) { "k3sup" } else { "k3sup-agent" }
 }
