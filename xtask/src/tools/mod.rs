@@ -26,13 +26,14 @@ use crate::workspace::target_dir;
 type Installer = fn(&Shell) -> Result<Option<PathBuf>>;
 
 /// The tools of the full test suite.
-const TEST_TOOLS: [(&str, Installer); 15] = [
+const TEST_TOOLS: [(&str, Installer); 16] = [
     ("etcd-tools", |sh| etcd::install(sh).map(|clients| Some(clients.into()))),
     ("s3", |sh| s3_servers(sh).map(Some)),
     ("ssh-tools", |sh| ssh_tools(sh).map(|()| None)),
     ("trouble-tools", |sh| fault_injection_tools(sh).map(|()| None)),
     ("balancers", |sh| load_balancers(sh).map(|()| None)),
     ("clients", |sh| etcd_client_libraries(sh).map(Some)),
+    ("postgresql", |sh| postgresql(sh).map(|()| None)),
     ("patroni", |sh| patroni(sh).map(Some)),
     ("ansible", |sh| ansible(sh).map(Some)),
     ("hosts", |sh| host_image::install_default(sh).map(Some)),
@@ -86,7 +87,8 @@ pub(crate) fn packaging_tools(sh: &Shell) -> Result<PathBuf> {
 ///
 /// They share one environment, because creating one takes longer than running them.
 pub(crate) fn static_check_tools(sh: &Shell) -> Result<PathBuf> {
-    let packages = ["actionlint=1.7.12", "shellcheck=0.11.0", "mdbook=0.5.2", "lychee=0.23.0"];
+    let packages =
+        ["actionlint=1.7.12", "shellcheck=0.11.0", "ruff=0.16.9", "mdbook=0.5.2", "lychee=0.23.0"];
     conda::provide(sh, &target_dir(sh, "check-tools")?, &packages)
 }
 
@@ -173,13 +175,18 @@ fn etcd_client_libraries(sh: &Shell) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Installs Patroni and its database server, and returns Patroni's Python interpreter.
-fn patroni(sh: &Shell) -> Result<PathBuf> {
+/// Installs PostgreSQL's server and clients.
+fn postgresql(sh: &Shell) -> Result<()> {
     let versions = sh.read_dir("/usr/lib/postgresql").unwrap_or_default();
     if !versions.iter().any(|version| version.join("bin/initdb").exists()) {
         apt::install(sh, &["postgresql"])?;
     }
-    apt::provide(sh, &[("psql", "postgresql-client")])?;
+    apt::provide(sh, &[("psql", "postgresql-client")])
+}
+
+/// Installs Patroni and its database server, and returns Patroni's Python interpreter.
+fn patroni(sh: &Shell) -> Result<PathBuf> {
+    postgresql(sh)?;
     let requirements = ["patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"];
     Ok(python::venv(sh, &target_dir(sh, "patroni")?, &requirements)?.join("python"))
 }
