@@ -53,3 +53,45 @@ jobs:
           cargo xtask try-k3s ${{ matrix.channel }} --host "root@$address" --program target/program/k3sup-rs
       - if: failure()
         run: sudo journalctl --unit k3s --no-pager --lines 500
+
+  tests:
+    runs-on: ubuntu-latest
+    timeout-minutes: 300
+    # The tests use Debian 12's packages, and boot hosts with systemd-nspawn as root.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+      volumes: ["/lib/modules:/lib/modules:ro"]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install the prerequisites
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update -qq
+          apt-get install -qq --yes python3-venv kmod
+          # The test hosts are containers, which cannot load modules.
+          modprobe --all br_netfilter overlay nf_conntrack vxlan
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - name: Download the newest releases of two minor versions
+        shell: bash
+        run: |
+          for channel in v1.33 v1.34; do
+            # A channel redirects to the page of its release.
+            page=$(curl -fsSL -o /dev/null -w '%{url_effective}' "https://update.k3s.io/v1-release/channels/$channel")
+            release=${page##*/}
+            files=https://github.com/k3s-io/k3s/releases/download/$release
+            mkdir -p "target/releases/$channel"
+            (
+              cd "target/releases/$channel"
+              curl -fsSL --remote-name-all "$files/k3s" "$files/k3s-airgap-images-amd64.tar" "$files/sha256sum-amd64.txt" \
+                "https://raw.githubusercontent.com/k3s-io/k3s/$release/install.sh"
+              sha256sum --check --ignore-missing sha256sum-amd64.txt
+              chmod +x k3s
+            )
+          done
+      - run: cargo xtask k3s target/releases/v1.34/k3s --older target/releases/v1.33/k3s

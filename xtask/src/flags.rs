@@ -11,7 +11,7 @@ xflags::xflags! {
         /// Run rustfmt and Clippy.
         cmd check {}
 
-        /// Check the workflows with actionlint, and the install script with ShellCheck.
+        /// Check the workflows with actionlint, the install script with ShellCheck, and Python files with Ruff.
         cmd lint {}
 
         /// Build the manual in target/book, and check its internal links.
@@ -25,8 +25,10 @@ xflags::xflags! {
 
         /// Run random sequences of faults and operations on a cluster, and check it after each step.
         cmd chaos {
-            /// One of lab (the default), hosts and pods. The last two need root.
+            /// One of lab (the default), hosts, pods and k3s. All but the first need root.
             optional --on kind: String
+            /// The K3s binary for `--on k3s`, as for `cargo xtask k3s`.
+            optional --k3s binary: PathBuf
             /// 3 (the default) or 1. There is always one agent.
             optional --servers count: String
             /// The steps of each job. Default: 100, or no limit with --hours.
@@ -49,6 +51,20 @@ xflags::xflags! {
             optional --program path: PathBuf
             /// How long to wait for an expected state. Default: 300.
             optional --timeout seconds: String
+        }
+
+        /// Run the tests that need a real K3s. Needs root.
+        cmd k3s {
+            /// The release to test. Its install.sh and air-gap images must be beside it.
+            required binary: PathBuf
+            /// The same for a release of the previous minor version, to upgrade from.
+            required --older binary: PathBuf
+            /// Also adopt a cluster that this checkout of k3s-ansible has made.
+            optional --k3s-ansible dir: PathBuf
+            /// Run only the tests whose names contain this, such as k3s_with_split_roles.
+            optional --only name: String
+            /// The program to test. Default: the result of `cargo xtask install`.
+            optional --program path: PathBuf
         }
 
         /// Run the tests that need a virtual machine. Needs root.
@@ -76,7 +92,8 @@ xflags::xflags! {
         /// Install test tools and print their locations.
         cmd tools {
             /// Default: all. One of etcd-tools, s3, ssh-tools, trouble-tools, balancers, clients,
-            /// patroni, ansible, hosts, etcd-client, kubernetes, kubernetes-hosts, helm, linters.
+            /// patroni, ansible, hosts, etcd-client, kubernetes, kubernetes-hosts, helm, restic,
+            /// postgresql, linters.
             repeated name: String
         }
 

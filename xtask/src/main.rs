@@ -14,6 +14,7 @@ mod cross;
 mod dist;
 mod flags;
 mod install;
+mod k3s;
 mod lint;
 mod process;
 mod rustdoc;
@@ -52,6 +53,7 @@ fn run(flags: Xtask) -> Result<()> {
         XtaskCmd::Book(_) => book::run(sh),
         XtaskCmd::Test(args) => test::install_tools_and_run(sh, args.soak),
         XtaskCmd::Chaos(options) => chaos::run(sh, options),
+        XtaskCmd::K3s(options) => k3s::run(sh, options),
         XtaskCmd::Vm(options) => vm::run(sh, options),
         XtaskCmd::Ci(_) => ci::run(sh),
         XtaskCmd::Api(args) if args.list => api::list(sh, &Compilation::check_libraries(sh)?),
