@@ -238,6 +238,27 @@ fn a_killed_backup_or_restore_can_be_repeated() {
 
 #[test]
 #[ignore = "needs restic and root: run `cargo xtask test`"]
+fn a_lock_is_removed_only_if_its_process_is_no_restic() {
+    let node = Node::new();
+    // This command locks the repository exclusively, and then waits for its input.
+    let lock = |launcher: &str| {
+        node.sh(&format!(
+            "rm -f input; mkfifo input
+            {launcher} ./restic -r repository --no-cache key passwd --new-password-file input >/dev/null 2>&1 &
+            until ls repository/locks | grep -qx '[0-9a-f]*'; do sleep 0.05; done; echo $!"
+        ))
+    };
+    // Its lock has the process ID 1, which is in use as IDs are after a reboot.
+    node.sh(&format!("kill -9 {}", lock("unshare --pid --kill-child")));
+    assert_eq!(node.open(), "");
+    let running = lock("");
+    let result = node.open();
+    node.sh(&format!("kill -9 {running}"));
+    assert!(result.contains("already locked exclusively"), "{result}");
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
 fn the_service_catches_up_and_a_lost_repository_or_password_is_not_replaced() {
     let mut node = Node::new();
     let mut command = Command::new(BINARY);

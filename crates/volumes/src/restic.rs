@@ -67,7 +67,33 @@ impl Restic<'_> {
             return Ok(outcome);
         }
         self.run_once(&["unlock"], timeout, watcher).await?.success()?;
+        let inspection = tokio::time::timeout(timeout, self.has_only_abandoned_locks());
+        if inspection.await == Ok(Some(true)) {
+            self.run_once(&["unlock", "--remove-all"], timeout, watcher).await?.success()?;
+        }
         self.run_once(&[&["--retry-lock=20s"], arguments].concat(), timeout, watcher).await
+    }
+
+    /// Returns whether the repository's locks are all from this host, and no restic holds them.
+    /// `unlock` keeps a lock while any process has its ID, which is likely after a power cut.
+    async fn has_only_abandoned_locks(&self) -> Option<bool> {
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+        let ids = self.read(&["list", "locks"]).await?;
+        for id in ids.lines() {
+            let lock: Json = serde_json::from_str(&self.read(&["cat", "lock", id]).await?).ok()?;
+            let program = std::fs::read_to_string(format!("/proc/{}/comm", number(&lock, "/pid")));
+            let is_held = program.is_ok_and(|name| name.contains("restic"));
+            if is_held || text(&lock, "/hostname") != host.trim() {
+                return Some(false);
+            }
+        }
+        Some(!ids.is_empty())
+    }
+
+    /// Returns the whole output of a command that takes no lock, if it succeeds.
+    async fn read(&self, arguments: &[&str]) -> Option<String> {
+        let output = self.command().ok()?.arg("--no-lock").args(arguments).output().await.ok()?;
+        String::from_utf8(output.stdout).ok().filter(|_| output.status.success())
     }
 
     async fn run_once(
