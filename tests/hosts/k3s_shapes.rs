@@ -207,6 +207,11 @@ impl Cluster for RealCluster {
                 self.cluster.kubectl("-n shop scale deployment/files --replicas=1");
                 assert_eq!(volumes::describe(&self.cluster, "shop"), self.files);
             }
+            // The host's own client has no Service while the host is no node.
+            "replace" => {
+                let host = format!("server{}", self.shape.servers());
+                self.cluster.forget_calls_from(&host);
+            }
             "restore --namespace" => {
                 assert_eq!(volumes::describe(&self.cluster, "copy"), self.files);
             }

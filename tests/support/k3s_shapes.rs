@@ -143,7 +143,7 @@ const STEPS: &[Step] = &[
     real(etcd_step(OperationSpec::RESTORE_NAMESPACE, "shop --into copy --snapshot SNAPSHOT --yes")),
     real(step(OperationSpec::RESTORE_VOLUME, "shop/files --overwrite --yes")),
     real(etcd_step(OperationSpec::DEFRAG, "--yes")),
-    etcd_step(OperationSpec::PRUNE_SNAPSHOTS, "--yes"),
+    step(OperationSpec::PRUNE_SNAPSHOTS, "--yes"),
     etcd_step(OperationSpec::REMOVE_SNAPSHOTS, "SNAPSHOT --yes"),
     Step {
         prepare: |cluster| {
@@ -155,11 +155,11 @@ const STEPS: &[Step] = &[
         refusals: &[
             (Shape::OneServer, "has quorum"),
             (Shape::SplitRoles, "has quorum"),
-            (Shape::ExternalDatastore, ""),
+            (Shape::ExternalDatastore, "no etcd members"),
         ],
         ..step(OperationSpec::RECOVER, "--yes")
     },
-    real(step(OperationSpec::VERIFY, "--seconds 2 --yes")),
+    real(etcd_step(OperationSpec::VERIFY, "--seconds 2 --yes")),
     step(OperationSpec::REBOOT, "--all --limit server1,NODE --yes"),
     step(OperationSpec::OS_UPGRADE, "--yes"),
     step(OperationSpec::REPLACE, "NODE --force --yes"),

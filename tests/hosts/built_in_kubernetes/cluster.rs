@@ -188,9 +188,12 @@ impl Cluster {
     /// Drops the calls so far, after a step that interrupts the application.
     pub fn forget_calls(&self) {
         for host in self.nodes() {
-            self.fleet
-                .on(host, "systemctl stop client; rm -f /var/log/calls; systemctl start client");
+            self.forget_calls_from(host);
         }
+    }
+
+    pub fn forget_calls_from(&self, host: &str) {
+        self.fleet.on(host, "systemctl stop client; rm -f /var/log/calls; systemctl start client");
     }
 
     pub fn stop_clients(&self) {

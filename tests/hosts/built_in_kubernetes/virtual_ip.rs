@@ -60,7 +60,7 @@ pub fn a_running_server_loses_its_start_limit(cluster: &mut Cluster) {
         .on("server1", "rm -rf /etc/systemd/system/k3sup.service.d; systemctl daemon-reload");
     let process = show(cluster, "MainPID");
     cluster.ok("up", &["--yes"]);
-    assert_eq!(show(cluster, "StartLimitIntervalUSec"), "0\n");
+    assert_eq!(show(cluster, "StartLimitIntervalUSec"), "0");
     assert_eq!(show(cluster, "MainPID"), process);
 }
 
