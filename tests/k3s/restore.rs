@@ -43,7 +43,8 @@ fn assert_healthy(lab: &Lab, nodes: usize) {
     for server in SERVERS {
         assert!(!data(lab, server).join("server/fence.json").exists(), "{server} is fenced");
         let unit = lab.host_dir(server).join("etc/systemd/system/k3s.service.d");
-        assert!(!unit.exists(), "{server}'s unit is fenced");
+        let drop_ins = std::fs::read_dir(unit).unwrap().map(|entry| entry.unwrap().file_name());
+        assert_eq!(drop_ins.collect::<Vec<_>>(), ["k3sup-restarts.conf"], "{server}");
         let settings = lab.host_dir(server).join("etc/rancher/k3s/config.yaml.d/bootstrap.yaml");
         let settings = std::fs::read_to_string(settings).unwrap();
         assert!(
