@@ -138,7 +138,8 @@ const STEPS: &[Step] = &[
             assert!(output.contains("uncordoned agent1"), "{output}");
             assert!(output.contains("before-restore-server1"), "{output}");
         },
-        ..etcd_step(OperationSpec::RESTORE, "--snapshot SNAPSHOT --yes")
+        refusals: &[(Shape::ExternalDatastore, "external datastore")],
+        ..step(OperationSpec::RESTORE, "--snapshot SNAPSHOT --yes")
     },
     real(etcd_step(OperationSpec::RESTORE_NAMESPACE, "shop --into copy --snapshot SNAPSHOT --yes")),
     real(step(OperationSpec::RESTORE_VOLUME, "shop/files --overwrite --yes")),
@@ -155,7 +156,7 @@ const STEPS: &[Step] = &[
         refusals: &[
             (Shape::OneServer, "has quorum"),
             (Shape::SplitRoles, "has quorum"),
-            (Shape::ExternalDatastore, "no etcd members"),
+            (Shape::ExternalDatastore, "external datastore"),
         ],
         ..step(OperationSpec::RECOVER, "--yes")
     },

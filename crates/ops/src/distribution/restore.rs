@@ -22,12 +22,19 @@ use crate::restore::servers::RestoreServers;
 /// Decides whether a restore may start. Nothing has been changed when a check fails.
 #[async_trait(?Send)]
 pub(crate) trait RestoreChecks {
+    /// Checks that this kind of cluster can be restored or recovered at all.
+    fn check_supported(
+        &self,
+        job: &RestoreJob<'_>,
+        servers: &RestoreServers<'_>,
+        states: &[RestoreServerState],
+    ) -> Result<(), Failure>;
+
     /// Checks the servers, of which `first` is reset, from its own data if `is_recovery`.
     async fn check_servers(
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        states: &[RestoreServerState],
         first: &str,
         is_recovery: bool,
     ) -> Result<(), Failure>;

@@ -47,7 +47,7 @@ pub(super) async fn run_checks(
     first_server: &str,
     snapshot: Option<&SelectedSnapshot>,
 ) -> Result<Vec<String>, Failure> {
-    job.distribution.check_servers(job, servers, states, first_server, snapshot.is_none()).await?;
+    job.distribution.check_servers(job, servers, first_server, snapshot.is_none()).await?;
     let mut notes = Vec::new();
     for host in states {
         match (host.reachable, job.is_left_out(&host.name)) {

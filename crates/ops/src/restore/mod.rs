@@ -59,6 +59,7 @@ async fn restore_snapshot(
     if let Some(intent) = find_unfinished_intent(&states, &now) {
         return resume_if_same_snapshot(job, servers, intent, &request.snapshot).await;
     }
+    job.distribution.check_supported(job, &servers, &states)?;
     let lineage = Lineage::of(states.iter().filter_map(|host| host.disk.as_ref()));
     let (mut snapshot, first) = source::choose(job, &mut servers, request, &lineage).await?;
     let mut notes = check::run_checks(job, &mut servers, &states, &first, Some(&snapshot)).await?;
@@ -148,6 +149,7 @@ async fn recover_quorum(
         }
         return continue_unfinished(job, servers, intent).await;
     }
+    job.distribution.check_supported(job, &servers, &states)?;
     let address_plan = addresses::plan(job, &mut servers).await?;
     if !address_plan.needs_reset() {
         recovery::require_no_leader(&servers)?;

@@ -14,15 +14,10 @@ use super::servers::RestoreServers;
 /// Refuses to recover a cluster that has a quorum.
 pub(super) fn require_no_leader(servers: &RestoreServers<'_>) -> Result<(), Failure> {
     let views = servers.connected.iter().filter_map(|server| server.view.as_ref());
-    let Some((view, leader)) =
-        views.filter(|view| view.ready).find_map(|view| Some((view, view.leader_id.as_ref()?)))
+    let Some(leader) = views.filter(|view| view.ready).find_map(|view| view.leader_id.as_ref())
     else {
         return Ok(());
     };
-    if view.members.is_empty() {
-        return Err(refusal_error("the cluster has no etcd members to recover".to_owned())
-            .hint("SQLite and external datastores are repaired with their own tools"));
-    }
     Err(refusal_error(format!("the cluster has quorum: its leader is {leader}"))
         .hint("`k3sup-rs up` starts stopped servers; `k3sup-rs restore` restores a snapshot"))
 }

@@ -25,11 +25,19 @@ use crate::restore::servers::RestoreServers;
 
 #[async_trait(?Send)]
 impl RestoreChecks for Builtin {
+    fn check_supported(
+        &self,
+        _job: &RestoreJob<'_>,
+        _servers: &RestoreServers<'_>,
+        _states: &[RestoreServerState],
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+
     async fn check_servers(
         &self,
         _job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        _states: &[RestoreServerState],
         first: &str,
         _is_recovery: bool,
     ) -> Result<(), Failure> {

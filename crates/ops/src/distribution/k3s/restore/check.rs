@@ -31,9 +31,7 @@ impl RestoreServer {
 pub(super) async fn servers(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    states: &[RestoreServerState],
 ) -> Result<(), Failure> {
-    check_supported(job, servers, states)?;
     let mut problems = Vec::new();
     for server in &mut servers.connected {
         let node_ip = job
@@ -82,7 +80,7 @@ pub(super) fn left_out_warning(server: &str) -> String {
 }
 
 /// Checks that the cluster uses embedded etcd, and systemd, which the fence requires.
-fn check_supported(
+pub(super) fn check_supported(
     job: &RestoreJob<'_>,
     servers: &RestoreServers<'_>,
     states: &[RestoreServerState],

@@ -37,15 +37,23 @@ use crate::restore::servers::RestoreServers;
 
 #[async_trait(?Send)]
 impl RestoreChecks for K3s {
+    fn check_supported(
+        &self,
+        job: &RestoreJob<'_>,
+        servers: &RestoreServers<'_>,
+        states: &[RestoreServerState],
+    ) -> Result<(), Failure> {
+        check::check_supported(job, servers, states)
+    }
+
     async fn check_servers(
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        states: &[RestoreServerState],
         first: &str,
         is_recovery: bool,
     ) -> Result<(), Failure> {
-        check::servers(job, servers, states).await?;
+        check::servers(job, servers).await?;
         check::check_first_server(servers.get(first)?, is_recovery)
     }
 
