@@ -10,7 +10,7 @@ use super::{Builtin, key_rotation};
 use crate::Context;
 use crate::distribution::encryption::Encryption;
 use crate::kubernetes;
-use crate::secrets_encrypt::{EncryptionChange, EncryptionState};
+use crate::secrets_encrypt::{EncryptionChange, EncryptionState, stored};
 
 #[async_trait(?Send)]
 impl Encryption for Builtin {
@@ -45,10 +45,12 @@ impl Encryption for Builtin {
         inventory: &Inventory,
         change: EncryptionChange,
     ) -> Result<Option<&'static str>, Failure> {
-        let status = read_status(inventory, &context.connector(inventory)?).await?;
+        let connector = context.connector(inventory)?;
+        let status = read_status(inventory, &connector).await?;
         if change == EncryptionChange::Enable {
-            return Ok((status.unencrypted_secrets > 0)
-                .then_some("Encrypt the Secrets that are stored unencrypted?"));
+            let secrets = stored::inspect(inventory, &connector).await;
+            let is_done = secrets.is_ok_and(|secrets| secrets.plain.is_empty());
+            return Ok((!is_done).then_some("Encrypt the Secrets that are stored unencrypted?"));
         }
         key_rotation::require_no_problem(&status)?;
         if status.encryption_keys.len() > 1 {

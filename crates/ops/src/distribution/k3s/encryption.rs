@@ -5,7 +5,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::protocol::CommandSpec;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_k3s::{k3s_supervisor, server_components};
+use k3sup_rs_k3s::k3s_supervisor;
 use k3sup_rs_runner::RestartKind;
 use k3sup_rs_runner::reach::InventoryConnector;
 
@@ -15,7 +15,7 @@ use crate::distribution::encryption::Encryption;
 use crate::maintenance::check_files;
 use crate::secrets_encrypt::{EncryptionChange, EncryptionState};
 use crate::server::{self, ActiveServer};
-use crate::{Context, failures};
+use crate::{Context, failures, kubernetes};
 
 /// The timeout for a server to report its encryption status, in milliseconds.
 const STATUS_TIMEOUT_MS: u64 = 60_000;
@@ -56,9 +56,8 @@ impl Encryption for K3s {
 
 /// Returns the inventory without the servers that run no API server: K3s does not answer on those.
 fn without_etcd_only_servers(inventory: &Inventory) -> Inventory {
-    let engine = Engine::new();
-    let etcd_only =
-        inventory.servers().filter(|server| !server_components(&engine, &server.vars).api);
+    let with_api: Vec<&str> = kubernetes::api_servers(inventory).map(|host| &*host.name).collect();
+    let etcd_only = inventory.servers().filter(|server| !with_api.contains(&&*server.name));
     etcd_only.fold(inventory.clone(), |rest, server| rest.without(&server.name))
 }
 
