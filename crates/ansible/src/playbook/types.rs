@@ -148,7 +148,7 @@ pub enum HostOrder {
     /// Random order.
     Shuffle,
     /// The order for stopping servers one at a time, recomputed from the cluster's state before
-    /// each batch; see [`k3sup_rs_cluster::rolling::order`].
+    /// each batch: broken servers first, and the leader last.
     Rolling,
 }
 
