@@ -26,7 +26,7 @@ pub const KUBERNETES: &[Fault] = &[
     .built_in_only()
     .gone_if(has_no_frozen_process)
     .slow(),
-    Fault::new("containerd-hung", Node, "containerd", |testbed, host| {
+    Fault::new("containerd-hung", Node, "containerd|container runtime", |testbed, host| {
         freeze(testbed, host, "containerd");
     })
     .gone_if(has_no_frozen_process)
