@@ -20,6 +20,7 @@ use super::plan::ChangePlan;
 use crate::Run;
 use crate::execution::job::ItemStage;
 use crate::hosts::host::HostRun;
+use crate::phases::repair::gets_release;
 use crate::phases::repair::previous_files::{RESTART, RESTART_MARKER};
 
 /// The modules that change nothing, and whose results the conditions of later tasks read.
@@ -42,6 +43,11 @@ pub(super) async fn forecast(
     let mut forecast = Forecast::default();
     let registered: Vec<_> = run.hosts.iter().map(|it| Arc::clone(&it.registered_vars)).collect();
     let mut restarting = BTreeSet::new();
+    // No task can plan to install a release that the host has yet to download.
+    for (index, host) in run.hosts.iter().enumerate().filter(|(_, host)| gets_release(run, host)) {
+        restarting.insert(index);
+        forecast.plan.is_destructive |= host.is_server();
+    }
     for play in playbook.plays.iter().filter(|play| !play.handlers.is_empty()) {
         forecast.add_restarts(run, play, &mut restarting).await;
     }

@@ -74,6 +74,17 @@ fn a_label_restarts_nothing_and_a_new_release_is_preceded_by_a_snapshot() {
 }
 
 #[test]
+fn a_release_that_the_hosts_have_yet_to_download_is_planned_and_preceded_by_a_snapshot() {
+    let mut project = Project::running(Distribution::K3s, &["s1"], "");
+    let download = "k3s_version: v1.35.7+k3s1\n    k3s_download: hosts";
+    project.edit("inventory.yaml", "k3s_binary: '{{ inventory_dir }}/k3s'", download);
+    // In-memory hosts download nothing, so the run fails later.
+    drop(project.try_up());
+    assert!(project.screen.plan.contains(&"restart s1".to_owned()), "{:?}", project.screen.plan);
+    assert_eq!(project.snapshots.get(), 1);
+}
+
+#[test]
 fn only_the_flag_or_a_yes_at_a_terminal_accepts_a_slip_and_once_is_enough() {
     let mut project = cluster(SNAPSHOT);
     project.edit(SITE, "  retention", "retention");

@@ -265,16 +265,21 @@ fn plan_repairs(run: &mut Run<'_>) {
     }
 }
 
-/// Sets `k3sup_new_release` on the working nodes that get another release of K3s.
-fn plan_drains(run: &mut Run<'_>) {
-    let gets_release = |host: &HostRun| {
+/// Returns whether `host` has a working node that gets another release of K3s.
+pub(crate) fn gets_release(run: &Run<'_>, host: &HostRun) -> bool {
+    let versions = || {
         node_layout(&run.cluster, host)
             .and(run.cluster.locations.get(host.name())?.k3s.as_ref())?;
         let name = run.cluster.node_name(host.name());
         let node = serving_view(run)?.nodes.iter().find(|it| it.name == name && it.ready)?;
-        Some(Version::parse(&node.version)? != target_version(&run.cluster, host)?)
+        Version::parse(&node.version).zip(target_version(&run.cluster, host))
     };
-    let hosts = run.hosts.iter().enumerate().filter(|(_, it)| gets_release(it) == Some(true));
+    versions().is_some_and(|(running, target)| running != target)
+}
+
+/// Sets `k3sup_new_release` on the working nodes that get another release of K3s.
+fn plan_drains(run: &mut Run<'_>) {
+    let hosts = run.hosts.iter().enumerate().filter(|(_, host)| gets_release(run, host));
     let hosts: Vec<usize> = hosts.map(|(index, _)| index).collect();
     if !hosts.is_empty() && guards_kubernetes(run) {
         run.context.warn(format!(
