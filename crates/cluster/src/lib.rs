@@ -39,4 +39,7 @@ pub mod __private {
     pub use crate::checks::secrets::check_secrets;
     pub use crate::protocol::store::StoredSecrets;
     pub use crate::rolling::server_order::ServerCondition;
+
+    /// The number of snapshots named [`crate::snapshots::CHANGE_SAFETY_BASE`] that each server keeps.
+    pub const CHANGE_SAFETY_RETENTION: usize = 3;
 }

@@ -1,6 +1,7 @@
 //! Saves the state of a cluster before a change that cannot be undone.
 
 use futures::future::LocalBoxFuture;
+use k3sup_rs_cluster::__private::CHANGE_SAFETY_RETENTION;
 use k3sup_rs_cluster::snapshots::CHANGE_SAFETY_BASE;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::envelope::{Envelope, SafetySnapshot};
@@ -10,9 +11,6 @@ use super::save::save_and_verify;
 use super::settings;
 use super::stores::SnapshotStores;
 use crate::Context;
-
-/// The number of these snapshots that each server keeps.
-const RETENTION: usize = 3;
 
 /// The snapshot that precedes the command of `envelope`.
 pub(crate) struct SnapshotBeforeChange<'a> {
@@ -50,9 +48,8 @@ impl SnapshotBeforeChange<'_> {
         }
         let (saved, _) = result?;
         let listed = stores.list().await;
-        for old in
-            expired(&inventory, &mut stores, &listed, CHANGE_SAFETY_BASE, |_| RETENTION).await
-        {
+        let retention = |_: &str| CHANGE_SAFETY_RETENTION;
+        for old in expired(&inventory, &mut stores, &listed, CHANGE_SAFETY_BASE, retention).await {
             if let Err(error) = remove_one(&mut stores, &old).await {
                 self.context.warning(&format!("warning: cannot remove {}: {error}", old.view.name));
             }

@@ -81,6 +81,14 @@ impl History {
         }
     }
 
+    /// Returns how many of the latest operations are unsuccessful runs of `command_line`.
+    pub(super) fn attempts(&self, command_line: &str) -> usize {
+        let is_attempt = |operation: &&OperationRecord| {
+            operation.command_line == command_line && operation.exit != Some(0)
+        };
+        self.operations.iter().rev().take_while(is_attempt).count()
+    }
+
     /// Removes the entry of a run that has changed nothing.
     pub(super) fn forget(&mut self, id: &str) {
         self.operations.retain(|operation| operation.id != id);

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Identify the hosts, and notice unfinished operations | `identify` |
 //! | Compare the inventory with what was applied, and show the plan | `review` |
-//! | Lock, check that nothing has changed since, record the start, and save a snapshot | `recording` |
+//! | Lock, check that nothing has changed since, save a snapshot, and record the start | `recording` |
 //! | Verify the servers, and compare the applications with the start | `supervisor` |
 //! | Record the result | `recording` |
 //!

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use k3sup_rs_cluster::__private::CHANGE_SAFETY_RETENTION;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -58,7 +59,7 @@ impl Envelope {
     }
 }
 
-/// Takes the lock, records the start, and saves the snapshot. Does nothing in check mode.
+/// Takes the lock, saves the snapshot, and records the start. Does nothing in check mode.
 pub(super) async fn start(
     run: &mut Run<'_>,
     envelope: &Envelope,
@@ -80,26 +81,25 @@ pub(super) async fn start(
         let mut state = envelope.state.lock();
         require_unchanged(run, &state.history, &observation.history().0)?;
         let entry = envelope.entry(run, &state, None);
-        // The snapshot of an earlier attempt shows the cluster before any of the changes.
-        let mut earlier = state.history.operations.iter();
-        let is_resumed =
-            earlier.any(|it| it.is_unfinished && it.command_line == entry.command_line);
+        // Only the snapshot of the first attempt shows the cluster before any of the changes.
+        let spares_first = state.history.attempts(&entry.command_line) < CHANGE_SAFETY_RETENTION;
         state.history.record(entry);
         state.history.serial = state.history.serial.saturating_add(1);
         state.has_started = true;
         match envelope.spec.snapshot {
-            SnapshotPolicy::IfPossible => !is_resumed,
+            SnapshotPolicy::IfPossible => spares_first,
             SnapshotPolicy::IfDestructive => state.plan.is_destructive,
             SnapshotPolicy::Never(_) => false,
         }
     };
+    // A run that is killed during its snapshot must not count as an attempt.
+    if needs_snapshot && is_serving {
+        snapshot.save().await;
+    }
     write(run, changes(run, envelope, &observation, false)).await;
     if is_serving && envelope.spec.identity != IdentityPolicy::Erases {
         let workloads = crate::transaction::baseline(run).await;
         envelope.state.lock().workloads = workloads;
-    }
-    if needs_snapshot && is_serving {
-        snapshot.save().await;
     }
     Ok(())
 }

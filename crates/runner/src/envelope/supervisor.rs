@@ -28,7 +28,7 @@ pub trait Supervisor {
     /// Identifies the hosts of another inventory that the command is going to use.
     fn identify<'a>(&'a self, job: Job<'a>) -> LocalBoxFuture<'a, Result<(), Failure>>;
 
-    /// Takes the lock, records the start, and saves the snapshot. Does nothing in check mode.
+    /// Takes the lock, saves the snapshot, and records the start. Does nothing in check mode.
     fn begin(&self) -> LocalBoxFuture<'_, Result<(), Failure>>;
 }
 

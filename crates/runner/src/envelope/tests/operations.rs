@@ -142,6 +142,22 @@ fn a_damaged_record_is_reported_and_replaced_by_another_servers_copy() {
 }
 
 #[test]
+fn each_attempt_saves_a_snapshot_until_that_would_delete_the_first() {
+    let mut project = Project::running(Distribution::Embedded, &["s1"], "");
+    let mut attempt = |exit: Result<(), Failure>| {
+        drop(project.supervise(OperationSpec::ROTATE_KEYS, async |_, envelope, supervisor| {
+            supervisor.begin().await?;
+            envelope.adopt_lock("s1", "/lab/s1");
+            exit
+        }));
+        project.snapshots.get()
+    };
+    let failure = || Err(Failure::new(ExitCode::HostFailed, ""));
+    let exits = [failure(), failure(), failure(), failure(), Ok(()), Ok(())];
+    assert_eq!(exits.map(&mut attempt), [1, 2, 3, 3, 3, 4]);
+}
+
+#[test]
 fn the_records_of_format_1_are_read_and_their_digests_still_match() {
     let files = [
         ("identity", include_str!("fixtures/k3sup-identity.json")),
