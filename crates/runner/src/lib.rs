@@ -72,6 +72,7 @@ pub use hosts::fleet::{Fleet, FleetHost};
 use hosts::host::HostRun;
 pub use hosts::lock::OperationLock;
 use hosts::lock::RunLock;
+use hosts::lock_renewal::{RENEWAL_INTERVAL, while_renewing};
 pub use inspect::{inspect, inspect_run};
 pub use journal::{Journal, JournalFooter, JournalHeader};
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
@@ -246,8 +247,13 @@ async fn run<'a>(
     if let Some(cache) = &mut fact_cache {
         run.load_facts(cache);
     }
-    let result = run.run_playbook(&playbook, &starts, phases).await;
-    let result = Box::pin(envelope::after_plays(&mut run, result)).await;
+    let (locks, connector) = (run.lock.held.clone(), run.context.connector);
+    let work = Box::pin(async {
+        let result = run.run_playbook(&playbook, &starts, phases).await;
+        Box::pin(envelope::after_plays(&mut run, result)).await
+    });
+    let result =
+        while_renewing(RENEWAL_INTERVAL, work, async || locks.renew(connector).await).await;
     if let Some(cache) = &fact_cache {
         run.save_facts(cache);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::{LocalBoxFuture, join_all};
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::Mutex;
 
 use super::observation::{Depth, Observation, observe};
 use super::spec::{IdentityPolicy, Step};
@@ -13,11 +13,9 @@ use super::{Envelope, Participation, SafetySnapshot, identify, recording, review
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
 use crate::hosts::lock::holder_id;
+use crate::hosts::lock_renewal::{RENEWAL_INTERVAL, while_renewing};
 use crate::waiter::Waiter;
 use crate::{Job, Run};
-
-/// A playbook renews the lock only on the hosts that it changes, which may all be agents.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(120);
 
 /// The time in which the servers must be ready after the command.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -85,19 +83,10 @@ impl<'a> Supervision<'a> {
         command: LocalBoxFuture<'s, Result<(), Failure>>,
     ) -> LocalBoxFuture<'s, Result<(), Failure>> {
         Box::pin(async move {
-            let (envelope, has_ended) = (self.envelope, Notify::new());
+            let envelope = self.envelope;
             let were_ready = ready_servers(&*self.run.lock().await);
-            let command = async {
-                let result = command.await;
-                has_ended.notify_one();
-                result
-            };
-            let renewals = async {
-                while tokio::time::timeout(RENEWAL_INTERVAL, has_ended.notified()).await.is_err() {
-                    renew_locks(&mut *self.run.lock().await).await;
-                }
-            };
-            let (mut result, ()) = futures::join!(command, renewals);
+            let renew = async || renew_locks(&mut *self.run.lock().await).await;
+            let mut result = while_renewing(RENEWAL_INTERVAL, command, renew).await;
             let mut run = self.run.lock().await;
             let (has_started, has_changed) = {
                 let state = envelope.state.lock();

@@ -9,8 +9,10 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use sha2::{Digest, Sha256};
 
 use super::host::HostRun;
+use super::lock_renewal::HeldLocks;
 use super::run_files::{HOLDER_BYTES_MAX, LOCK_PATH};
 use crate::context::RunContext;
+use crate::envelope::Participation;
 use crate::operator::owner;
 
 /// The lifetime of a lock that is no longer renewed, in milliseconds. It exceeds the longest step,
@@ -62,6 +64,7 @@ pub(crate) struct RunLock {
     /// The indices of the locked hosts.
     locked_hosts: BTreeSet<usize>,
     is_acquired: bool,
+    pub(crate) held: HeldLocks,
 }
 
 impl RunLock {
@@ -124,12 +127,18 @@ impl RunLock {
             return Err(failure);
         }
         self.is_acquired = true;
+        // A supervisor renews the lock of its steps, and a user's playbook may change its own login.
+        let is_step = matches!(context.participation, Some(Participation::Step(_)));
+        if !is_step && !context.library.is_user_playbook() {
+            self.held.set(hosts);
+        }
         Ok(())
     }
 
     /// Releases the lock, unless it is borrowed. On a host that was lost, it expires by itself.
     pub(crate) async fn release(&mut self, context: &RunContext<'_>, hosts: &mut [HostRun]) {
         self.is_acquired = false;
+        self.held.set(&[]);
         let locked_hosts = std::mem::take(&mut self.locked_hosts);
         let holds = |host_index: usize, host: &HostRun| {
             locked_hosts.contains(&host_index) && host.is_connected() && !is_borrowed(context, host)

@@ -5,6 +5,7 @@ pub(crate) mod host;
 pub(crate) mod initial_reads;
 pub(crate) mod invalidation;
 pub(crate) mod lock;
+pub(crate) mod lock_renewal;
 pub(crate) mod login;
 pub(crate) mod quick_change;
 pub(crate) mod reconnect;

@@ -1,9 +1,12 @@
 //! The lock, the history and the verification of a command.
 
+use std::time::Duration;
+
 use super::super::identity::HostIdentity;
 use super::super::records::decode;
 use super::super::spec::{Resume, SnapshotPolicy, Step};
 use super::*;
+use crate::hosts::lock_renewal::while_renewing;
 
 const HOSTS: [&str; 4] = ["s1", "s2", "s3", "a1"];
 
@@ -66,6 +69,26 @@ fn the_lock_outlasts_each_playbook_and_a_check_neither_takes_nor_needs_it() {
 }
 
 #[test]
+fn a_run_renews_its_lock_while_it_is_busy_and_not_after_the_release() {
+    let project = Project::running(Distribution::K3s, &HOSTS, "");
+    let (envelope, mut events) = (project.envelope(OperationSpec::UP).unwrap(), Vec::new());
+    let mut run = Run::new(project.job(&envelope, "site.yml"), &mut events).unwrap();
+    let locks = run.lock.held.clone();
+    let renew = async || locks.renew(&project.connector).await;
+    let interval = Duration::from_millis(1);
+    block_on(async {
+        observation::observe(&mut run, observation::Depth::Nodes).await;
+        run.lock.acquire(&run.context, &mut run.hosts).await.unwrap();
+        project.world().hosts.values_mut().for_each(|host| host.lock = None);
+        while_renewing(interval, tokio::time::sleep(interval * 200), &renew).await;
+        assert_eq!(locked_servers(&project), 3);
+        run.lock.release(&run.context, &mut run.hosts).await;
+        renew().await;
+        assert_eq!(locked_servers(&project), 0);
+    });
+}
+
+#[test]
 fn every_command_names_an_unfinished_one_until_that_is_repeated() {
     let cluster = Project::running(Distribution::Embedded, &["s1"], "");
     let is_resumed =
@@ -111,6 +134,22 @@ fn every_command_saves_and_verifies_as_its_policy_says() {
 }
 
 #[test]
+fn each_attempt_saves_a_snapshot_until_that_would_delete_the_first() {
+    let mut project = Project::running(Distribution::Embedded, &["s1"], "");
+    let mut attempt = |exit: Result<(), Failure>| {
+        drop(project.supervise(OperationSpec::ROTATE_KEYS, async |_, envelope, supervisor| {
+            supervisor.begin().await?;
+            envelope.adopt_lock("s1", "/lab/s1");
+            exit
+        }));
+        project.snapshots.get()
+    };
+    let failure = || Err(Failure::new(ExitCode::HostFailed, ""));
+    let exits = [failure(), failure(), failure(), failure(), Ok(()), Ok(())];
+    assert_eq!(exits.map(&mut attempt), [1, 2, 3, 3, 3, 4]);
+}
+
+#[test]
 fn a_plan_that_predates_another_operators_change_is_not_carried_out() {
     let mut project = Project::running(Distribution::Embedded, &["s1"], "");
     let mut other = project.fork();
@@ -139,22 +178,6 @@ fn a_damaged_record_is_reported_and_replaced_by_another_servers_copy() {
     project.up().unwrap();
     assert!(project.has_warning("k3sup-history.json cannot be read"));
     assert_eq!(records(&project), before);
-}
-
-#[test]
-fn each_attempt_saves_a_snapshot_until_that_would_delete_the_first() {
-    let mut project = Project::running(Distribution::Embedded, &["s1"], "");
-    let mut attempt = |exit: Result<(), Failure>| {
-        drop(project.supervise(OperationSpec::ROTATE_KEYS, async |_, envelope, supervisor| {
-            supervisor.begin().await?;
-            envelope.adopt_lock("s1", "/lab/s1");
-            exit
-        }));
-        project.snapshots.get()
-    };
-    let failure = || Err(Failure::new(ExitCode::HostFailed, ""));
-    let exits = [failure(), failure(), failure(), failure(), Ok(()), Ok(())];
-    assert_eq!(exits.map(&mut attempt), [1, 2, 3, 3, 3, 4]);
 }
 
 #[test]
