@@ -196,9 +196,10 @@ pub(super) async fn verify(
     }
     let serves = cases.iter().any(|it| !it.0.workloads.is_empty() || !it.0.ports.is_empty());
     let settling_time = subject.settling_time() * u32::from(serves);
-    let mut verification = Verification::new(settling_time);
+    let mut verification = Verification::new(settling_time, timeout.max(RECOVERY_TIME));
     let names = run.host_names(hosts).join(", ");
-    let mut waiter = Waiter::new(&names, timeout.max(RECOVERY_TIME), POLL_INTERVAL);
+    // Only the verification ends this wait, because a timeout could end it in a healthy moment.
+    let mut waiter = Waiter::new(&names, Duration::MAX, POLL_INTERVAL);
     loop {
         let mut harms = Vec::new();
         for (record, policy, index) in cases.iter().filter(|_| subject == Subject::Settings) {
@@ -237,9 +238,8 @@ pub(super) async fn verify(
         let messages: BTreeSet<&str> = harms.iter().map(|it| it.message.as_str()).collect();
         let message = run.context.masker.mask(&Vec::from_iter(messages).join("; "));
         let reason = if harms.is_empty() { "its pods may still end" } else { &message };
-        if verification.next(&harms, now) == Step::Wait
-            && waiter.retry(&*run.context, reason).await?
-        {
+        if verification.next(&harms, now) == Step::Wait {
+            waiter.retry(&*run.context, reason).await?;
             continue;
         }
         if subject == Subject::Settings {

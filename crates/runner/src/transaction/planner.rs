@@ -195,30 +195,30 @@ pub(super) enum Step {
 /// The course of one verification. Times are measured from its start.
 #[derive(Debug)]
 pub(super) struct Verification {
-    /// The time between the first and the last sound observation, since pods are evicted late.
+    /// The length of the unbroken healthy period that a node needs, since pods are evicted late.
     settling_time: Duration,
-    first_sound_at: Option<Duration>,
+    /// The time after which any harm is final, even if it comes and goes.
+    deadline: Duration,
+    healthy_since: Option<Duration>,
     /// For each patience, the time since which there has been such harm without a break.
     harmed_since: BTreeMap<Duration, Duration>,
 }
 
 impl Verification {
-    pub(super) fn new(settling_time: Duration) -> Self {
-        Self { settling_time, first_sound_at: None, harmed_since: BTreeMap::new() }
+    pub(super) fn new(settling_time: Duration, deadline: Duration) -> Self {
+        Self { settling_time, deadline, healthy_since: None, harmed_since: BTreeMap::new() }
     }
 
     pub(super) fn next(&mut self, harms: &[Harm], now: Duration) -> Step {
         let since = |it: &Harm| (it.patience, *self.harmed_since.get(&it.patience).unwrap_or(&now));
         self.harmed_since = harms.iter().map(since).collect();
-        if self.harmed_since.iter().any(|(patience, since)| now.saturating_sub(*since) >= *patience)
-        {
-            Step::Reject
-        } else if harms.is_empty()
-            && now >= *self.first_sound_at.get_or_insert(now) + self.settling_time
-        {
-            Step::Accept
-        } else {
-            Step::Wait
+        if harms.is_empty() {
+            let is_settled = now >= *self.healthy_since.get_or_insert(now) + self.settling_time;
+            return if is_settled { Step::Accept } else { Step::Wait };
         }
+        self.healthy_since = None;
+        let mut periods = self.harmed_since.iter();
+        let is_final = periods.any(|(patience, since)| now.saturating_sub(*since) >= *patience);
+        if is_final || now >= self.deadline { Step::Reject } else { Step::Wait }
     }
 }

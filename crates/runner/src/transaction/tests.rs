@@ -32,7 +32,7 @@ fn health(fields: &Json) -> ClusterHealth {
 
 /// Returns the second at which a verification ends, and how.
 fn outcome(policy: Policy, health_at: impl Fn(u64) -> ClusterHealth) -> (u64, Step) {
-    let mut verification = Verification::new(Duration::from_secs(8));
+    let mut verification = Verification::new(Duration::from_secs(8), RECOVERY_TIME);
     let step = |second| {
         let harms = policy.harms(&record(), &health_at(second));
         (second, verification.next(&harms, Duration::from_secs(second)))
@@ -110,13 +110,24 @@ fn a_late_eviction_is_noticed_and_a_slow_start_is_awaited() {
         }
     };
     assert_eq!(outcome(POLICY, lost("cluster", 7..999)), (37, Step::Reject));
-    assert_eq!(outcome(POLICY, lost("starting", 2..200)), (200, Step::Accept));
+    assert_eq!(outcome(POLICY, lost("starting", 2..200)), (208, Step::Accept));
     assert_eq!(outcome(POLICY, lost("starting", 0..999)), (300, Step::Reject));
     let reboot = Policy { is_reversible: false, ..POLICY };
     assert_eq!(outcome(reboot, lost("cluster", 0..200)), (208, Step::Accept));
     let mut without_dns = health(&json!({}));
     without_dns.assessments.push(Assessment::new(Aspect::Dns, Severity::Bad, "").on("a"));
     assert_eq!(outcome(POLICY, |_| without_dns.clone()), (60, Step::Reject));
+}
+
+#[test]
+fn only_an_unbroken_healthy_period_is_accepted() {
+    let ready_if = |is_ready: fn(u64) -> bool| {
+        let lost = json!({ "ready_on": ["b"], "problem": ["application", ""] });
+        outcome(POLICY, |second| health(&if is_ready(second) { json!({}) } else { lost.clone() }))
+    };
+    assert_eq!(ready_if(|second| second < 2 || second == 20), (300, Step::Reject));
+    assert_eq!(ready_if(|second| second % 10 < 5), (305, Step::Reject));
+    assert_eq!(ready_if(|second| second >= 299), (307, Step::Accept));
 }
 
 #[test]
