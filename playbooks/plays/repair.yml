@@ -108,3 +108,10 @@
       fail:
         msg: "{{ k3sup_repair_message }}. Run `k3sup-rs doctor` for advice"
       when: k3sup_has_failed
+
+# If the API was down at the start, plays/restore-volumes.yml did not know the volumes of a reinstalled host.
+- name: Restore the volumes that are known only now
+  hosts: "{{ k3sup_late_volume_hosts | default('all:!all', true) }}"
+  tasks:
+    - name: Restore the missing files
+      include_tasks: volumes/restore.yml

@@ -73,6 +73,8 @@ pub(super) struct ClusterState {
     pub(super) own_manifests: Vec<&'static str>,
     /// The inventory's Kubernetes objects, if the playbook applies them.
     pub(super) workloads: Option<Arc<Workloads>>,
+    /// The starting hosts whose volumes could not be listed, because no API worked at the start.
+    pub(super) unlisted_volumes: Vec<(String, k3sup_rs_volumes::Config)>,
     /// Each server's address and supervisor port according to the inventory.
     inventory_addresses: BTreeMap<String, (String, u16)>,
     /// The components of those K3s servers that do not run all of them.
@@ -181,6 +183,12 @@ impl ClusterState {
     pub(super) fn has_kubelet(&self, host: &str) -> bool {
         let node = self.locations.get(host).and_then(|location| location.kubernetes.as_ref());
         node.is_some_and(|node| node.has_kubelet)
+    }
+
+    /// Returns whether a server had the cluster's data at the start of the run.
+    pub(super) fn has_data(&self) -> bool {
+        let mut steps = self.plan.iter().flat_map(|plan| &plan.steps);
+        steps.any(|step| matches!(step.action, Action::None | Action::Start | Action::Migrate))
     }
 
     /// Returns whether a Kubernetes API worked at the start of the run.

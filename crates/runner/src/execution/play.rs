@@ -22,6 +22,7 @@ use crate::phases::servers::target_servers;
 use crate::phases::{prepare_step, repair};
 use crate::variables::vars::{PlayVars, VarScope};
 use crate::variables::vars_files::has_templated_vars_files;
+use crate::workloads::volumes::prepare_late_restores;
 
 /// The modules after which the name of a file in `vars_files` may be a different one.
 pub(super) const HOST_VARIABLE_MODULES: [&str; 4] =
@@ -66,6 +67,7 @@ impl Run<'_> {
             self.use_variable_files_of(play)?;
         }
         prepare_play(self, play).await;
+        Box::pin(prepare_late_restores(self, play)).await?;
         let vars = self.play_vars(play, &[])?;
         let keywords = self.resolve_keywords(play, &vars)?;
         let pattern = self.host_pattern(play, &vars)?;

@@ -1,7 +1,7 @@
 //! The answers of a Kubernetes API without any objects.
 
 use k3sup_rs_cluster::protocol::{
-    ApiAnswer, ApiError, ApiQuery, Change, MaintenancePlan, ManifestReport, ReadResult,
+    ApiAnswer, ApiBody, ApiError, ApiQuery, Change, MaintenancePlan, ManifestReport, ReadResult,
 };
 
 fn answer(query: &ApiQuery) -> ReadResult {
@@ -25,6 +25,9 @@ pub(super) fn refusal() -> ReadResult {
 
 impl super::FakeWorld {
     pub(super) fn answer(&self, query: &ApiQuery) -> ReadResult {
+        if self.lists_volumes && matches!(query, ApiQuery::Get(path) if path.contains("volume")) {
+            return ReadResult::Kubernetes(ApiAnswer::Response(Ok(ApiBody("{}".to_owned()))));
+        }
         let of_application = self.application.as_ref().and_then(|it| it.answer(query));
         of_application.map_or_else(|| answer(query), ReadResult::Kubernetes)
     }

@@ -48,6 +48,8 @@ pub(super) struct FakeWorld {
     /// The servers whose API server fails until their node is started.
     pub(super) broken_apis: Vec<String>,
     pub(super) application: Option<FakeApplication>,
+    /// Whether the API has lists of volumes and claims, which are empty.
+    pub(super) lists_volumes: bool,
     /// The addresses that drop new connections.
     pub(super) blocked_addresses: Vec<String>,
     /// The number of readiness checks that the API servers of started nodes have yet to fail.

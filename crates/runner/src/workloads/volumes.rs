@@ -2,10 +2,13 @@
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
+use k3sup_rs_ansible::playbook::Play;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery};
+use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState as _;
 use k3sup_rs_distribution::release::{DownloadError, ReleaseDownloader};
@@ -16,6 +19,14 @@ use serde_json::{Value as Json, json};
 use super::programs::{given_program, go_architecture};
 use crate::Run;
 use crate::transaction::{self, api};
+use crate::waiter::Waiter;
+
+/// The variable with the hosts whose volumes are restored only after the repairs.
+const LATE_HOSTS_VARIABLE: &str = "k3sup_late_volume_hosts";
+
+/// The time that the API of repaired servers gets to list the volumes.
+const API_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 const WITH_DEFAULTS: &str = "{{ volume_backup | combine({'schedule': k3sup_setting('volume_backup.schedule'), \
     'retention': k3sup_setting('volume_backup.retention') | int}) }}";
@@ -155,40 +166,100 @@ pub(super) async fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
             starting.push((host.name.to_owned(), config));
         }
     }
+    for (host, name, value) in variables {
+        set_variable(run, host, name, value);
+    }
     // A new cluster has no volumes, and a restore takes them from its snapshot.
-    if !starting.is_empty() && run.cluster.has_working_api() && transaction::applies(run) {
-        let all = Volume::all(
-            &list(run, "persistentvolumes").await?,
-            &list(run, "persistentvolumeclaims").await?,
-        );
-        for (host, config) in starting {
-            let mut own = all.clone();
-            own.retain(|it| {
-                it.is_local_and_bound() && it.may_be_on(run.cluster.node_name(&host), &Json::Null)
-            });
-            let request = json!((config, Request::Restore(own, RestoreOptions::default())));
-            variables.push((host, "k3sup_volume_restore", secret_text(&request)));
+    if !transaction::applies(run) || !run.cluster.has_data() {
+        return Ok(());
+    }
+    if run.cluster.has_working_api() {
+        return request_restores(run, starting, Duration::ZERO).await;
+    }
+    run.cluster.unlisted_volumes = starting;
+    Ok(())
+}
+
+/// If `play` is the one for the new hosts whose volumes were unknown while the API was down, gives it
+/// those hosts, and sets their `k3sup_volume_restore`.
+pub(crate) async fn prepare_late_restores(run: &mut Run<'_>, play: &Play) -> Result<(), Failure> {
+    if !play.hosts.text.contains(LATE_HOSTS_VARIABLE) || run.is_check_mode() {
+        return Ok(());
+    }
+    let mut new_hosts = Vec::new();
+    for (name, config) in std::mem::take(&mut run.cluster.unlisted_volumes) {
+        let host = run.hosts.iter_mut().find(|host| host.name() == name && !host.is_out);
+        let Some(host) = host else { continue };
+        let path = format!("{}/var/lib/k3sup-volumes/config.json", host.lab_root());
+        let (user, read) = (host.observing_user(), Read::Path { path, follow: true, hash: false });
+        let file = host.read_uncached(&run.context, user.as_deref(), read).await;
+        // A node that was only stopped must start even if the API stays down.
+        if !matches!(file, Ok(Ok(ReadResult::Path(Some(_))))) {
+            new_hosts.push((name, config));
         }
     }
-    for (host, name, value) in variables {
-        run.cluster.extra_host_vars.entry(host).or_default().insert(name.to_owned(), value);
+    let names = new_hosts.iter().map(|(name, _)| name.as_str()).collect();
+    Arc::make_mut(&mut run.special_vars).insert(LATE_HOSTS_VARIABLE.to_owned(), Var::Plain(names));
+    request_restores(run, new_hosts, API_TIMEOUT).await
+}
+
+/// Sets `k3sup_volume_restore` on `hosts`. The API gets `timeout` to list the volumes.
+async fn request_restores(
+    run: &mut Run<'_>,
+    hosts: Vec<(String, Config)>,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    if hosts.is_empty() {
+        return Ok(());
+    }
+    let names: Vec<&str> = hosts.iter().map(|(name, _)| name.as_str()).collect();
+    let subject = format!("the volumes of {}", names.join(", "));
+    let mut waiter = Waiter::new(&subject, timeout, POLL_INTERVAL);
+    let all = loop {
+        match list_volumes(run).await {
+            Ok(all) => break all,
+            Err(reason) if waiter.retry(&*run.context, &reason).await? => {
+                run.reobserve_cluster().await;
+            }
+            Err(reason) => {
+                let message = format!("cannot list {subject}: {reason}");
+                return Err(Failure::new(ExitCode::HostFailed, message).hint(
+                    "to start nodes without restoring their volumes, add -e volume_restore=false",
+                ));
+            }
+        }
+    };
+    for (host, config) in hosts {
+        let mut own = all.clone();
+        own.retain(|it| {
+            it.is_local_and_bound() && it.may_be_on(run.cluster.node_name(&host), &Json::Null)
+        });
+        let request = json!((config, Request::Restore(own, RestoreOptions::default())));
+        set_variable(run, host, "k3sup_volume_restore", secret_text(&request));
     }
     Ok(())
+}
+
+fn set_variable(run: &mut Run<'_>, host: String, name: &str, value: Var) {
+    run.cluster.extra_host_vars.entry(host).or_default().insert(name.to_owned(), value);
 }
 
 fn secret_text(value: &Json) -> Var {
     Var::data(json!(value.to_string()), true)
 }
 
-async fn list(run: &mut Run<'_>, resource: &str) -> Result<Vec<Json>, Failure> {
-    let reason = match api::ask(run, ApiQuery::Get(format!("/api/v1/{resource}"))).await {
-        Ok(ApiAnswer::Response(Ok(body))) => {
-            let list: Json = serde_json::from_str(&body.0).unwrap_or_default();
-            return Ok(list.get("items").and_then(Json::as_array).cloned().unwrap_or_default());
+async fn list_volumes(run: &mut Run<'_>) -> Result<Vec<Volume>, String> {
+    let volumes = list(run, "persistentvolumes").await?;
+    Ok(Volume::all(&volumes, &list(run, "persistentvolumeclaims").await?))
+}
+
+async fn list(run: &mut Run<'_>, resource: &str) -> Result<Vec<Json>, String> {
+    match api::ask(run, ApiQuery::Get(format!("/api/v1/{resource}"))).await? {
+        ApiAnswer::Response(response) => {
+            let body = response.map_err(|error| error.message)?;
+            let list: Json = serde_json::from_str(&body.0).map_err(|error| error.to_string())?;
+            Ok(list.get("items").and_then(Json::as_array).cloned().unwrap_or_default())
         }
-        Ok(ApiAnswer::Response(Err(error))) => error.message,
-        other => other.err().unwrap_or_default(),
-    };
-    Err(Failure::new(ExitCode::HostFailed, format!("cannot list the {resource}: {reason}"))
-        .hint("to start nodes without restoring their volumes, add -e volume_restore=false"))
+        _ => Err("the host sent an unexpected reply".to_owned()),
+    }
 }

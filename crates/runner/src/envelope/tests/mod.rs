@@ -6,6 +6,7 @@ mod operations;
 mod reference_page;
 mod review;
 mod transactions;
+mod volumes;
 
 use std::cell::Cell;
 use std::path::PathBuf;
