@@ -4,6 +4,18 @@
   block:
     - name: Restore the previous files
       import_tasks: rollback-files.yml
+    - name: Restore the previous files of the servers that must match this one
+      include_tasks:
+        file: rollback-files.yml
+        apply:
+          delegate_to: "{{ k3sup_dependent }}"
+      vars:
+        k3sup_previous_files: "{{ hostvars[k3sup_dependent].k3sup_previous_files | default([]) }}"
+        layout: "{{ hostvars[k3sup_dependent].layout }}"
+      loop: "{{ k3sup_dependent_servers | default([]) }}"
+      loop_control:
+        loop_var: k3sup_dependent
+      when: role == 'server' and inventory_hostname not in k3sup_dependent_servers
     - name: Restart with the previous files
       service:
         name: "{{ layout.service }}"

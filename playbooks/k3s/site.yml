@@ -133,6 +133,24 @@
           ready:
             timeout: "{{ k3sup_timeout('ready') }}"
 
+# These servers exit while the only etcd server restarts, and start again only with its value of each setting that must
+# match (k3s pkg/cluster/bootstrap.go, `compareConfig`). rollback.yml restores their files together with that server's.
+- name: Write the settings on the servers without etcd
+  hosts: "{{ k3sup_dependent_servers | default('all:!all', true) }}"
+  any_errors_fatal: true
+  tasks:
+    - name: Check the encryption of Secrets
+      import_tasks: k3s/encryption.yml
+    - name: Write the configuration
+      import_tasks: k3s/server-config.yml
+    - name: Leave the restart to the next play
+      meta: end_host
+  handlers:
+    - name: Defer the restart
+      listen: restart the node
+      debug:
+        msg: the restart follows that of the etcd server
+
 - name: Set up the servers, one at a time
   hosts: "{{ k3sup_repairs.servers | default('servers', true) }}"
   serial: 1
@@ -147,6 +165,12 @@
       when: k3sup_bootstrap.action in ['init', 'join', 'rejoin']
     - name: Install and configure the server
       import_tasks: k3s/configure-server.yml
+    - name: Request the deferred restart
+      debug:
+        msg: the settings were written before the etcd server restarted
+      changed_when: true
+      notify: restart the node
+      when: inventory_hostname in k3sup_dependent_servers | default([])
     - name: Create or join the cluster
       when: k3sup_bootstrap.action in ['init', 'join', 'rejoin']
       block:

@@ -14,7 +14,8 @@ use crate::support::k3s_shapes::{self, Cluster, Shape, succeed};
 use crate::support::{shown, wait_for};
 
 /// The commands that must not fail a single call of a client.
-const ROLLING_COMMANDS: [&str; 9] = [
+const ROLLING_COMMANDS: [&str; 10] = [
+    "up",
     "upgrade",
     "restart",
     "token rotate",
@@ -35,6 +36,7 @@ struct RealCluster {
     _database: Option<Postgres>,
     cluster: cluster::Cluster,
     shape: Shape,
+    has_applications: bool,
     /// The description of the volume's files.
     files: String,
 }
@@ -100,7 +102,14 @@ impl RealCluster {
                 std::fs::write(file, format!("server_role: {role}\n")).unwrap();
             }
         }
-        Self { _stores: stores, _database: database, cluster, shape, files: String::new() }
+        Self {
+            _stores: stores,
+            _database: database,
+            cluster,
+            shape,
+            has_applications: false,
+            files: String::new(),
+        }
     }
 
     fn start_applications(&mut self) {
@@ -170,8 +179,8 @@ impl Cluster for RealCluster {
         k3s::use_release(&mut self.cluster.fleet, &k3s::older_binary(), &k3s::binary());
     }
 
-    fn configure_encryption(&mut self) {
-        k3s::configure(&mut self.cluster.fleet, "secrets-encryption", true.into());
+    fn turn_on(&mut self, setting: &str) {
+        k3s::configure(&mut self.cluster.fleet, setting, true.into());
     }
 
     fn lose_store(&mut self, server: &str) {
@@ -198,7 +207,9 @@ impl Cluster for RealCluster {
 
     fn check_after(&mut self, command: &str, has_passed: bool) {
         match command {
-            "up" => return self.start_applications(),
+            "up" if !std::mem::replace(&mut self.has_applications, true) => {
+                return self.start_applications();
+            }
             "remove" | "reset" => return,
             _ if !has_passed => {}
             "upgrade" => assert_nodes_run(&self.cluster, &k3s::binary()),

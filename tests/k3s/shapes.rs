@@ -51,8 +51,8 @@ impl Cluster for FakeCluster {
         self.lab.replace_in_inventory(k3s::fake(), &self.newer_binary());
     }
 
-    fn configure_encryption(&mut self) {
-        self.lab.add_vars("    config: {secrets-encryption: true}\n");
+    fn turn_on(&mut self, setting: &str) {
+        self.lab.replace_in_inventory(" config: {", &format!(" config: {{{setting}: true, "));
     }
 
     fn lose_store(&mut self, server: &str) {
@@ -61,7 +61,7 @@ impl Cluster for FakeCluster {
 }
 
 fn run(shape: Shape) {
-    let lab = k3s::lab(shape.servers(), 1, "");
+    let lab = k3s::lab(shape.servers(), 1, "    config: {}\n");
     for number in 1..=shape.servers() {
         if let Some(role) = shape.role(number) {
             let host = format!("server{number}: {{");

@@ -53,8 +53,8 @@ pub trait Cluster {
     fn join_arguments(&self) -> Vec<String>;
     /// Puts the newer release into the inventory.
     fn use_newer_release(&mut self);
-    /// Puts `secrets-encryption` into the inventory.
-    fn configure_encryption(&mut self);
+    /// Turns the switch `setting` on in the inventory's `config`.
+    fn turn_on(&mut self, setting: &str);
     /// Stops K3s on `server`, and deletes its etcd data.
     fn lose_store(&mut self, server: &str);
     /// Makes the preparations for `command` that only this kind of host needs.
@@ -118,9 +118,14 @@ const STEPS: &[Step] = &[
         ..real(etcd_step(OperationSpec::PUSH_SNAPSHOT, FETCHED))
     },
     Step { check: assert_schedulable, ..step(OperationSpec::RESTART, "--yes") },
+    // A setting that must match on all servers.
+    Step {
+        prepare: |cluster| cluster.turn_on("disable-helm-controller"),
+        ..step(OperationSpec::UP, "--yes")
+    },
     step(OperationSpec::ROTATE_TOKEN, "--yes"),
     Step {
-        prepare: |cluster| cluster.configure_encryption(),
+        prepare: |cluster| cluster.turn_on("secrets-encryption"),
         check: |cluster, _| {
             assert_encrypted(cluster);
             let plan = succeed(cluster, &["up", "--check"]);
@@ -244,7 +249,7 @@ pub fn succeed(cluster: &mut dyn Cluster, arguments: &[&str]) -> String {
 }
 
 fn create_marker(cluster: &mut dyn Cluster, output: &str) {
-    assert!(!output.contains("no more failures"), "{output}");
+    assert!(!output.contains("no more failures") && !output.contains("  start "), "{output}");
     wait_for("the API", || cluster.kubectl(&["create", "configmap", "marker"]));
 }
 

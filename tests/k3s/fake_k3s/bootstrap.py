@@ -11,7 +11,7 @@ from .stdlib import Any, sha256
 
 AUTHORITIES = ["server-ca", "client-ca", "request-header-ca", "etcd/peer-ca", "etcd/server-ca"]
 # Settings that must be equal on all servers. Source: pkg/daemons/config/types.go, CriticalControlArgs (v1.23 to v1.36).
-CRITICAL = ["cluster-cidr", "service-cidr", "flannel-backend", "disable-network-policy", "secrets-encryption"]
+CRITICAL = ["cluster-cidr", "service-cidr", "flannel-backend", "disable-network-policy", "disable-helm-controller", "secrets-encryption"]
 
 
 def password_of(token: str) -> str:

@@ -5,7 +5,7 @@ import os
 import time
 
 from . import release
-from .bootstrap import ca_hash, check_token, found, join, own_cluster, password_of
+from .bootstrap import CRITICAL, ca_hash, check_token, found, join, own_cluster, password_of
 from .etcd import add_member, from_shelf, start_etcd
 from .files import CERTIFICATES, read, write
 from .kine import serve_datastore
@@ -42,6 +42,8 @@ def server(config: Json) -> None:
             if token and config.get("server") and "tls" in cluster:
                 check_token(cluster, token)
             member = found_members[0]
+            # Other servers compare their settings with those that a member runs with. Source: pkg/cluster/bootstrap.go, compareConfig.
+            cluster["critical"] = {key: config.get(key) for key in CRITICAL}
             # Source: pkg/etcd/etcd.go, Test (v1.21 to v1.36): both the name and the peer URL must match.
             if member["address"] != config["node-ip"]:
                 fatal(f"Error: this server is not a member of the etcd cluster. Found [{own}=https://{member['address']}:2380], expect: {own}=https://{config['node-ip']}:2380")
@@ -133,6 +135,6 @@ def keeps_running(cluster: Json | None, config: Json, member: Json | None) -> bo
         return bool(cluster) and any(one["name"] == member["name"] for one in cluster["members"])
     # K3s 1.34 was seen to exit whenever the only etcd server restarted. The fake does so only where that matters.
     if cluster and config.get("disable-etcd") and len(cluster["members"]) == 1:
-        if cluster["critical"].get("secrets-encryption") and not config.get("secrets-encryption"):
+        if any(cluster["critical"].get(key) != config.get(key) for key in CRITICAL):
             fatal("leaderelection lost")
     return True

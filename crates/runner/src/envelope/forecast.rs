@@ -8,6 +8,7 @@ use std::sync::Arc;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Play, Playbook};
 use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{
     ApiAnswer, ApiQuery, Change, FileContent, ObjectChange, ObjectChangeKind, Read, ReadResult,
@@ -15,6 +16,7 @@ use k3sup_rs_cluster::protocol::{
 use k3sup_rs_cluster::snapshots::expired;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings::eval_host_var;
+use serde_json::{Map, Value as Json};
 
 use super::plan::ChangePlan;
 use crate::Run;
@@ -32,6 +34,8 @@ pub(super) struct Forecast {
     pub(super) plan: ChangePlan,
     /// The files, keys of configuration files, labels and Secrets that are removed or replaced.
     pub(super) losses: BTreeSet<String>,
+    /// The K3s servers on which a setting changes that must match on all servers.
+    pub(super) shared_setting_hosts: BTreeSet<String>,
 }
 
 /// Returns the forecast for `playbook`. `installed` are the hosts that have a node.
@@ -121,15 +125,19 @@ impl Forecast {
                 }
                 Change::PutFile { path, content, .. } if *path == location.layout.config_file => {
                     let new = match content {
-                        FileContent::Bytes(bytes) => keys(bytes),
-                        FileContent::Secret(text) => keys(text.0.expose().as_bytes()),
+                        FileContent::Bytes(bytes) => settings(bytes),
+                        FileContent::Secret(text) => settings(text.0.expose().as_bytes()),
                         _ => continue,
                     };
                     if let Some(ReadResult::File(Some(old))) =
                         host.host_state.peek(&location.config_read())
                     {
-                        self.losses
-                            .extend(keys(old).difference(&new).map(|key| format!("`{key}`")));
+                        let old = settings(old);
+                        let lost = old.keys().filter(|key| !new.contains_key(*key));
+                        self.losses.extend(lost.map(|key| format!("`{key}`")));
+                        if !flags::differences(&[("old", &old), ("new", &new)]).is_empty() {
+                            self.shared_setting_hosts.insert(host.name().to_owned());
+                        }
                     }
                 }
                 _ => {}
@@ -156,10 +164,12 @@ impl Forecast {
     }
 }
 
-/// Returns the top-level keys of a configuration file.
-fn keys(text: &[u8]) -> BTreeSet<String> {
-    let Ok(document) = yaml::parse_bytes("", text) else { return BTreeSet::new() };
-    document.root().as_map().unwrap_or_default().iter().map(|it| it.key.to_string()).collect()
+/// Returns the settings in a configuration file.
+fn settings(text: &[u8]) -> Map<String, Json> {
+    match yaml::parse_bytes("", text).map(|document| document.root().to_json()) {
+        Ok(Json::Object(settings)) => settings,
+        _ => Map::new(),
+    }
 }
 
 /// Sets the variables that `step` would set on `host`.

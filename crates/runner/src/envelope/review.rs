@@ -40,7 +40,7 @@ pub(super) async fn review(
         let state = envelope.state.lock();
         (state.history.applied.clone(), state.digest_key.clone(), state.observed.installed.clone())
     };
-    let Forecast { mut plan, losses } = if let Some(playbook) = playbook {
+    let Forecast { mut plan, losses, shared_setting_hosts } = if let Some(playbook) = playbook {
         forecast(run, playbook, &installed).await
     } else {
         read_templates(run, envelope).await;
@@ -71,6 +71,7 @@ pub(super) async fn review(
         crate::transaction::check_domain(run).await?;
     }
     run.transactions.judges_last = !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
+    crate::phases::shared_settings::plan(run, &shared_setting_hosts)?;
     warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;
     let mut state = envelope.state.lock();
     (state.inputs, state.plan) = (Some(current), plan);

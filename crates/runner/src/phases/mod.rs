@@ -14,6 +14,7 @@ pub(crate) mod outages;
 pub(crate) mod quorum;
 pub(crate) mod repair;
 pub(crate) mod servers;
+pub(crate) mod shared_settings;
 pub(crate) mod virtual_ip;
 
 use std::collections::BTreeSet;
