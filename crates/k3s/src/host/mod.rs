@@ -105,12 +105,13 @@ async fn fetch_view(node: &K3sNode) -> Result<ClusterView, String> {
             .map(|node_object| vec![node_object])
     };
     // An etcd-only server, whose `duties` (the components that it runs) exclude the API server,
-    // starts before any API server exists.
-    let no_api = nodes.is_err() && !node.duties.api;
+    // starts before any API server exists. A host without its CA has not started at all.
+    let ca_hash = disk::ca_hash(&node.data_dir);
+    let no_api = nodes.is_err() && !node.duties.api && ca_hash.is_some();
     let nodes = if no_api { Vec::new() } else { nodes? };
     let mut responses = view::K3sResponses {
         nodes,
-        ca_hash: disk::ca_hash(&node.data_dir),
+        ca_hash,
         no_api,
         kubelet_start: kubelet_start(&node.data_dir).filter(|start| is_recent(*start)),
         ..Default::default()
