@@ -50,8 +50,13 @@ pub const FILES: &[Fault] = &[
         .gone_if(|testbed, host| is_intact(testbed, host, TOKEN))
         .latent(),
     Fault::new("certificate-damaged", Server, "certificate|.crt", |testbed, host| {
-        // The node keeps running, because it would issue a new certificate when it starts.
+        // The node keeps running, because the built-in one issues a new certificate when it starts.
         fs::write(testbed.path(host, CERTIFICATE), GARBAGE).unwrap();
+    })
+    .by_hand("delete", |testbed, host| {
+        if !is_intact(testbed, host, CERTIFICATE) {
+            _ = fs::remove_file(testbed.path(host, CERTIFICATE));
+        }
     })
     .gone_if(|testbed, host| is_intact(testbed, host, CERTIFICATE)),
     Fault::new("agent-key-damaged", Agent, "certificate|key", |testbed, host| {
@@ -73,7 +78,8 @@ pub const FILES: &[Fault] = &[
         wipe(testbed, host, DATA);
     })
     .gone_if(has_rejoined),
-    Fault::new("agent-disk-wiped", Agent, "data|password", |testbed, host| {
+    // K3s keeps the node's password elsewhere, and only loses the air-gap images.
+    Fault::new("agent-disk-wiped", Agent, "data|password|pause image", |testbed, host| {
         wipe(testbed, host, DATA);
     })
     .slow(),

@@ -1,7 +1,7 @@
 //! Refuses to stop a working node that could not start again from its files.
 
 use futures::future::LocalBoxFuture;
-use k3sup_rs_cluster::checks::{FileFault, FileKind};
+use k3sup_rs_cluster::checks::{FileFault, FileKind, HostInspection};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::{is_agent, is_silent, service_of, service_read};
@@ -58,6 +58,13 @@ impl RestartKind {
     }
 }
 
+/// Returns the damaged certificates and keys of a server. K3s replaces only those that are missing
+/// or expire (`pkg/daemons/control/deps/deps.go`, `createClientCertKey`), and requests an agent's anew.
+fn fatal_k3s_credentials(inspection: &HostInspection) -> impl Iterator<Item = &str> {
+    let damaged = inspection.credentials.iter().flatten().filter(|(_, is_intact)| !is_intact);
+    damaged.map(|(file, _)| file.as_str()).filter(|file| file.starts_with("server/"))
+}
+
 pub(crate) async fn refuse_missing_files(
     run: &mut Run<'_>,
     kind: RestartKind,
@@ -72,13 +79,20 @@ pub(crate) async fn refuse_missing_files(
     if kind == RestartKind::Reboot {
         run.read_all(run.hosts.iter().map(|host| vec![service_read(host)]).collect()).await;
     }
-    let (mut lines, mut hints) = (Vec::new(), Vec::new());
+    let (mut lines, mut hints, mut has_damaged_credentials) = (Vec::new(), Vec::new(), false);
     for host in &run.hosts {
         let Some((name, found)) = inspections.get_key_value(host.name()) else { continue };
         for (path, state) in found.file_faults.iter().filter_map(|it| kind.obstacle(it)) {
             lines.push(run.context.masker.mask(&format!("{name}: {path} is {state}")));
             if found.is_adopted || found.foreign_drop_ins.contains(path) {
                 hints.push(format!("repair {path} on {name}, which is not from the inventory"));
+            }
+        }
+        let location = run.cluster.locations.get(name).filter(|it| it.k3s.is_some());
+        if let Some(location) = location.filter(|_| host.lab_root().is_empty()) {
+            for file in fatal_k3s_credentials(found) {
+                lines.push(format!("{name}: {}/{file} is damaged", location.layout.data_dir));
+                has_damaged_credentials = true;
             }
         }
         // A lab host is not really rebooted.
@@ -92,7 +106,11 @@ pub(crate) async fn refuse_missing_files(
     }
     let message = format!("these nodes would not start again\n{}", lines.join("\n"));
     let failure = Failure { hints, ..Failure::new(ExitCode::Refused, message) };
-    Err(failure.hint("run `k3sup-rs up` first; no node was stopped"))
+    Err(failure.hint(if has_damaged_credentials {
+        "first follow the advice of `k3sup-rs doctor`; no node was stopped"
+    } else {
+        "run `k3sup-rs up` first; no node was stopped"
+    }))
 }
 
 #[cfg(test)]
@@ -107,5 +125,15 @@ mod tests {
         assert_eq!(stops(RestartKind::Reboot), [true, true]);
         assert_eq!(stops(RestartKind::NewToken), [false, true]);
         assert_eq!(stops(RestartKind::NewBinary), [true, false]);
+    }
+
+    #[test]
+    fn k3s_does_not_start_with_a_damaged_certificate_of_the_server() {
+        let files =
+            [("server/tls/a.crt", true), ("server/tls/b.crt", false), ("agent/c.key", false)];
+        let mut inspection = HostInspection::default();
+        inspection.credentials =
+            Some(files.map(|(file, is_intact)| (file.into(), is_intact)).into());
+        assert_eq!(Vec::from_iter(fatal_k3s_credentials(&inspection)), ["server/tls/b.crt"]);
     }
 }
