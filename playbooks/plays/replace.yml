@@ -44,5 +44,12 @@
         path: "{{ ansible_facts.lab_root or '' }}/etc/rancher/node/password"
         state: absent
       when: distribution == 'k3s'
+    # The new Node gets another subnet. A DaemonSet's pod may start before flannel has rewritten this file, and would
+    # keep an address to which no other node has a route.
+    - name: Remove the pod subnet of the old node
+      file:
+        path: "{{ ansible_facts.lab_root or '' }}/run/flannel/subnet.env"
+        state: absent
+      when: distribution == 'k3s'
 
 - import_playbook: plays/delete-node.yml
