@@ -105,14 +105,15 @@ async fn fetch_view(node: &K3sNode) -> Result<ClusterView, String> {
             .map(|node_object| vec![node_object])
     };
     // An etcd-only server, whose `duties` (the components that it runs) exclude the API server,
-    // starts before any API server exists. A host without its CA has not started at all.
-    let ca_hash = disk::ca_hash(&node.data_dir);
-    let no_api = nodes.is_err() && !node.duties.api && ca_hash.is_some();
-    let nodes = if no_api { Vec::new() } else { nodes? };
+    // starts before any API server exists.
+    let (nodes, api_error) = match nodes {
+        Err(error) if !node.duties.api => (Vec::new(), Some(error)),
+        nodes => (nodes?, None),
+    };
     let mut responses = view::K3sResponses {
         nodes,
-        ca_hash,
-        no_api,
+        ca_hash: disk::ca_hash(&node.data_dir),
+        no_api: api_error.is_some(),
         kubelet_start: kubelet_start(&node.data_dir).filter(|start| is_recent(*start)),
         ..Default::default()
     };
@@ -131,6 +132,10 @@ async fn fetch_view(node: &K3sNode) -> Result<ClusterView, String> {
             Ok(info) => Some(info),
             Err(_) => store::members(&node.data_dir).await.ok(),
         };
+        // Like any other server, one of which nothing responds has no view.
+        if let (Some(error), None) = (api_error, &responses.members) {
+            return Err(format!("its etcd does not respond, and neither does the API: {error}"));
+        }
         let members = view::members(&responses);
         responses.health = store::health(&node.data_dir, &members).await;
     }

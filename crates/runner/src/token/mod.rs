@@ -292,7 +292,7 @@ fn server_tokens(run: &Run<'_>) -> Vec<ServerTokens> {
         let reads = [location.disk_read(), file_read(&path)];
         let is_inspected = reads.iter().all(|read| host.host_state.peek(read).is_some());
         let stored = token_in(host, &path);
-        // A K3s server without an API server has an empty view even before it is installed.
+        // A server that is starting may have an empty view.
         let is_running = run
             .cluster
             .view(host)
