@@ -31,6 +31,62 @@
       import_tasks: k3s/reencryption-wait.yml
       tags: [ask]
 
+# If a rotation was interrupted after it had updated the datastore, a server that has stopped since cannot start with its
+# token file. K3s writes the new token into `server/token` of the server that rotates, but before the datastore has it.
+- name: Start the servers that need the new token
+  hosts: servers
+  any_errors_fatal: true
+  vars:
+    store_servers: "{{ servers | selectattr('store') | map(attribute='name') | list }}"
+    is_store_down: "{{ store_servers | intersect(k3sup_ready_servers) | length == 0 and not ansible_check_mode }}"
+  tasks:
+    - name: Read the token files
+      slurp:
+        src: "{{ item }}"
+      loop: ["{{ layout.data_dir }}/server/token", "{{ layout.token_file }}"]
+      failed_when: false
+      no_log: true
+      register: token_files
+      when: is_store_down
+    - name: Look for the new token
+      set_fact:
+        has_rotated: "{{ token_files.results[0].content | default('') | b64decode | trim | k3sup.token_secret == k3sup_cluster.token | k3sup.token_secret }}"
+      no_log: true
+      when: is_store_down
+    - name: Try the new token
+      when: is_store_down and ansible_play_hosts | map('extract', hostvars, 'has_rotated') | select | list | length > 0
+      block:
+        - name: Write the token file
+          import_tasks: k3s/token-file.yml
+          vars:
+            node_token: "{{ k3sup_cluster.token }}"
+        - name: Check the password file
+          import_tasks: k3s/passwd-file.yml
+          vars: {passwd_will_change: true}
+        # The service manager keeps trying, and a server without etcd starts only after one with it.
+        - name: Start the service
+          service:
+            name: "{{ layout.service }}"
+            state: started
+            timeout: 10
+          failed_when: false
+        - name: Wait until the node is ready
+          ready:
+            timeout: "{{ k3sup_timeout('ready') }}"
+      rescue:
+        - name: Restore the token file
+          copy:
+            content: "{{ token_files.results[1].content | b64decode }}"
+            dest: "{{ layout.token_file }}"
+            mode: "0600"
+          no_log: true
+          when: token_files.results[1].content is defined
+        - name: Report the server that does not start
+          fail:
+            msg: >-
+              {{ inventory_hostname }} does not start with the new token either, and has its previous token file again:
+              {{ ansible_failed_result.msg | default(ansible_failed_task.name) }}
+
 - name: Update the token in the datastore
   hosts: servers
   any_errors_fatal: true
