@@ -71,6 +71,9 @@ pub(super) async fn review(
         crate::transaction::check_domain(run).await?;
     }
     run.transactions.judges_last = !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
+    if playbook.is_some() {
+        crate::phases::server_roles::check(run)?;
+    }
     crate::phases::shared_settings::plan(run, &shared_setting_hosts)?;
     warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;
     let mut state = envelope.state.lock();

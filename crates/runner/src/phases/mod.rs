@@ -13,6 +13,7 @@ mod eviction;
 pub(crate) mod outages;
 pub(crate) mod quorum;
 pub(crate) mod repair;
+pub(crate) mod server_roles;
 pub(crate) mod servers;
 pub(crate) mod shared_settings;
 pub(crate) mod virtual_ip;
