@@ -32,6 +32,10 @@ pub(crate) const RESET_TIMEOUT_MS: u64 = 30 * 60 * 1000;
 /// restore needs.
 const ITERATIONS_MAX: usize = 1000;
 
+/// The number of times in a row that a node is awaited. It may be ready according to the snapshot,
+/// and then unready for a moment when its kubelet first reports.
+const STARTS_MAX: u32 = 3;
+
 /// A restore in progress.
 pub(crate) struct Execution<'a> {
     pub(crate) job: &'a RestoreJob<'a>,
@@ -140,6 +144,7 @@ impl Execution<'_> {
         journal: &mut StepJournal,
     ) -> Result<(), Failure> {
         let mut previous_step: Option<RestoreStep> = None;
+        let mut attempts = 0;
         for _ in 0..ITERATIONS_MAX {
             let states = servers
                 .observe(Some(self.intent))
@@ -149,7 +154,9 @@ impl Execution<'_> {
                 self.with_recovery_hints(RestoreJob::blocked_error(&blocker, true))
             })?;
             let Some(step) = steps.first().cloned() else { return Ok(()) };
-            if previous_step.as_ref() == Some(&step) {
+            attempts = if previous_step.as_ref() == Some(&step) { attempts + 1 } else { 1 };
+            let attempts_max = if matches!(step, RestoreStep::Start(_)) { STARTS_MAX } else { 1 };
+            if attempts > attempts_max {
                 let message = format!(
                     "a restore step completed but had no effect: {}",
                     step.describe(self.intent)
