@@ -55,6 +55,12 @@
               K3s refused to enable encryption: {{ enable_result.stderr }}. Enabling it on a running cluster requires 1.33.10,
               1.34.6, 1.35.3 or later. No server was restarted. If this K3s is older, upgrade first: k3sup-rs upgrade
           when: enable_result.rc | default(0) != 0
+    # `k3s secrets-encrypt disable` keeps the keys, and K3s rotates none in that state.
+    - name: Turn the existing key back on
+      command:
+        argv: ["{{ layout.binary }}", secrets-encrypt, enable, "--data-dir={{ layout.data_dir }}", "--server=https://{{ k3sup_node.supervisor }}"]
+        timeout: 120
+      when: inventory_hostname == encryption_server and encryption.enable is defined and encryption.enable is false and encryption_node.has_keys
 
 # A server without etcd compares `secrets-encryption` with an etcd server at every start (k3s pkg/cluster/bootstrap.go,
 # `compareConfig`), which is why `order: rolling` starts with the etcd servers. It must have the setting by then, because
