@@ -134,6 +134,7 @@ mod tests {
         let mut inspection = HostInspection::default();
         inspection.credentials =
             Some(files.map(|(file, is_intact)| (file.into(), is_intact)).into());
-        assert_eq!(Vec::from_iter(fatal_k3s_credentials(&inspection)), ["server/tls/b.crt"]);
+        let fatal: Vec<_> = fatal_k3s_credentials(&inspection).collect();
+        assert_eq!(fatal, ["server/tls/b.crt"]);
     }
 }
