@@ -98,3 +98,13 @@ fn split_roles_meet_every_command() {
 fn an_external_datastore_meets_every_command() {
     run(Shape::ExternalDatastore);
 }
+
+#[test]
+fn the_only_control_plane_server_is_not_removed() {
+    let lab = k3s::lab_for_refusals(2);
+    lab.replace_in_inventory("server1: {", "server1: {server_role: etcd, ");
+    lab.replace_in_inventory("server2: {", "server2: {server_role: control-plane, ");
+    let output = lab.command(["remove", "server2", "--yes"]).output().unwrap();
+    let text = crate::support::shown(&output);
+    assert!(output.status.code() == Some(6) && text.contains("runs the API"), "{text}");
+}

@@ -244,6 +244,11 @@ impl LeavingNode {
         match (&self.impact.member, self.impact.healthy) {
             (Some(_), true) => format!("{name}, a healthy server"),
             (Some(_), false) => format!("{name}, a server that does not respond"),
+            (None, _)
+                if self.impact.node && self.inventory.servers().any(|it| it.name == *name) =>
+            {
+                format!("{name}, a server without etcd")
+            }
             (None, _) if self.impact.node => format!("{name}, an agent"),
             (None, _) => format!("{name}, which is not part of the cluster now"),
         }
