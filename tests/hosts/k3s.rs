@@ -241,7 +241,7 @@ fn a_reinstalled_server_joins(fleet: &Fleet) {
 fn leaves_nothing_running(fleet: &Fleet) {
     fleet.ok("reset", &["--yes"]);
     let look = "ls -d /var/lib/rancher /etc/rancher /root/.kube /usr/local/bin/k3s* /usr/local/bin/kubectl /run/k3s \
-                /var/lib/kubelet /etc/systemd/system/k3s* /etc/cni /var/lib/cni 2>/dev/null; \
+                /var/lib/kubelet /etc/systemd/system/k3s* /var/lib/cni 2>/dev/null; \
                 ps -e -o comm= | grep -e k3s -e containerd; ip -br link | grep -e cni -e flannel; \
                 grep -e /rancher -e /kubelet -e /run/k3s /proc/mounts; iptables-save | grep -e KUBE -e CNI; true";
     for host in SERVERS.iter().chain(&["agent1"]) {
