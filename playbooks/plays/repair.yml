@@ -110,7 +110,7 @@
       when: k3sup_has_failed
 
 # If the API was down at the start, plays/restore-volumes.yml did not know the volumes of a reinstalled host.
-- name: Restore the volumes that are known only now
+- name: Restore the volumes after the repairs
   hosts: "{{ k3sup_late_volume_hosts | default('all:!all', true) }}"
   tasks:
     - name: Restore the missing files

@@ -169,19 +169,22 @@ pub(super) async fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
     for (host, name, value) in variables {
         set_variable(run, host, name, value);
     }
-    // A new cluster has no volumes, and a restore takes them from its snapshot.
-    if !transaction::applies(run) || !run.cluster.has_data() {
+    // A restore takes the volumes from its snapshot.
+    if !transaction::applies(run) {
         return Ok(());
     }
     if run.cluster.has_working_api() {
         return request_restores(run, starting, Duration::ZERO).await;
     }
-    run.cluster.unlisted_volumes = starting;
+    // A new cluster has no volumes.
+    if run.cluster.has_data() {
+        run.cluster.unlisted_volumes = starting;
+    }
     Ok(())
 }
 
-/// If `play` is the one for the new hosts whose volumes were unknown while the API was down, gives it
-/// those hosts, and sets their `k3sup_volume_restore`.
+/// Before the play that restores volumes after the repairs, selects the reinstalled hosts whose volumes
+/// could not be listed at the start, and sets their `k3sup_volume_restore`.
 pub(crate) async fn prepare_late_restores(run: &mut Run<'_>, play: &Play) -> Result<(), Failure> {
     if !play.hosts.text.contains(LATE_HOSTS_VARIABLE) || run.is_check_mode() {
         return Ok(());
