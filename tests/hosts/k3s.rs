@@ -146,6 +146,10 @@ fn boot(binary: &str, hosts: &[MachineSpec]) -> Fleet {
 #[ignore = "needs a real K3s: run `cargo xtask k3s`"]
 fn manual_a_real_k3s_lives_on_real_hosts() {
     let fleet = fleet(&HOSTS);
+    // The image's own containerd has run since the boot, and may have created this directory.
+    for (host, ..) in HOSTS {
+        fleet.on(host, "rm -rf /etc/cni");
+    }
     fleet.ok("up", &["--yes"]);
     fleet.wait_ready(4);
     let second = fleet.ok("up", &["--yes"]);
@@ -241,7 +245,7 @@ fn a_reinstalled_server_joins(fleet: &Fleet) {
 fn leaves_nothing_running(fleet: &Fleet) {
     fleet.ok("reset", &["--yes"]);
     let look = "ls -d /var/lib/rancher /etc/rancher /root/.kube /usr/local/bin/k3s* /usr/local/bin/kubectl /run/k3s \
-                /var/lib/kubelet /etc/systemd/system/k3s* /var/lib/cni 2>/dev/null; \
+                /var/lib/kubelet /etc/systemd/system/k3s* /etc/cni /var/lib/cni 2>/dev/null; \
                 ps -e -o comm= | grep -e k3s -e containerd; ip -br link | grep -e cni -e flannel; \
                 grep -e /rancher -e /kubelet -e /run/k3s /proc/mounts; iptables-save | grep -e KUBE -e CNI; true";
     for host in SERVERS.iter().chain(&["agent1"]) {
