@@ -84,7 +84,8 @@
         - name: Report the server that does not start
           fail:
             msg: >-
-              {{ inventory_hostname }} does not start with the new token either, and has its previous token file again:
+              {{ inventory_hostname }} does not start with the new token either. If it had a token file, that was
+              restored. The error was:
               {{ ansible_failed_result.msg | default(ansible_failed_task.name) }}
 
 - name: Update the token in the datastore

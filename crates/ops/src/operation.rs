@@ -109,8 +109,8 @@ pub(crate) struct Operation<'a> {
 }
 
 impl Operation<'_> {
-    /// Asks `question` if the command's policy says so. Then takes the lock, records the start and
-    /// saves the snapshot. Does nothing in check mode.
+    /// Asks `question` if the command's policy says so. Then takes the lock, saves the snapshot and
+    /// records the start. Does nothing in check mode.
     pub(crate) async fn begin(&self, question: &str) -> Result<(), Failure> {
         let Some(supervisor) = self.supervisor else { return Ok(()) };
         if self.envelope.spec.asks() && !self.context.options.check {
