@@ -44,6 +44,41 @@ pub fn check_api_remains(
     Err(SafetyFinding::new(SafetyRule::QuorumRisk, lines.join("; ")).hint(hint))
 }
 
+/// The places at which a new fault of an aspect counts against the restart of a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Blame {
+    /// On that node, if the aspect was good there.
+    Node,
+    /// On any host on which it was good. An old fault moves with the pods, so there must be more
+    /// faults than before, unless the fault is in the node's own rules.
+    Network,
+    /// Anywhere. Only faults of such an aspect are reported, so there must be more than before.
+    Cluster,
+    Never,
+}
+
+const fn blame(aspect: Aspect) -> Blame {
+    match aspect {
+        Aspect::Reach
+        | Aspect::Service
+        | Aspect::Components
+        | Aspect::ApiServer
+        | Aspect::Controllers
+        | Aspect::Node
+        | Aspect::Kubelet
+        | Aspect::Pods => Blame::Node,
+        Aspect::ServiceRules | Aspect::PodNetwork | Aspect::Dns => Blame::Network,
+        Aspect::Store | Aspect::Extensions | Aspect::UpstreamDns | Aspect::HostPorts => {
+            Blame::Cluster
+        }
+        // The first three are warnings about objects that users create at any time. Workloads are
+        // compared one by one.
+        Aspect::Claims | Aspect::LoadBalancers | Aspect::NetworkPolicies | Aspect::Workloads => {
+            Blame::Never
+        }
+    }
+}
+
 /// Returns the faults that restarting the hosts `restarted` has introduced, causes first.
 pub fn regressions<'a>(
     before: &ClusterHealth,
@@ -57,12 +92,18 @@ pub fn regressions<'a>(
         let was_good = earlier().any(|it| {
             it.severity == Severity::Good && (host.is_none() || it.host.as_deref() == host)
         });
-        let is_local =
-            aspect <= Aspect::ServiceRules && host.is_some_and(|host| restarted.contains(&host));
-        // A fault of the network also shows on other hosts, and an old one moves with the pods.
-        let is_new_in_network = (Aspect::ServiceRules..=Aspect::Dns).contains(&aspect)
-            && earlier().all(|it| it.severity != Severity::Bad);
-        was_good && (is_local || is_new_in_network)
+        let is_local = host.is_some_and(|host| restarted.contains(&host));
+        let count =
+            |health: &ClusterHealth| health.faults().filter(|it| it.aspect == aspect).count();
+        let has_spread = count(after) > count(before);
+        match blame(aspect) {
+            Blame::Node => was_good && is_local,
+            Blame::Network => {
+                was_good && (has_spread || (is_local && aspect == Aspect::ServiceRules))
+            }
+            Blame::Cluster => has_spread && earlier().all(|it| it.severity != Severity::Unknown),
+            Blame::Never => false,
+        }
     };
     after.faults().filter(is_new).collect()
 }
@@ -112,6 +153,12 @@ mod tests {
             (Aspect::Kubelet, "+++", "+-+", 0),
             (Aspect::PodNetwork, "+++", "+-+", 1),
             (Aspect::PodNetwork, "+-+", "-++", 0),
+            (Aspect::PodNetwork, "+-+", "--+", 1),
+            (Aspect::Extensions, "+++", "---", 3),
+            (Aspect::Extensions, "-++", "+-+", 0),
+            (Aspect::Extensions, "???", "---", 0),
+            (Aspect::Store, "+++", "+-+", 1),
+            (Aspect::Workloads, "+++", "---", 0),
         ] {
             let later = health(aspect, after);
             let found = regressions(&health(aspect, before), &later, &["s1"]);
