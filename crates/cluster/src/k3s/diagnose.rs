@@ -4,7 +4,7 @@
 //! K3s logs every error somewhere, and retries most of them indefinitely. The patterns come from
 //! the K3s sources, including older releases.
 
-use super::log::{is_store_full, names_cause, relevant_lines};
+use super::log::{failure_message, is_store_full, names_cause, relevant_lines};
 
 /// A cause of failure and its remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -269,21 +269,22 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
                  concurrently",
         },
     ),
-    (
-        &[
-            "connection refused",
-            "no route to host",
-            "i/o timeout",
-            "context deadline exceeded",
-            "all servers failed",
-        ],
-        Diagnosis {
-            cause: "the server to join through cannot be reached",
-            remedy: "port 6443 must be open from every node to every server, and 2379 and 2380 \
-                 between servers, including at each server's own address",
-        },
-    ),
 ];
+
+/// The errors of a connection. Every start logs some while K3s waits for its own components.
+const CONNECTION_ERRORS: [&str; 5] = [
+    "connection refused",
+    "no route to host",
+    "i/o timeout",
+    "context deadline exceeded",
+    "all servers failed",
+];
+
+const UNREACHABLE_SERVER: Diagnosis = Diagnosis {
+    cause: "the server to join through cannot be reached",
+    remedy: "port 6443 must be open from every node to every server, and 2379 and 2380 \
+         between servers, including at each server's own address",
+};
 
 /// Returns the known cause that a node's log indicates, if any. If several causes match, the order
 /// of the table decides, not the order in the log.
@@ -298,10 +299,12 @@ pub fn diagnose(log: &str) -> Option<Diagnosis> {
         return Some(STORE_FULL);
     }
     let log_contains = |text: &&str| lines.iter().any(|line| line.contains(*text));
-    KNOWN_FAILURES
-        .iter()
-        .find(|(texts, _)| texts.iter().any(log_contains))
-        .map(|(_, diagnosis)| *diagnosis)
+    let known = KNOWN_FAILURES.iter().find(|(texts, _)| texts.iter().any(log_contains));
+    let is_unreachable = match failure_message(log) {
+        Some(message) => CONNECTION_ERRORS.iter().any(|text| message.contains(text)),
+        None => CONNECTION_ERRORS.iter().any(log_contains),
+    };
+    known.map(|(_, diagnosis)| *diagnosis).or(is_unreachable.then_some(UNREACHABLE_SERVER))
 }
 
 /// Returns the log lines worth showing: those that name a cause, and the last `tail_lines` lines.
@@ -446,6 +449,12 @@ mod tests {
     fn a_rejected_flag_is_not_blamed_on_the_network() {
         let log = "dial tcp: connection refused\nError: unknown flag: --x";
         assert!(diagnose(log).unwrap().cause.contains("rejects one of its settings"));
+    }
+
+    #[test]
+    fn an_unknown_fatal_error_is_not_blamed_on_the_network() {
+        assert_eq!(diagnose("dial tcp: connection refused\nlevel=fatal msg=\"bad key\""), None);
+        assert_eq!(diagnose("level=fatal msg=\"no route to host\""), Some(UNREACHABLE_SERVER));
     }
 
     #[test]
