@@ -81,7 +81,7 @@ Examples:
 Servers verify their own files. Snapshots in S3 are downloaded and verified on this machine. Exits
 with 1 if a snapshot is damaged, or if a bundle's token does not open its snapshot.")]
 pub struct Verify {
-    /// Snapshot names, or local snapshot or bundle files [default: the newest in each location]
+    /// Snapshot names, `latest`, or local snapshot or bundle files [default: the newest in each location]
     pub(super) names: Vec<String>,
     /// Verify all snapshots
     #[arg(long, conflicts_with = "names")]

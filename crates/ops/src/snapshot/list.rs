@@ -7,6 +7,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_node::node::snapshots::inspect::{inspect, inspect_copy};
 
 use super::error::SnapshotError;
+use super::fetch::select_snapshot;
 use super::reader::{LOCAL_FILE, is_file_or_url, private_directory};
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::token::{WRONG_BUNDLED_TOKEN, bundle_opens, candidates, opens};
@@ -170,6 +171,11 @@ async fn verify_stored(
         VerifySelection::All => {}
         VerifySelection::Newest => snapshots_listed = newest(snapshots_listed),
         VerifySelection::Named(names) => {
+            let mut names = names.clone();
+            for name in names.iter_mut().filter(|name| *name == "latest") {
+                let candidates = stores.candidates(name).await;
+                *name = select_snapshot(&candidates, name, None, &stores.problems)?.view.name;
+            }
             snapshots_listed.retain(|snapshot| names.contains(&snapshot.view.name));
             let is_missing = |name: &&String| {
                 snapshots_listed.iter().all(|snapshot| snapshot.view.name != **name)
