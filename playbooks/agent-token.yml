@@ -16,6 +16,20 @@
   when:
     - k3sup_bootstrap.via is not none
     - not k3sup_node.registered or not k3sup_token_before.stat | k3sup.holds_token(k3sup_cluster.agent_token)
+# A reinstalled host generates a new node password, which the servers reject while they have the old one.
+- name: Look for the node password
+  stat:
+    path: "{{ layout.data_dir }}/node-password"
+    get_checksum: false
+  register: k3sup_node_password
+- name: Release the name of a reinstalled agent
+  member:
+    state: forgotten
+    node: "{{ inventory_hostname }}"
+  delegate_to: "{{ k3sup_bootstrap.via }}"
+  when:
+    - not k3sup_node_password.stat.exists and k3sup_bootstrap.via is not none and not k3sup_node.ready
+    - k3sup_node.registered or not (k3sup_ready_servers or ansible_check_mode)
 # After a restore onto new servers, the token names a new CA, which an agent accepts only at startup.
 - name: Stop an agent that is not ready and has another token
   service:

@@ -171,6 +171,7 @@ fn a_restore_brings_back_the_files() {
         a_directory_that_another_claim_uses_is_spared(cluster, original),
         everything_is_restored(cluster, original),
         a_dead_node_is_replaced(cluster, original),
+        a_host_that_is_reinstalled_during_an_outage_gets_its_files(cluster, original),
         remove_leaves_the_files(cluster),
     ];
 }
@@ -286,6 +287,16 @@ fn a_dead_node_is_replaced(cluster: &mut Cluster, original: &str) {
         0,
         "are restored if the new node lacks them; its last backup",
     );
+    assert_eq!(describe(cluster, "shop"), original);
+}
+
+fn a_host_that_is_reinstalled_during_an_outage_gets_its_files(
+    cluster: &mut Cluster,
+    original: &str,
+) {
+    cluster.fleet.on("server1", "systemctl stop k3sup");
+    wipe(cluster, "agent1");
+    expect(cluster, "up", 0, "known only now");
     assert_eq!(describe(cluster, "shop"), original);
 }
 
