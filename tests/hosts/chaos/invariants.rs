@@ -24,7 +24,7 @@ pub struct Backup {
 }
 
 /// Background clients, one for each server. They stop when this is dropped.
-pub struct Writers(Receiver<Option<String>>);
+pub struct Writers(Receiver<Option<(String, Instant)>>);
 
 impl Writers {
     pub fn start(testbed: &Testbed) -> Self {
@@ -37,7 +37,10 @@ impl Writers {
                 let started_at = Instant::now();
                 for number in 0..u32::MAX {
                     let key = format!("{prefix}/{number}");
-                    if sender.send(store.put(&key, &key).is_ok().then_some(key)).is_err() {
+                    if sender
+                        .send(store.put(&key, &key).is_ok().then(|| (key, Instant::now())))
+                        .is_err()
+                    {
                         return;
                     }
                     std::thread::sleep(Duration::from_millis(200) + started_at.elapsed() / 20);
@@ -47,8 +50,8 @@ impl Writers {
         Self(receiver)
     }
 
-    /// Returns the keys whose writes were acknowledged.
-    pub fn stop(self) -> Vec<String> {
+    /// Returns the keys whose writes were acknowledged, and when.
+    pub fn stop(self) -> Vec<(String, Instant)> {
         self.0.try_iter().flatten().collect()
     }
 }

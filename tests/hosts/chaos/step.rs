@@ -1,13 +1,16 @@
 //! One step of a sequence. It starts and ends with a healthy cluster.
 
 use std::fmt;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::faults::{self, Fault};
 use super::hosts::Platform;
 use super::invariants::Writers;
 use super::operations::{self, Operation};
 use super::testbed::Testbed;
+
+/// The first part of a step, in which its fault may cut the power.
+const UNSYNCED_PERIOD: Duration = Duration::from_secs(10);
 
 /// A change of the control node.
 #[derive(Clone, Copy)]
@@ -73,12 +76,13 @@ impl Step {
         if let Some((operation, host)) = &self.operation {
             (operation.finish)(testbed, host);
         }
-        let written = writers.stop();
+        let mut written = writers.stop();
         // K3s needs a cluster reset for new addresses, which drops the last writes before a power cut.
         let was_reset = testbed.platform == Platform::K3s
             && testbed.transcript.iter().any(|outcome| outcome.line.starts_with("recover"));
-        if !was_reset && !self.operation.as_ref().is_some_and(|(it, _)| it.discards_writes) {
-            testbed.acknowledged.extend(written);
+        written.retain(|(_, time)| !was_reset || *time > started_at + UNSYNCED_PERIOD);
+        if !self.operation.as_ref().is_some_and(|(it, _)| it.discards_writes) {
+            testbed.acknowledged.extend(written.into_iter().map(|(key, _)| key));
         }
         testbed.assert_invariants();
         let (label, number, seconds) =

@@ -18,7 +18,9 @@ pub const CLUSTER: &[Fault] = &[
         let store = testbed.store("server1");
         let id = member_id(&store, "server1").expect("a member");
         retry_transient("the alarm", || store.raise_nospace(id));
-    }),
+    })
+    // K3s clears the alarm whenever it starts.
+    .gone_if(|testbed, _| testbed.store("server1").put("chaos/alarm", "").is_ok()),
     Fault::new("new-address", Node, "address", |testbed, host| {
         move_hosts(testbed, &[host.to_owned()]);
     }),
