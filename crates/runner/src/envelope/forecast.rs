@@ -123,12 +123,15 @@ impl Forecast {
                 Change::PutFile { path, .. } if *path == location.layout.binary => {
                     self.plan.is_destructive |= location.k3s.is_some() && host.is_server();
                 }
+                // An adopted server has only the settings that differ from its own in this file.
+                Change::PutFile { path, content, .. } if path.ends_with("/zz-k3sup-rs.yaml") => {
+                    let new = new_settings(content).unwrap_or_default();
+                    if !flags::differences(&[("old", &Map::new()), ("new", &new)]).is_empty() {
+                        self.shared_setting_hosts.insert(host.name().to_owned());
+                    }
+                }
                 Change::PutFile { path, content, .. } if *path == location.layout.config_file => {
-                    let new = match content {
-                        FileContent::Bytes(bytes) => settings(bytes),
-                        FileContent::Secret(text) => settings(text.0.expose().as_bytes()),
-                        _ => continue,
-                    };
+                    let Some(new) = new_settings(content) else { continue };
                     if let Some(ReadResult::File(Some(old))) =
                         host.host_state.peek(&location.config_read())
                     {
@@ -169,6 +172,14 @@ fn settings(text: &[u8]) -> Map<String, Json> {
     match yaml::parse_bytes("", text).map(|document| document.root().to_json()) {
         Ok(Json::Object(settings)) => settings,
         _ => Map::new(),
+    }
+}
+
+fn new_settings(content: &FileContent) -> Option<Map<String, Json>> {
+    match content {
+        FileContent::Bytes(bytes) => Some(settings(bytes)),
+        FileContent::Secret(text) => Some(settings(text.0.expose().as_bytes())),
+        _ => None,
     }
 }
 
