@@ -193,7 +193,7 @@ pub(crate) async fn prepare_late_restores(run: &mut Run<'_>, play: &Play) -> Res
     for (name, config) in std::mem::take(&mut run.cluster.unlisted_volumes) {
         let host = run.hosts.iter_mut().find(|host| host.name() == name && !host.is_out);
         let Some(host) = host else { continue };
-        let path = format!("{}/var/lib/k3sup-volumes/config.json", host.lab_root());
+        let path = config.progress_file().with_file_name("config.json").display().to_string();
         let (user, read) = (host.observing_user(), Read::Path { path, follow: true, hash: false });
         let file = host.read_uncached(&run.context, user.as_deref(), read).await;
         // A node that was only stopped must start even if the API stays down.
