@@ -1,10 +1,12 @@
 //! Removes nodes and all their data from hosts.
 
 use k3sup_rs_ansible::inventory::Host;
+use k3sup_rs_cluster::health::HealthScope;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
 
 use crate::Context;
+use crate::kubernetes::{health, require_other_api_server};
 use crate::operation::{OperationRequest, OperationSpec};
 use crate::playbook_run::{PlaybookRun, Purpose};
 use crate::volume::leaving::{self, Fate};
@@ -33,6 +35,12 @@ pub async fn reset(context: &Context) -> Result<(), Failure> {
                 .filter(is_selected)
                 .map(|it| it.name.as_str())
                 .collect();
+            if let Err(refusal) = require_other_api_server(&inventory, &nodes)
+                && !operation.envelope.targets_only_strangers()
+                && !health(context, HealthScope::ControlPlane).await?.ready_api_servers().is_empty()
+            {
+                return Err(refusal.hint("to reinstall a server, run `k3sup-rs replace NODE`"));
+            }
             Box::pin(leaving::announce(context, &inventory, &nodes, Fate::Erased)).await?;
             operation.begin(&question).await?;
             let playbook = |whole| PlaybookRun::new("reset.yml", Purpose::Reset { whole });

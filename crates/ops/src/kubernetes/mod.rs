@@ -44,6 +44,21 @@ pub(crate) fn api_servers(inventory: &Inventory) -> impl Iterator<Item = &Host> 
     inventory.servers().filter(move |host| k3sup_rs_k3s::server_components(&engine, &host.vars).api)
 }
 
+/// Refuses to leave only servers that run no API. The check of the quorum covers the last server.
+pub(crate) fn require_other_api_server(
+    inventory: &Inventory,
+    leaving: &[&str],
+) -> Result<(), Failure> {
+    let stays = |host: &Host| !leaving.contains(&host.name.as_str());
+    if api_servers(inventory).any(stays) || !inventory.servers().any(stays) {
+        return Ok(());
+    }
+    let names: Vec<&str> = api_servers(inventory).map(|host| host.name.as_str()).collect();
+    let message = format!("no server besides {} runs the API", names.join(" and "));
+    Err(Failure::new(ExitCode::Refused, message)
+        .hint("nothing was changed; first add a `control-plane` server with `k3sup-rs up`"))
+}
+
 /// Returns the servers that run the store, or connect to an external one.
 pub(crate) fn store_servers(inventory: &Inventory) -> impl Iterator<Item = &Host> {
     let engine = Engine::new();

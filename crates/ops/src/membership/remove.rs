@@ -1,11 +1,11 @@
 //! Removes a node from the cluster permanently.
 
-use k3sup_rs_ansible::inventory::{HostMention, Inventory};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ansible::inventory::HostMention;
+use k3sup_rs_core::error::Failure;
 
 use super::{Fate, LeavingNode, assess, converge, inventory_for, report_pending_changes};
 use crate::Context;
-use crate::kubernetes::api_servers;
+use crate::kubernetes::require_other_api_server;
 use crate::operation::{OperationRequest, OperationSpec};
 use crate::token::unfinished_rotation;
 
@@ -19,7 +19,7 @@ pub struct RemoveOutcome {
 /// Removes the member and node called `name`, and deletes its data if its host is reachable.
 pub async fn remove(context: &Context, name: &str) -> Result<RemoveOutcome, Failure> {
     let inventory = inventory_for(context, name)?;
-    require_other_api_server(&inventory, name)?;
+    require_other_api_server(&inventory, &[name])?;
     OperationRequest::new(context, OperationSpec::REMOVE, &inventory)
         .about(name)
         .run(async |operation| {
@@ -41,16 +41,6 @@ node.announce_volumes(context, Fate::Stranded).await?;
             Ok(RemoveOutcome { inventory_lines: node.inventory.mentions_of(name) })
         })
         .await
-}
-
-/// Refuses to leave only servers that run no API. The check of the quorum covers the last server.
-fn require_other_api_server(inventory: &Inventory, name: &str) -> Result<(), Failure> {
-    let api_servers: Vec<&str> = api_servers(inventory).map(|host| host.name.as_str()).collect();
-    if api_servers != [name] || inventory.servers().count() == 1 {
-        return Ok(());
-    }
-    Err(Failure::new(ExitCode::Refused, format!("{name} is the only server that runs the API"))
-        .hint("nothing was changed; first add a `control-plane` server with `k3sup-rs up`"))
 }
 
 fn question(node: &LeavingNode) -> String {
