@@ -108,3 +108,31 @@ fn the_only_control_plane_server_is_not_removed() {
     let text = crate::support::shown(&output);
     assert!(output.status.code() == Some(6) && text.contains("runs the API"), "{text}");
 }
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn no_command_takes_the_only_api_server_down_for_good() {
+    let lab = k3s::lab(2, 0, "    config: {secrets-encryption: true}\n");
+    lab.replace_in_inventory("server1: {", "server1: {server_role: etcd, ");
+    lab.replace_in_inventory("server2: {", "server2: {server_role: control-plane, ");
+    lab.up(&[]);
+    let assert_refused = |arguments: &[&str], reason: &str| {
+        let output = lab.operate(arguments);
+        let text = crate::support::shown(&output);
+        assert!(output.status.code() == Some(6) && text.contains(reason), "{arguments:?}: {text}");
+    };
+    assert_refused(&["reset", "--limit", "server2"], "runs the API");
+
+    let keys =
+        lab.host_dir("server2").join("var/lib/rancher/k3s/server/cred/encryption-config.json");
+    std::fs::write(&keys, "{\"kind\":").unwrap();
+    lab.replace_in_inventory("config: {", "config: {debug: true, ");
+    for command in [&["restart"][..], &["up"], &["certificate", "rotate"]] {
+        assert_refused(command, "encryption-config.json is damaged");
+    }
+    let advice = crate::support::shown(&lab.run(lab.args("doctor", &[])));
+    assert!(advice.contains("on server2 to a safe place"), "{advice}");
+    std::fs::remove_file(&keys).unwrap();
+    lab.operate_ok(&["restart", "--limit", "server2"]);
+    assert!(keys.exists());
+}

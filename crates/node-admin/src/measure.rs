@@ -25,6 +25,17 @@ const DIRECTORIES: [&str; 8] = [
     "agent",
 ];
 
+const ENCRYPTION_CONFIG: &str = "server/cred/encryption-config.json";
+
+/// The files besides certificates and keys that K3s compares with the datastore when it starts
+/// (`pkg/daemons/config/types.go`, `ControlRuntimeBootstrap`).
+const SHARED_SECRETS: [&str; 4] = [
+    ENCRYPTION_CONFIG,
+    "server/cred/encryption-state.json",
+    "server/cred/ipsec.psk",
+    "server/cred/passwd",
+];
+
 /// The CA bundle, which only duplicates certificates from other files.
 const BUNDLE: &str = "server-ca-bundle.crt";
 
@@ -44,7 +55,7 @@ pub fn certificates(data_dir: &str) -> Vec<CertificateView> {
     files.iter().filter_map(|file| read_certificate(root, file)).collect()
 }
 
-/// Lists the certificates and keys, and whether each is well-formed.
+/// Lists the certificates, keys and [`SHARED_SECRETS`], and whether each is well-formed.
 pub(crate) fn credential_files(data_dir: &str) -> Vec<(String, bool)> {
     let root = Path::new(data_dir);
     let mut files = Vec::new();
@@ -60,6 +71,15 @@ pub(crate) fn credential_files(data_dir: &str) -> Vec<(String, bool)> {
                 fs::read(&path).is_ok_and(|it| !is_valid(&String::from_utf8_lossy(&it)));
             files.push((format!("{directory}/{}", entry.file_name().display()), !is_damaged));
         }
+    }
+    for file in SHARED_SECRETS {
+        let Ok(bytes) = fs::read(root.join(file)) else { continue };
+        let is_intact = if file == ENCRYPTION_CONFIG {
+            serde_json::from_slice::<serde_json::Value>(&bytes).is_ok()
+        } else {
+            !bytes.is_empty() && !bytes.contains(&0)
+        };
+        files.push((file.to_owned(), is_intact));
     }
     files.sort();
     files
@@ -134,6 +154,23 @@ mod tests {
         assert_eq!(files, ["agent/b.crt", "server/tls/etcd/a.crt"]);
         assert!(found.iter().all(|read_certificate| read_certificate.not_after_unix_s > 0));
         assert!(certificates("/no/such/directory").is_empty());
+    }
+
+    #[test]
+    fn a_truncated_or_zeroed_secret_is_damaged() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("server/cred")).unwrap();
+        for (file, text, is_intact) in [
+            (ENCRYPTION_CONFIG, r#"{"resources":[]}"#, true),
+            (ENCRYPTION_CONFIG, r#"{"resour"#, false),
+            ("server/cred/passwd", "x,node,node,k3s:agent\n", true),
+            ("server/cred/passwd", "", false),
+            ("server/cred/ipsec.psk", "\0\0", false),
+        ] {
+            fs::write(dir.path().join(file), text).unwrap();
+            let found = credential_files(dir.path().to_str().unwrap());
+            assert!(found.contains(&(file.to_owned(), is_intact)), "{text}: {found:?}");
+        }
     }
 
     #[tokio::test]

@@ -122,8 +122,14 @@ fn check_credentials(
     let replaces_them =
         host.is_server() && cluster.distribution.profile().replaces_damaged_credentials;
     if !damaged.is_empty() && !replaces_them {
-        remedy = Remedy::manual(format!("delete {} on {}", damaged.join(" and "), host.name))
-            .then(remedy);
+        let (files, name) = (damaged.join(" and "), &host.name);
+        // The remains of such a file may have a key that the datastore lacks.
+        let step = if files.contains("/server/cred/") {
+            format!("move {files} on {name} to a safe place (K3s has a copy in its datastore)")
+        } else {
+            format!("delete {files} on {name}")
+        };
+        remedy = Remedy::manual(step).then(remedy);
     }
     let finding = Finding::failure(Check::Certificates, *value, describe_credentials(&faults));
     Some(finding.with_remedy(remedy))

@@ -21,12 +21,12 @@ const NEWER_THAN_DATASTORE: &str = "newer than datastore and could cause a clust
 /// The diagnosis for that refusal when it concerns the Secret encryption keys. In that case, K3s's
 /// own advice to remove the file can lose data.
 const NEWER_ENCRYPTION_KEYS: Diagnosis = Diagnosis {
-    cause: "this server has encryption keys for Secrets that the datastore lacks: a key rotation was \
-            interrupted, or an older snapshot was restored",
+    cause: "this server has other encryption keys for Secrets than the datastore: a key rotation was \
+            interrupted, an older snapshot was restored, or the file is damaged",
     remedy: "do NOT remove encryption-config.json, whatever the log says: it may hold the only copy of a key \
-             in use. Copy server/cred of every server to a safe place and restart no other server. Only if \
-             `kubectl get secrets -A` succeeds through another server is the file no longer needed; \
-             otherwise restore a snapshot from before the rotation",
+             in use. Copy server/cred of every server to a safe place and restart no other server. The file is \
+             no longer needed if `k3sup-rs doctor` calls it damaged, or if `kubectl get secrets -A` succeeds \
+             through another server; otherwise restore a snapshot from before the rotation",
 };
 
 const STORE_FULL: Diagnosis = Diagnosis {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::inventory::variables::read_inputs;
 use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState as _;
 
@@ -17,7 +18,10 @@ use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
 use super::{Envelope, project};
 use crate::cluster_variables::complete_cluster_variables;
+use crate::hosts::host::HostRun;
 use crate::operator::owner;
+use crate::phases::outages::RestartKind;
+use crate::phases::outages::files::refuse_missing_files;
 use crate::workloads::prepare_workloads;
 use crate::{Phase, Run};
 
@@ -73,6 +77,13 @@ pub(super) async fn review(
     run.transactions.judges_last = !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
     if playbook.is_some() {
         crate::phases::server_roles::check(run)?;
+    }
+    if let Some(restarting) =
+        plan.nodes.get("restart").filter(|_| run.fleet.distribution == Distribution::K3s)
+    {
+        let restarts =
+            |host: &HostRun| host.is_server() && restarting.iter().any(|it| it == host.name());
+        refuse_missing_files(run, RestartKind::NewSettings, restarts).await?;
     }
     crate::phases::shared_settings::plan(run, &shared_setting_hosts)?;
     warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;

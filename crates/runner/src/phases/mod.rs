@@ -196,7 +196,7 @@ async fn run_phase(run: &mut Run<'_>, phase: Phase, playbook: &Playbook) -> Resu
         Phase::RequireServers => require(run, Requirement::ServersForTargets).await?,
         Phase::RequireAddresses => require(run, Requirement::Addresses).await?,
         Phase::RequireAllNodes => require(run, Requirement::AllNodes).await?,
-        Phase::RequireFiles => refuse_missing_files(run, RestartKind::Service).await?,
+        Phase::RequireFiles => refuse_missing_files(run, RestartKind::Service, |_| true).await?,
         Phase::Preflight => {
             warn_about_cluster_dns(run);
             check_virtual_ip(run).await?;

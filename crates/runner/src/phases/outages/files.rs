@@ -24,6 +24,10 @@ pub enum RestartKind {
     NewBinary,
     /// After it has written the token file.
     NewToken,
+    /// After it has written all files of the inventory.
+    NewSettings,
+    /// After it has replaced the node's own certificates.
+    NewCertificates,
 }
 
 /// Checks that the working nodes of `job` would start again, without changing anything.
@@ -38,7 +42,7 @@ pub fn require_files<'a>(
     Box::pin(async move {
         let mut run = Run::new(job, sink)?;
         run.gather(&no_plays()).await?;
-        refuse_missing_files(&mut run, kind).await
+        refuse_missing_files(&mut run, kind, |_| true).await
     })
 }
 
@@ -46,6 +50,7 @@ impl RestartKind {
     /// Returns the path and the state of a file with which the node certainly does not start.
     fn obstacle(self, fault: &FileFault) -> Option<(&String, String)> {
         match fault {
+            _ if self == Self::NewSettings => None,
             // A node that has joined needs the token file, but may not need its content.
             FileFault::Damaged(_, FileKind::Token | FileKind::Runtime, _) => None,
             FileFault::Damaged(_, FileKind::Binary, _) if self == Self::NewBinary => None,
@@ -60,18 +65,26 @@ impl RestartKind {
 
 /// Returns the damaged certificates and keys of a server. K3s replaces only those that are missing
 /// or expire (`pkg/daemons/control/deps/deps.go`, `createClientCertKey`), and requests an agent's anew.
-fn fatal_k3s_credentials(inspection: &HostInspection) -> impl Iterator<Item = &str> {
+fn fatal_k3s_credentials(inspection: &HostInspection, kind: RestartKind) -> Vec<&str> {
+    let is_shared =
+        |file: &str| ["server/cred/", "-ca.", "/service."].iter().any(|part| file.contains(part));
     let damaged = inspection.credentials.iter().flatten().filter(|(_, is_intact)| !is_intact);
-    damaged.map(|(file, _)| file.as_str()).filter(|file| file.starts_with("server/"))
+    damaged
+        .map(|(file, _)| file.as_str())
+        .filter(|file| file.starts_with("server/"))
+        .filter(|file| kind != RestartKind::NewCertificates || is_shared(file))
+        .collect()
 }
 
+/// Checks the working nodes among the hosts that `restarts` selects.
 pub(crate) async fn refuse_missing_files(
     run: &mut Run<'_>,
     kind: RestartKind,
+    restarts: impl Fn(&HostRun) -> bool,
 ) -> Result<(), Failure> {
     let depth = |it: &HostRun| {
-        let works =
-            (it.is_server() || is_agent(it)) && !it.observe_only && !is_silent(&run.cluster, it);
+        let is_target = (it.is_server() || is_agent(it)) && !it.observe_only && restarts(it);
+        let works = is_target && !is_silent(&run.cluster, it);
         SurveyDepth { basics: works, node: works, ..SurveyDepth::default() }
     };
     let depths: Vec<SurveyDepth> = run.hosts.iter().map(depth).collect();
@@ -88,9 +101,8 @@ pub(crate) async fn refuse_missing_files(
                 hints.push(format!("repair {path} on {name}, which is not from the inventory"));
             }
         }
-        let location = run.cluster.locations.get(name).filter(|it| it.k3s.is_some());
-        if let Some(location) = location.filter(|_| host.lab_root().is_empty()) {
-            for file in fatal_k3s_credentials(found) {
+        if let Some(location) = run.cluster.locations.get(name).filter(|it| it.k3s.is_some()) {
+            for file in fatal_k3s_credentials(found, kind) {
                 lines.push(format!("{name}: {}/{file} is damaged", location.layout.data_dir));
                 has_damaged_credentials = true;
             }
@@ -129,12 +141,13 @@ mod tests {
 
     #[test]
     fn k3s_does_not_start_with_a_damaged_certificate_of_the_server() {
+        let (own, shared) = ("server/tls/b.crt", "server/cred/passwd");
         let files =
-            [("server/tls/a.crt", true), ("server/tls/b.crt", false), ("agent/c.key", false)];
+            [("server/tls/a.crt", true), (own, false), (shared, false), ("agent/c.key", false)];
         let mut inspection = HostInspection::default();
         inspection.credentials =
             Some(files.map(|(file, is_intact)| (file.into(), is_intact)).into());
-        let fatal: Vec<_> = fatal_k3s_credentials(&inspection).collect();
-        assert_eq!(fatal, ["server/tls/b.crt"]);
+        assert_eq!(fatal_k3s_credentials(&inspection, RestartKind::Service), [own, shared]);
+        assert_eq!(fatal_k3s_credentials(&inspection, RestartKind::NewCertificates), [shared]);
     }
 }
