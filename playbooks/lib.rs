@@ -28,6 +28,7 @@ pub static BUILT_IN: &[(&str, &str)] = embed![
     "kubernetes-images.yml",
     "kubernetes-install.yml",
     "kubernetes-kubectl.yml",
+    "release/install.yml",
     "remove-node.yml",
     "remove.yml",
     "removed-nodes.yml",
@@ -50,6 +51,7 @@ pub static BUILT_IN: &[(&str, &str)] = embed![
 /// The playbooks of K3s.
 pub static K3S: &[(&str, &str)] = embed![
     "k3s/bootstrap-save.yml",
+    "k3s/certificate-issue.yml",
     "k3s/certificate-rotate-ca-end.yml",
     "k3s/certificate-rotate-ca.yml",
     "k3s/certificate-rotate-node.yml",
@@ -72,6 +74,7 @@ pub static K3S: &[(&str, &str)] = embed![
     "k3s/reboot.yml",
     "k3s/reencryption-wait.yml",
     "k3s/relabel.yml",
+    "k3s/release-install.yml",
     "k3s/remove-node.yml",
     "k3s/remove.yml",
     "k3s/replace.yml",
@@ -103,7 +106,8 @@ pub static K3S: &[(&str, &str)] = embed![
     "k3s/verify.yml",
 ];
 
-/// The playbooks that both distributions use.
+/// The playbooks that both distributions use. Only overrides import `rollback.yml`, `start-finish.yml`,
+/// `upgrade-finish.yml` and `upgrade-restart.yml`.
 pub static SHARED: &[(&str, &str)] = embed![
     "await-new-server.yml",
     "drain-leaving.yml",
@@ -141,6 +145,10 @@ pub static SHARED: &[(&str, &str)] = embed![
     "pod-check-request.yml",
     "pod-check.yml",
     "reboot.yml",
+    "release/check-rollback.yml",
+    "release/finish.yml",
+    "release/keep-previous.yml",
+    "release/restore.yml",
     "remove-etcd-member.yml",
     "remove-executor.yml",
     "remove-loadbalancer.yml",
@@ -149,10 +157,12 @@ pub static SHARED: &[(&str, &str)] = embed![
     "rollback-files.yml",
     "rollback.yml",
     "start-finish.yml",
+    "stop-containers-at-shutdown.yml",
     "unblock-service.yml",
     "unlimited-restarts.yml",
     "upgrade-finish.yml",
     "upgrade-restart.yml",
+    "virtual-ip/check.yml",
     "virtual-ip/configure.yml",
     "virtual-ip/install.yml",
     "virtual-ip/remove.yml",

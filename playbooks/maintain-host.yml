@@ -61,18 +61,12 @@
 - name: Decide whether maintenance is due
   set_fact:
     due: "{{ reboots or outdated | length > 0 }}"
-- name: Wait for a running re-encryption
-  import_tasks: k3s/reencryption-wait.yml
-  when: distribution == 'k3s' and role == 'server' and due
 - name: Check quorum without this server
   member:
     state: spare
     node: "{{ inventory_hostname }}"
     timeout: 300
-  when: role == 'server' and due
-- name: Check the password file
-  import_tasks: k3s/passwd-file.yml
-  when: distribution == 'k3s' and role == 'server' and due
+  when: role == 'server' and outdated | length > 0
 - name: "Upgrade {{ outdated | length }} packages"
   command:
     argv:
@@ -98,103 +92,23 @@
   set_fact:
     reboots: true
   when: reboot_recheck.stdout | default('') == 'yes'
-- name: Transfer leadership
-  member:
-    state: follower
-    node: "{{ inventory_hostname }}"
-  when: role == 'server' and reboots
-- name: Prepare for the reboot
-  when: role != 'loadbalancer' and reboots
-  block:
-    - name: Take the node out of service
-      import_tasks: maintenance-start.yml
-      vars: {maintenance_drains: true}
-    # A drain takes time, in which another server may have failed.
-    - name: Check quorum again
-      member:
-        state: spare
-        node: "{{ inventory_hostname }}"
-        timeout: 300
-      when: role == 'server' and (k3sup_node.has_kubelet or hooks is defined)
-  rescue:
-    - name: Record the failed step
-      set_fact:
-        failed_step: "{{ ansible_failed_task.name }}"
-    - name: Return the node to service
-      import_tasks: maintenance-finish.yml
-      vars: {maintenance_failed: true}
-  always:
-    - name: Report the failed drain
-      fail:
-        msg: the step "{{ failed_step }}" failed on {{ inventory_hostname }}; the host was not rebooted
-      when: failed_step is defined
-# systemd would signal K3s's containers only after the network is down, and then wait for 90 seconds. This transient unit
-# acts only at a shutdown, after K3s has stopped. The built-in node stops its containers itself.
-- name: Arrange for the containers to stop at the shutdown
-  command:
-    argv: [sh, -s, "{{ layout.service }}", "{{ drain_grace_period | default(30) }}"]
-    stdin: |
-      [ -d /run/systemd/system ] || exit 0
-      cat >/run/k3sup-stop-containers.sh <<'END'
-      [ "$(systemctl is-system-running)" = stopping ] || exit 0
-      shims=$(for process in /proc/[0-9]*; do
-          case $(readlink "$process/exe") in */containerd-shim*) ;; *) continue ;; esac
-          tr '\0' '\n' <"$process/cmdline" | grep -qx /run/k3s/containerd/containerd.sock && basename "$process"
-      done)
-      containers() { for shim in $shims; do cat /proc/"$shim"/task/*/children; done 2>/dev/null; }
-      kill -TERM $(containers) 2>/dev/null
-      for _ in $(seq "$1"); do [ -n "$(containers)" ] || break; sleep 1; done
-      kill -KILL $(containers) $shims 2>/dev/null
-      exit 0
-      END
-      systemctl stop k3sup-stop-containers.service 2>/dev/null
-      systemd-run --quiet --collect --unit k3sup-stop-containers --remain-after-exit -p "Before=$1.service" \
-          -p 'After=network-online.target remote-fs.target' -p "TimeoutStopSec=$(($2 + 30))" \
-          -p "ExecStop=/bin/sh /run/k3sup-stop-containers.sh $2" --description 'Containers of K3s' /bin/true
-  when: distribution == 'k3s' and role != 'loadbalancer' and reboots and not ansible_facts.lab_root
-- name: Reboot the host
-  reboot:
-    reboot_timeout: "{{ k3sup_setting('reboot_timeout') }}"
-  when: reboots and not ansible_facts.lab_root
-- name: Restart the lab node instead of rebooting
-  service:
-    name: "{{ layout.service }}"
-    state: restarted
-  when: reboots and ansible_facts.lab_root and role != 'loadbalancer'
+# New packages may have restarted the node.
 - name: Wait until the node is ready
   ready:
     timeout: 300
-  when: role != 'loadbalancer' and due
+  when: role != 'loadbalancer' and due and not reboots
 - name: Wait until the member has caught up
   member:
     state: caught_up
     node: "{{ inventory_hostname }}"
     timeout: 300
-  when: role == 'server' and due
-# This runs even if no reboot is due, because a killed run may already have rebooted the host.
-- name: Return the node to service
-  import_tasks: maintenance-finish.yml
-  when: role != 'loadbalancer'
-# A boot can rename an interface. keepalived then exits at every start, and would do so on the next server too.
-- name: Check the virtual IP's service
-  when: reboots and k3sup_vip is defined and not k3sup_vip.was_down and not ansible_check_mode
-  block:
-    - name: Wait for the virtual IP's service
-      command:
-        argv:
-          - sh
-          - -c
-          - for _ in $(seq 5); do pid=$(cat "$0"); sleep 2; [ -n "$pid" ] && kill -0 "$pid" && exit; done; echo down
-          - /run/keepalived-k3sup-vrrp.pid
-        expand_argument_vars: false
-      changed_when: false
-      register: vip_state
-    - name: Report the virtual IP's service
-      fail:
-        msg: >-
-          the service k3sup-vip does not run since the reboot, so {{ inventory_hostname }} cannot hold the virtual IP. If the
-          interface {{ k3sup_vip.interface }} has a new name, run `k3sup-rs up`; otherwise see the log of that service
-      when: vip_state.stdout == 'down'
+  when: role == 'server' and due and not reboots
+- name: Maintain the node
+  node_disruption:
+    kind: reboot
+    apply: stop-containers-at-shutdown.yml
+    drain: true
+    restart: "{{ reboots | bool }}"
 - name: Clear the reboot-required flag
   file:
     path: "{{ ansible_facts.lab_root }}/run/reboot-required"

@@ -6,30 +6,8 @@
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Check quorum without this server
-      member:
-        state: spare
-        node: "{{ inventory_hostname }}"
-        timeout: 120
-    - name: Prepare the node for the restart
-      import_tasks: maintenance-start.yml
-    - name: Transfer leadership
-      member:
-        state: follower
-        node: "{{ inventory_hostname }}"
-    - name: Restart the service
-      service:
-        name: "{{ layout.service }}"
-        state: restarted
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
-    - name: Wait until the member has caught up
-      member:
-        state: caught_up
-        node: "{{ inventory_hostname }}"
-        timeout: 300
-    - name: Return the node to service
-      import_tasks: maintenance-finish.yml
+    - name: Restart the node
+      node_disruption:
+        kind: restart
 
 - import_playbook: plays/restart-agents.yml

@@ -143,41 +143,35 @@
         name: "{{ layout.service }}"
         state: started
       register: started
-    - name: Run the node with its new files
-      block:
-        - name: Restart if something changed
-          meta: flush_handlers
-        - name: Enable the service
-          service:
-            name: "{{ layout.service }}"
-            enabled: true
-        # On a new cluster, the next server needs only this one's vote, so Kubernetes starts on all in parallel.
-        - name: Ask whether the new server votes
-          uri:
-            url: "https://{{ k3sup_node.supervisor }}/readyz"
-            ca_path: "{{ layout.data_dir }}/server/tls/server-ca-bundle.crt"
-            use_proxy: false
-          register: k3sup_vote
-          failed_when: false
-          when:
-            - kubernetes_node is defined and not k3sup_ready_servers and not run.past_fence and not ansible_check_mode
-            - started.changed and k3sup_bootstrap.action in ['init', 'join']
-        - name: Wait until the server is a ready voter
-          ready:
-            timeout: "{{ k3sup_timeout('ready') }}"
-            fail_on_crash: true
-          register: k3sup_start
-          when: k3sup_vote.status | default(0) != 200
-        # The runner allows this only once everything that worked before works again.
-        - &commit
-          name: Verify and commit the new files
-          file:
-            path: "{{ layout.data_dir }}/k3sup-previous"
-            state: absent
-          changed_when: false
-      always: &roll_back
-        - name: Roll back after a failure
-          import_tasks: start-finish.yml
+    - &restart
+      name: Restart if something changed
+      meta: flush_handlers
+    # A repair or a killed run may have restarted the node with files that are not committed.
+    - &commit
+      name: Verify and commit the new files
+      node_disruption:
+        kind: settings
+        restart: false
+    - name: Enable the service
+      service:
+        name: "{{ layout.service }}"
+        enabled: true
+    # On a new cluster, the next server needs only this one's vote, so Kubernetes starts on all in parallel.
+    - name: Ask whether the new server votes
+      uri:
+        url: "https://{{ k3sup_node.supervisor }}/readyz"
+        ca_path: "{{ layout.data_dir }}/server/tls/server-ca-bundle.crt"
+        use_proxy: false
+      register: k3sup_vote
+      failed_when: false
+      when:
+        - kubernetes_node is defined and not k3sup_ready_servers and not run.past_fence and not ansible_check_mode
+        - started.changed and k3sup_bootstrap.action in ['init', 'join']
+    - name: Wait until the server is a ready voter
+      ready:
+        timeout: "{{ k3sup_timeout('ready') }}"
+        fail_on_crash: true
+      when: k3sup_vote.status | default(0) != 200
     # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
     # a second cluster.
     - name: Write the rejoin configuration
@@ -195,28 +189,12 @@
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
       when: k3sup_node.has_kubelet and k3sup_setting('pod_check') | bool and not run.past_fence
-    - name: Prepare the node for the restart
+    - name: Restart the node
       listen: restart the node
-      include_tasks: maintenance-start.yml
-      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
-    - name: Restart
-      listen: restart the node
-      service:
-        name: "{{ layout.service }}"
-        state: restarted
-      register: k3sup_start
+      node_disruption:
+        kind: settings
+        serving: "{{ k3sup_node.ready or k3sup_repaired is defined }}"
       when: not started.changed
-    - name: Wait until the node is ready again
-      listen: restart the node
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
-        fail_on_crash: true
-      register: k3sup_start
-      when: not started.changed
-    - name: Return the node to service
-      listen: restart the node
-      include_tasks: maintenance-finish.yml
-      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
 
 - import_playbook: plays/virtual-ip.yml
 
@@ -238,21 +216,16 @@
     - name: Configure the agent
       import_tasks: configure-agent.yml
     - *start_service
-    - name: Run the node with its new files
-      block:
-        - name: Restart if something changed
-          meta: flush_handlers
-        - name: Enable the service
-          service:
-            name: "{{ layout.service }}"
-            enabled: true
-        - name: Wait until the node is ready
-          ready:
-            timeout: "{{ k3sup_timeout('ready') }}"
-            fail_on_crash: true
-          register: k3sup_start
-        - *commit
-      always: *roll_back
+    - *restart
+    - *commit
+    - name: Enable the service
+      service:
+        name: "{{ layout.service }}"
+        enabled: true
+    - name: Wait until the node is ready
+      ready:
+        timeout: "{{ k3sup_timeout('ready') }}"
+        fail_on_crash: true
   handlers: *restart_handlers
 
 - name: Apply the labels, taints and manifests
@@ -266,10 +239,14 @@
         fail_on_crash: true
       when: not run.past_fence and not ansible_check_mode
     - name: Install Helm
-      include_tasks: kubernetes-helm.yml
+      include_tasks:
+        file: kubernetes-helm.yml
+        apply: {tags: [workloads]}
       when: k3sup_helm is defined
+      tags: [workloads]
     - name: Apply the inventory's objects
       import_tasks: workloads.yml
+      tags: [workloads]
     # With `cni: none`, nodes stay NotReady until the user has installed a plugin.
     - name: Check the nodes
       when:

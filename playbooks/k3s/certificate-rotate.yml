@@ -28,24 +28,8 @@
   serial: 1
   any_errors_fatal: true
   tasks:
-    - name: Check quorum without this server
-      member:
-        state: spare
-        node: "{{ inventory_hostname }}"
-        timeout: 300
-    - name: Check the password file
-      import_tasks: k3s/passwd-file.yml
-    - name: Transfer leadership
-      member:
-        state: follower
-        node: "{{ inventory_hostname }}"
     - name: Rotate the node's certificates
       import_tasks: k3s/certificate-rotate-node.yml
-    - name: Wait until the member has caught up
-      member:
-        state: caught_up
-        node: "{{ inventory_hostname }}"
-        timeout: 300
 
 - name: Rotate agent certificates, one at a time
   hosts: agents

@@ -134,7 +134,7 @@
             timeout: "{{ k3sup_timeout('ready') }}"
 
 # These servers exit while the only etcd server restarts, and start again only with its value of each setting that must
-# match (k3s pkg/cluster/bootstrap.go, `compareConfig`). rollback.yml restores their files together with that server's.
+# match (k3s pkg/cluster/bootstrap.go, `compareConfig`). A rollback restores their files together with that server's.
 - name: Write the settings on the servers without etcd
   hosts: "{{ k3sup_dependent_servers | default('all:!all', true) }}"
   any_errors_fatal: true
@@ -225,38 +225,31 @@
 
     - name: Request a pod check
       import_tasks: pod-check-request.yml
-    - name: Run the node with its new files
-      block:
-        - name: Restart if something changed
-          meta: flush_handlers
-        # The unit has `Type=notify`: it counts as started once the server is a voter and its API responds.
-        - name: Start and enable the service
-          service:
-            name: "{{ layout.service }}"
-            state: started
-            enabled: true
-            timeout: "{{ k3sup_timeout('start') }}"
-          register: k3sup_start
-        # The manifests may hold the CNI plugin, without which no node becomes Ready.
-        - name: Start the manifests
-          kube_manifests:
-            state: started
-          when: k3sup_node.has_api and not k3sup_node.ready and not run.past_fence and not ansible_check_mode
-        - name: Wait until the server is a ready voter
-          ready:
-            timeout: "{{ k3sup_timeout('ready') }}"
-            fail_on_crash: true
-          register: k3sup_start
-        # The runner allows this only once everything that worked before works again.
-        - &commit
-          name: Verify and commit the new files
-          file:
-            path: "{{ layout.data_dir }}/k3sup-previous"
-            state: absent
-          changed_when: false
-      always: &roll_back
-        - name: Roll back after a failure
-          import_tasks: start-finish.yml
+    - &restart
+      name: Restart if something changed
+      meta: flush_handlers
+    # A repair or a killed run may have restarted the node with files that are not committed.
+    - &commit
+      name: Verify and commit the new files
+      node_disruption:
+        kind: settings
+        restart: false
+    # The unit has `Type=notify`: it counts as started once the server is a voter and its API responds.
+    - name: Start and enable the service
+      service:
+        name: "{{ layout.service }}"
+        state: started
+        enabled: true
+        timeout: "{{ k3sup_timeout('start') }}"
+    # The manifests may hold the CNI plugin, without which no node becomes Ready.
+    - name: Start the manifests
+      kube_manifests:
+        state: started
+      when: k3sup_node.has_api and not k3sup_node.ready and not run.past_fence and not ansible_check_mode
+    - name: Wait until the server is a ready voter
+      ready:
+        timeout: "{{ k3sup_timeout('ready') }}"
+        fail_on_crash: true
     # From now on, the data on disk determines membership. If the disk is lost, the server must rejoin and never create
     # a second cluster.
     - name: Write the rejoin configuration
@@ -275,55 +268,20 @@
       import_tasks: k3s/bootstrap-save.yml
     - name: Configure the snapshot monitor
       import_tasks: k3s/snapshot-monitor.yml
-  handlers:
-    # This repeats k3s/reencryption-wait.yml as a handler, so that a run with nothing to change does not invoke the K3s
-    # CLI.
-    - name: Wait for the re-encryption of Secrets
-      listen: restart the node
-      command:
-        argv: ["{{ layout.binary }}", secrets-encrypt, status, --output=json, "--data-dir={{ layout.data_dir }}", "--server=https://{{ k3sup_node.supervisor }}"]
-        removes: "{{ layout.data_dir }}/server/cred/encryption-config.json"
-      changed_when: false
-      failed_when: false
-      register: reencryption
-      until: reencryption.stdout | default('') is not search('reencrypt_(active|request)')
-      retries: "{{ (k3sup_setting('reencrypt_timeout') | int) // 2 }}"
-      delay: 2
-      when: k3sup_bootstrap.action == 'none' and not ansible_check_mode
-    - &schedule_pod_check
-      name: Schedule a pod check after the restart
+  handlers: &restart_handlers
+    - name: Schedule a pod check after the restart
       listen: restart the node
       copy:
         content: ""
         dest: "{{ layout.data_dir }}/k3sup-pod-check"
         mode: "0600"
       when: k3sup_node.ready and k3sup_setting('pod_check') | bool and not run.past_fence
-    - &prepare_node
-      name: Prepare the node for the restart
+    - name: Restart the node
       listen: restart the node
-      include_tasks: maintenance-start.yml
-      vars: {maintenance_drains: "{{ k3sup_new_release is defined }}"}
-      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
-    - name: Restart
-      listen: restart the node
-      service:
-        name: "{{ layout.service }}"
-        state: restarted
-        timeout: "{{ k3sup_timeout('start') }}"
-      register: k3sup_start
-    - &wait_for_node
-      name: Wait until the node is ready again
-      listen: restart the node
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
-        fail_on_crash: true
-      register: k3sup_start
-      when: k3sup_node.ready or k3sup_repaired is defined
-    - &return_node
-      name: Return the node to service
-      listen: restart the node
-      include_tasks: maintenance-finish.yml
-      when: (k3sup_node.ready or k3sup_repaired is defined) and (k3sup_node.has_kubelet or hooks is defined) and not run.past_fence
+      node_disruption:
+        kind: settings
+        drain: "{{ k3sup_new_release is defined }}"
+        serving: "{{ k3sup_node.ready or k3sup_repaired is defined }}"
 
 - name: Store the S3 credentials in the cluster
   hosts: servers
@@ -352,36 +310,19 @@
       when: k3s_after_restore is defined
     - name: Request a pod check
       import_tasks: pod-check-request.yml
-    - name: Run the node with its new files
-      block:
-        - name: Restart if something changed
-          meta: flush_handlers
-        - name: Start and enable the service
-          service:
-            name: "{{ layout.service }}"
-            state: started
-            enabled: true
-            timeout: "{{ k3sup_timeout('join_agent') }}"
-          register: k3sup_start
-        - name: Wait until the node is ready
-          ready:
-            timeout: "{{ k3sup_timeout('ready') }}"
-            fail_on_crash: true
-          register: k3sup_start
-        - *commit
-      always: *roll_back
-  handlers:
-    - *schedule_pod_check
-    - *prepare_node
-    - name: Restart
-      listen: restart the node
+    - *restart
+    - *commit
+    - name: Start and enable the service
       service:
         name: "{{ layout.service }}"
-        state: restarted
+        state: started
+        enabled: true
         timeout: "{{ k3sup_timeout('join_agent') }}"
-      register: k3sup_start
-    - *wait_for_node
-    - *return_node
+    - name: Wait until the node is ready
+      ready:
+        timeout: "{{ k3sup_timeout('ready') }}"
+        fail_on_crash: true
+  handlers: *restart_handlers
 
 - name: Apply the labels, taints and manifests
   hosts: servers:agents
@@ -395,6 +336,7 @@
       when: not run.past_fence and not ansible_check_mode
     - name: Apply the inventory's objects
       import_tasks: workloads.yml
+      tags: [workloads]
     # A restore runs this playbook on a few hosts at a time, and must finish even if pods cannot start.
     - name: Check that pods can start
       import_tasks: pod-check.yml

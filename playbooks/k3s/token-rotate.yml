@@ -131,15 +131,6 @@
           import_tasks: k3s/token-file.yml
           vars:
             node_token: "{{ k3sup_cluster.token }}"
-        - name: Prepare the node for the restart
-          import_tasks: maintenance-start.yml
-        - name: Restart the service
-          service:
-            name: "{{ layout.service }}"
-            state: restarted
-            timeout: "{{ k3sup_timeout('start') }}"
-        - name: Wait until the node is ready
-          ready:
-            timeout: "{{ k3sup_timeout('ready') }}"
-        - name: Return the node to service
-          import_tasks: maintenance-finish.yml
+        - name: Restart the node
+          node_disruption:
+            kind: restart

@@ -63,16 +63,11 @@
     - name: Leave pending restarts to the later plays
       meta: end_host
   handlers:
-    - name: Prepare the node for the restart
+    - name: Restart the broken node
       listen: restart the node
-      include_tasks: maintenance-start.yml
-      when: k3sup_node.ready and hooks is defined and not run.past_fence
-    - name: Restart
-      listen: restart the node
-      service:
-        name: "{{ layout.service }}"
-        state: restarted
-        timeout: "{{ k3sup_timeout('start_cluster' if role == 'server' else 'join_agent') }}"
+      node_disruption:
+        kind: repair
+        serving: "{{ k3sup_node.ready and hooks is defined }}"
       register: k3sup_repair_restart
 
 - name: Roll back the failed repairs
@@ -80,8 +75,15 @@
   serial: 1
   tasks:
     - name: Roll back
-      include_tasks: rollback.yml
+      node_disruption:
+        kind: rollback
+      register: k3sup_rollback_result
       when: k3sup_rolls_back is defined
+    - name: Record the rollback
+      set_fact:
+        k3sup_repaired: true
+        k3sup_rollback: "{{ k3sup_rollback_result.summary }}"
+      when: k3sup_rollback_result.rolled_back | default(false)
 
 - name: Check the repairs
   hosts: "{{ 'servers:agents' if k3sup_repairs.hosts | default([]) else 'all:!all' }}"

@@ -196,6 +196,11 @@ impl ClusterState {
         !self.api_servers.is_empty()
     }
 
+    /// Returns whether the cluster has Kubernetes, and no API but that of `host` worked at the start.
+    pub(super) fn is_only_api_server(&self, host: &str) -> bool {
+        self.has_kubernetes() && self.api_servers.iter().all(|server| server == host)
+    }
+
     /// Returns the first server whose Kubernetes API worked at the start of the run.
     pub(super) fn working_api_server(&self) -> Option<&str> {
         self.api_servers.first().map(String::as_str)

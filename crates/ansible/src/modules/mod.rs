@@ -86,6 +86,7 @@ static BUILT_IN_MODULES: &[&ModuleSpec] = &[
     &control::meta::META,
     &system::modprobe::MODPROBE,
     &system::mount::MOUNT,
+    &cluster::node_disruption::NODE_DISRUPTION,
     &packages::package::PACKAGE,
     &system::installed_facts::PACKAGE_FACTS,
     &packages::pacman::PACMAN,

@@ -49,6 +49,9 @@ pub struct OperationRecord {
     pub commit: Option<String>,
     /// The lines of its plan.
     pub changes: Vec<String>,
+    /// The hosts that an unfinished `restart` or `reboot --all` has completed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) finished_hosts: Vec<String>,
 }
 
 impl OperationRecord {

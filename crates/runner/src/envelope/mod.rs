@@ -21,6 +21,7 @@ mod identity;
 mod inspect;
 mod observation;
 mod plan;
+pub(crate) mod progress;
 mod project;
 mod recording;
 mod records;

@@ -39,14 +39,19 @@ impl Envelope {
             && !self.targets_only_strangers()
     }
 
-    fn entry(&self, run: &Run<'_>, state: &State, exit: Option<ExitCode>) -> OperationRecord {
+    /// Returns the command with its arguments, including `--limit`.
+    pub(super) fn repeatable_line(&self, run: &Run<'_>) -> String {
         let limit = run.context.options.limit.as_deref().map(shell_words::quote);
         let limit = limit.map(|pattern| format!(" --limit {pattern}")).unwrap_or_default();
+        format!("{}{limit}", self.command_line)
+    }
+
+    fn entry(&self, run: &Run<'_>, state: &State, exit: Option<ExitCode>) -> OperationRecord {
         let started = state.history.operations.iter().find(|it| it.id == self.id);
         OperationRecord {
             id: self.id.clone(),
             command: self.spec.command.to_owned(),
-            command_line: format!("{}{limit}", self.command_line),
+            command_line: self.repeatable_line(run),
             scope: self.scope(run),
             by: owner(),
             started_unix_s: started.map_or_else(now_unix_s, |it| it.started_unix_s),
@@ -55,6 +60,10 @@ impl Envelope {
             is_unfinished: exit != Some(ExitCode::Ok),
             commit: state.inputs.as_ref().and_then(|it| Some(it.commit.as_ref()?.to_string())),
             changes: state.plan.lines().into_iter().take(CHANGES_MAX).collect(),
+            finished_hosts: started
+                .filter(|_| exit != Some(ExitCode::Ok))
+                .map(|it| it.finished_hosts.clone())
+                .unwrap_or_default(),
         }
     }
 }
@@ -226,7 +235,7 @@ pub(super) async fn finish_step(run: &mut Run<'_>, envelope: &Envelope) {
 }
 
 /// Returns the changes that bring the records of each host up to date.
-fn changes(
+pub(super) fn changes(
     run: &Run<'_>,
     envelope: &Envelope,
     observation: &Observation,
@@ -249,7 +258,7 @@ fn changes(
     run.hosts.iter().map(|host| of_host(host).unwrap_or_default()).collect()
 }
 
-async fn write(run: &mut Run<'_>, changes: Vec<Vec<Change>>) {
+pub(super) async fn write(run: &mut Run<'_>, changes: Vec<Vec<Change>>) {
     let context = &run.context;
     let hosts = run.hosts.iter_mut().zip(changes).filter(|(_, changes)| !changes.is_empty());
     let tasks = hosts.map(async |(host, changes)| {

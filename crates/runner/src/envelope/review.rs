@@ -77,6 +77,7 @@ pub(super) async fn review(
     run.transactions.judges_last = !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
     if playbook.is_some() {
         crate::phases::server_roles::check(run)?;
+        crate::phases::quorum::check_rollout(run, &plan.nodes)?;
     }
     if let Some(restarting) =
         plan.nodes.get("restart").filter(|_| run.fleet.distribution == Distribution::K3s)

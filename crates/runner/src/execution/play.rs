@@ -15,7 +15,6 @@ use super::gathering::Gathering;
 use super::pending;
 use super::play_keywords::ResolvedKeywords;
 use super::selection::wave_sizes;
-use crate::Run;
 use crate::event::Event;
 use crate::phases::repair::prepare_play;
 use crate::phases::servers::target_servers;
@@ -23,6 +22,7 @@ use crate::phases::{prepare_step, repair};
 use crate::variables::vars::{PlayVars, VarScope};
 use crate::variables::vars_files::has_templated_vars_files;
 use crate::workloads::volumes::prepare_late_restores;
+use crate::{Run, transaction};
 
 /// The modules after which the name of a file in `vars_files` may be a different one.
 pub(super) const HOST_VARIABLE_MODULES: [&str; 4] =
@@ -118,7 +118,11 @@ impl Run<'_> {
         if repair::follows_plan(play) {
             self.sort_as_listed(&pattern, &mut hosts);
         }
-        self.run_waves(play_state, &keywords, &gathering, hosts).await
+        let end = self.run_waves(play_state, &keywords, &gathering, hosts).await;
+        if !self.context.is_interrupted() {
+            Box::pin(transaction::after_play(self)).await;
+        }
+        end
     }
 
     /// Runs the play on `hosts`, one wave after the other.
@@ -150,7 +154,7 @@ impl Run<'_> {
                 return Ok(PlayEnd::Stop);
             }
             self.spare_hosts.clear();
-            Box::pin(crate::transaction::after_wave(self)).await?;
+            Box::pin(transaction::after_wave(self)).await?;
             if play_state.has_ended {
                 break;
             }
@@ -295,6 +299,9 @@ impl Run<'_> {
         }
         if step.task.module.name == "meta" {
             return self.run_meta_task(play_state, program, step, wave, is_handler).await;
+        }
+        if step.task.module.name == "node_disruption" && !self.context.library.is_user_playbook() {
+            return transaction::drive(self, play_state, program, step, wave, is_handler).await;
         }
         self.run_task(play_state, program, step, wave, is_handler).await?;
         if HOST_VARIABLE_MODULES.contains(&step.task.module.name) {

@@ -192,6 +192,9 @@ impl Run<'_> {
         for &host_index in host_indices {
             let Some(host) = self.hosts.get_mut(host_index) else { continue };
             host.failed_current_step = true;
+            let message = outcome.result.get("msg").and_then(Json::as_str);
+            let message = outcome.message.as_deref().or(message).unwrap_or(&step.task.name);
+            host.last_failure = Some((step.task.name.clone(), message.to_owned()));
             match host.flow.fail(program, step) {
                 FailureOutcome::Rescued => {
                     // If one host ran the task for all, only that host's failure was counted.

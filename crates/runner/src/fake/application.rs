@@ -2,10 +2,13 @@
 //! configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use k3sup_rs_cluster::health::{ClusterObjects, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiAnswer, ApiQuery, NodeEffect, NodeMetadata, ObjectChange, ObjectChangeKind,
+    ApiAction, ApiAnswer, ApiQuery, MaintenancePlan, NodeEffect, NodeMetadata, ObjectChange,
+    ObjectChangeKind,
 };
 
 use super::FakeHost;
@@ -22,6 +25,14 @@ pub(crate) struct FakeApplication {
     pub(crate) taints: BTreeMap<String, Vec<String>>,
     /// Whether it has ever been without a ready pod.
     pub(crate) was_down: bool,
+    /// The nodes that were drained, in order.
+    pub(crate) drained: Vec<String>,
+    /// Whether the API fails to list it for a check of the health.
+    pub(crate) is_unreadable: bool,
+    /// Whether its pods are ready only at every third look, once a node has started.
+    pub(crate) flaps_after_a_start: bool,
+    pub(crate) is_flapping: bool,
+    pub(crate) looks: Arc<AtomicU32>,
 }
 
 impl FakeApplication {
@@ -48,6 +59,10 @@ impl FakeApplication {
                     self.ready_on.remove(index);
                 }
             }
+            ApiAction::StartMaintenance(request) if request.drain.is_some() => {
+                self.cordoned.insert(request.node.clone());
+                self.drained.push(request.node.clone());
+            }
             ApiAction::FinishMaintenance { node, .. } => drop(self.cordoned.remove(node)),
             ApiAction::SetNodeMetadata(nodes) => {
                 self.taints.extend(nodes.iter().map(|it| (it.name.clone(), it.taints.clone())));
@@ -62,9 +77,17 @@ impl FakeApplication {
             ApiQuery::Workloads => ApiAnswer::Workloads(self.state()),
             ApiQuery::ClusterHealth => {
                 let mut objects = ClusterObjects::default();
-                objects.workloads = Some(self.state());
+                objects.workloads = (!self.is_unreadable).then(|| self.state());
+                if self.is_flapping && !self.looks.fetch_add(1, Ordering::Relaxed).is_multiple_of(3)
+                {
+                    objects.workloads.iter_mut().flatten().for_each(|it| it.ready_on.clear());
+                }
                 ApiAnswer::Health(objects.into())
             }
+            ApiQuery::Maintenance(request) => ApiAnswer::Maintenance(MaintenancePlan {
+                is_due: request.drain.is_some() && !self.cordoned.contains(&request.node),
+                ..MaintenancePlan::default()
+            }),
             ApiQuery::InMaintenance(node) => ApiAnswer::Flag(self.cordoned.contains(node)),
             ApiQuery::NodeEffects(nodes) => ApiAnswer::NodeEffects(self.effects(nodes)),
             ApiQuery::NodeMetadata(nodes) => {

@@ -1,5 +1,6 @@
 //! The answers of a Kubernetes API without any objects.
 
+use k3sup_rs_cluster::health::ClusterObjects;
 use k3sup_rs_cluster::protocol::{
     ApiAnswer, ApiBody, ApiError, ApiQuery, Change, MaintenancePlan, ManifestReport, ReadResult,
 };
@@ -14,6 +15,12 @@ fn answer(query: &ApiQuery) -> ReadResult {
         })),
         ApiQuery::Maintenance(_) => ApiAnswer::Maintenance(MaintenancePlan::default()),
         ApiQuery::InMaintenance(_) => ApiAnswer::Flag(false),
+        ApiQuery::Workloads => ApiAnswer::Workloads(Vec::new()),
+        ApiQuery::ClusterHealth => {
+            let mut objects = ClusterObjects::default();
+            objects.workloads = Some(Vec::new());
+            ApiAnswer::Health(objects.into())
+        }
         ApiQuery::ManifestSet(_) => ApiAnswer::Manifests(ManifestReport::default()),
         _ => ApiAnswer::Changes(Vec::new()),
     })
@@ -38,6 +45,7 @@ impl super::FakeWorld {
             application.perform(action);
         }
         application.reconcile(&self.hosts);
+        application.is_flapping = application.flaps_after_a_start && !self.started.is_empty();
     }
 
     /// Returns whether `query` is a readiness check that the API server on `host` fails.

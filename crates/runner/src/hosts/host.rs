@@ -86,6 +86,8 @@ pub(crate) struct HostRun {
     pub(crate) run_files: HostRunFiles,
     /// The files that a rollback would restore, if the run may roll the node back.
     pub(crate) previous_files: Option<PreviousFiles>,
+    /// The name and the message of the last task that has failed.
+    pub(crate) last_failure: Option<(String, String)>,
     /// The read that tells why the host's node is not ready.
     pub(crate) ready_read: Option<Read>,
     /// The most recently gathered facts.
@@ -174,6 +176,7 @@ impl HostRun {
             lock_login: None,
             run_files: HostRunFiles::default(),
             previous_files: None,
+            last_failure: None,
             ready_read: None,
             gathered: GatheredFacts::default(),
             changes: Vec::new(),

@@ -78,7 +78,7 @@ impl Run<'_> {
                     planned_reads.extend(crate::envelope::reads(host, location));
                     if host.fleet.role != Some(Role::LoadBalancer) {
                         planned_reads.push(location.config_read());
-                        planned_reads.push(crate::transaction::read(&location.layout));
+                        planned_reads.extend(crate::transaction::reads(&location.layout));
                     }
                 }
                 planned_reads.extend(crate::token::reads(&location.layout));

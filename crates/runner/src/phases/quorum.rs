@@ -1,5 +1,6 @@
 //! Checks that the planned changes of a task leave the cluster its quorum and an API server.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use k3sup_rs_ansible::plan;
@@ -8,6 +9,7 @@ use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{
     Change, MeasureRequest, MeasureResult, ProbeEndpoint, ProbeOutcome, Read, ReadResult,
 };
+use k3sup_rs_cluster::rolling;
 use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, node_of};
 use k3sup_rs_core::error::Failure;
 
@@ -108,6 +110,35 @@ pub(crate) async fn check_safety(
         findings.extend(check_peer_ports(run, &stopping).await);
     }
     Ok(Some(findings))
+}
+
+/// Refuses a plan of `up` that restarts a server which the quorum needs even after all repairs.
+/// `nodes` has the hosts of each action.
+pub(crate) fn check_rollout(
+    run: &Run<'_>,
+    nodes: &BTreeMap<&'static str, Vec<String>>,
+) -> Result<(), Failure> {
+    let servers_of = |action: &str| -> Vec<String> {
+        let hosts = run.hosts.iter().filter(|host| host.is_server());
+        let hosts = hosts.filter(|host| {
+            nodes.get(action).is_some_and(|it| it.iter().any(|it| it == host.name()))
+        });
+        hosts.map(|host| run.cluster.node_name(host.name()).to_owned()).collect()
+    };
+    // A server that joins changes the size of the quorum.
+    let changes_members = !servers_of("install").is_empty() || !servers_of("rejoin").is_empty();
+    let has_leader = run.best_view().is_some_and(|view| view.leader_id.is_some());
+    if servers_of("restart").is_empty() || changes_members || !has_leader {
+        return Ok(());
+    }
+    let servers = [servers_of("restart"), servers_of("start")].concat();
+    let Err(finding) = rolling::check_feasible(run.best_view(), &servers) else { return Ok(()) };
+    run.refuse(&[finding]).map_err(|refusal| {
+        refusal.hint(
+            "nothing was changed. Until that server is back, `k3sup-rs up --tags workloads` applies \
+             only the manifests, charts, labels and taints",
+        )
+    })
 }
 
 /// Returns the peer address of `host`, if it is a healthy voter.

@@ -10,7 +10,9 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 
 use crate::Run;
 
-/// Lists in `k3sup_dependent_servers` those of the `changing` servers that need their files first.
+pub(crate) const DEPENDENTS_VARIABLE: &str = "k3sup_dependent_servers";
+
+/// Lists in [`DEPENDENTS_VARIABLE`] those of the `changing` servers that need their files first.
 ///
 /// # Errors
 /// Refuses a limit that leaves such a server with the old values.
@@ -34,6 +36,6 @@ pub(crate) fn plan(run: &mut Run<'_>, changing: &BTreeSet<String>) -> Result<(),
     }
     let names = others.iter().map(|host| host.name()).filter(|name| changing.contains(*name));
     let hosts = Var::Plain(names.collect());
-    Arc::make_mut(&mut run.special_vars).insert("k3sup_dependent_servers".to_owned(), hosts);
+    Arc::make_mut(&mut run.special_vars).insert(DEPENDENTS_VARIABLE.to_owned(), hosts);
     Ok(())
 }

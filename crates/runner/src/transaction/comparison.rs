@@ -5,7 +5,7 @@ use std::time::Duration;
 use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::driver::{POLL_INTERVAL, probes_pods};
+use super::judge::{POLL_INTERVAL, probes_pods};
 use super::planner::{REFUSAL_TIME, lacks_pods};
 use super::{api, keeps_changes, ports};
 use crate::Run;
@@ -85,8 +85,13 @@ fn client(run: &Run<'_>) -> Option<usize> {
 
 /// Returns the workloads, and the Services with those of their ports that are open.
 pub(crate) async fn baseline(run: &mut Run<'_>) -> Vec<WorkloadState> {
-    // The command may be the repair of the API.
-    let mut workloads = api::workloads(run).await.unwrap_or_default();
+    let mut workloads = api::workloads(run).await.unwrap_or_else(|reason| {
+        // Otherwise the command may be the repair of the API.
+        if run.cluster.has_working_api() {
+            run.context.warn(format!("the applications will not be compared at the end: {reason}"));
+        }
+        Vec::new()
+    });
     let open = match client(run) {
         Some(index) => ports::open(run, index, ports::of(&workloads, None)).await,
         None => ports::Ports::new(),

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiQuery, NodeEffect, NodeMetadata};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::driver::{self, Subject, Verdict};
-use super::{KEEP_HINT, api, keeps_changes, unless_kept};
+use super::judge::{self, Rejection, Subject, Verified};
+use super::{KEEP_HINT, api, keeps_changes};
 use crate::Run;
 
 async fn effects(run: &mut Run<'_>, desired: &[NodeMetadata]) -> Result<Vec<NodeEffect>, String> {
@@ -89,12 +89,14 @@ pub(super) async fn remove_taints(run: &mut Run<'_>) -> Result<(), Failure> {
 /// Applies `desired`, or leaves all nodes with the labels and taints that they had.
 pub(super) async fn apply(run: &mut Run<'_>, desired: &[NodeMetadata]) -> Result<(), Failure> {
     let (mut pending, mut changed) = (desired.to_vec(), Vec::new());
+    let mut verified = Verified::default();
     while !pending.is_empty() {
-        if let Err(harm) = apply_next(run, &mut pending, &mut changed).await? {
-            return Err(undo(run, &changed, &harm).await?);
+        match apply_next(run, &mut pending, &mut changed).await? {
+            Ok(nodes) => verified.add(nodes),
+            Err(rejection) => return Err(undo(run, &changed, &rejection).await?),
         }
     }
-    driver::commit(run, &changed).await
+    judge::commit(run, verified).await
 }
 
 /// Changes all `pending` nodes that lose no pod, which may make room for others, or else one node.
@@ -102,10 +104,10 @@ async fn apply_next(
     run: &mut Run<'_>,
     pending: &mut Vec<NodeMetadata>,
     changed: &mut Vec<usize>,
-) -> Result<Verdict, Failure> {
+) -> Result<Result<Verified, Rejection>, Failure> {
     let mut effects = match effects(run, pending).await {
         Ok(effects) => effects,
-        Err(reason) => return Ok(Err(reason)),
+        Err(reason) => return Ok(Err(reason.into())),
     };
     effects.sort_by_key(|it| !it.evicted.is_empty());
     effects.truncate(effects.iter().filter(|it| it.evicted.is_empty()).count().max(1));
@@ -117,38 +119,36 @@ async fn apply_next(
         let index =
             run.hosts.iter().position(|it| run.cluster.node_name(it.name()) == previous.name);
         let Some(index) = index else { continue };
-        driver::begin(run, index, false).await;
+        judge::begin(run, index, false).await?;
         let Some(transaction) = run.transactions.open.get_mut(&index) else { continue };
         transaction.record.metadata.get_or_insert(previous);
-        driver::store(run, index).await?;
+        judge::store(run, index).await?;
         hosts.push(index);
         changed.push(index);
-        let moved = driver::move_pods(run, index, &evicted).await?;
-        if let Err(harm) = unless_kept(run, moved) {
-            return Ok(Err(harm));
+        if let Err(rejection) = judge::move_pods(run, index, &evicted).await? {
+            return Ok(Err(rejection));
         }
     }
     run.lock.acquire(&run.context, &mut run.hosts).await?;
     run.changed = true;
     if let Err(reason) = api::perform(run, ApiAction::SetNodeMetadata(batch)).await {
-        return Ok(Err(reason));
+        return Ok(Err(reason.into()));
     }
-    let verdict = driver::verify(run, &hosts, Subject::Settings).await?;
-    Ok(unless_kept(run, verdict))
+    judge::verify(run, &hosts, Subject::Settings).await
 }
 
 /// Gives `hosts` their recorded labels and taints back, and returns the failure to report.
 pub(super) async fn undo(
     run: &mut Run<'_>,
     hosts: &[usize],
-    harm: &str,
+    Rejection { message: harm }: &Rejection,
 ) -> Result<Failure, Failure> {
     let records = hosts.iter().filter_map(|index| run.transactions.open.get(index));
     let previous = records.filter_map(|it| it.record.metadata.clone()).collect();
     run.lock.acquire(&run.context, &mut run.hosts).await?;
     let outcome = match api::perform(run, ApiAction::SetNodeMetadata(previous)).await {
         Ok(_) => {
-            driver::finish_rollback(run, hosts).await?;
+            judge::finish_rollback(run, hosts).await?;
             "were undone".to_owned()
         }
         Err(reason) => format!("could not be undone ({reason})"),

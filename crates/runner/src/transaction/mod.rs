@@ -1,50 +1,55 @@
 //! The transaction around every disruption of a node: record what works, apply, verify, and then
 //! commit or undo.
 //!
-//! Its steps follow from the changes that tasks plan, so an override of a playbook cannot omit one.
-//!
-//! | Planned change | Step |
+//! | Module | Job |
 //! |---|---|
-//! | A file that requests a restart, a drain, or a stop of the node | Record the baseline on the host |
-//! | A restart | First move the pods that it endangers |
-//! | The deletion of the previous files | Verify. On harm the task fails, and its playbook rolls back |
-//! | Labels and taints | All steps, in `metadata` |
+//! | `driver` | The sequence, which a `node_disruption` task starts. `undo` is its last step |
+//! | `node`, `steps`, `stage` | Which steps apply to a node, their tasks, and how those run |
+//! | `judge` | Records the baseline, and verifies a node against it. `planner` makes its decisions |
+//! | `rollout` | Keeps the previous files of the nodes that have passed |
+//! | `metadata` | Labels and taints |
+//! | `adapter` | Overrides that restart nodes themselves |
 //!
-//! Whatever is still unverified at the end of a wave is verified then. `planner` makes the decisions,
-//! and `driver` carries them out.
+//! A task that notifies `restart the node` declares new settings, so the baseline precedes it.
 
+mod adapter;
 pub(crate) mod api;
 mod comparison;
 mod domain;
 mod driver;
+mod judge;
 mod metadata;
+mod node;
 mod planner;
 mod ports;
 mod record;
+mod rollout;
+mod stage;
+mod steps;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 pub(crate) use comparison::{baseline, compare, report_losses};
 pub(crate) use domain::check_domain;
+pub(crate) use driver::drive;
 use futures::future::LocalBoxFuture;
-use k3sup_rs_ansible::plan::QuorumHazard;
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::health::ClusterHealth;
-use k3sup_rs_cluster::protocol::{ApiAction, Change, NodeMetadata, ReadResult, ServiceAction};
-use k3sup_rs_core::error::{ExitCode, Failure};
-pub(crate) use record::read;
-use serde_json::json;
+use k3sup_rs_cluster::layout::Layout;
+use k3sup_rs_cluster::protocol::{ApiAction, Change, NodeMetadata, Read, ReadResult};
+use k3sup_rs_core::error::Failure;
+pub(crate) use rollout::after_play;
 
-use self::driver::{Subject, Verdict};
+use self::judge::Subject;
 use self::record::Record;
+use self::rollout::Committed;
 use crate::Run;
-use crate::event::Event;
-use crate::execution::job::{ItemOutcome, ItemStage, Job};
+use crate::execution::job::{ItemStage, Job};
 use crate::phases::api_servers::guards_kubernetes;
 use crate::phases::repair::previous_files;
 
@@ -58,8 +63,10 @@ pub(crate) struct Transactions {
     latest: Option<(Instant, ClusterHealth)>,
     /// The workloads that new settings have driven from a node.
     moved: BTreeSet<String>,
-    /// The hosts whose new files are committed.
-    committed: Vec<usize>,
+    /// The nodes whose new files are committed.
+    committed: Vec<Committed>,
+    /// Whether the current task is one of the driver's.
+    is_driving: bool,
     /// Whether the run disrupts no node, and its objects may repair the harm of an earlier run. That
     /// harm is then judged after the last play.
     pub(crate) judges_last: bool,
@@ -82,54 +89,22 @@ impl Transactions {
     pub(crate) fn is_open(&self, host: &str) -> bool {
         self.open.values().any(|it| it.record.host == host)
     }
+
+    /// Returns whether the open transaction of the host at `index` has changed labels or taints.
+    fn relabels(&self, index: usize) -> bool {
+        self.open.get(&index).is_some_and(|it| it.record.metadata.is_some())
+    }
+
+    fn judge_after_wave(&mut self, index: usize) {
+        self.open.entry(index).and_modify(|it| it.is_due = true);
+    }
 }
 
-/// What a job means for the transaction of its host.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
-    Configures,
-    Drains,
-    Stops,
-    Starts,
-    Restarts,
-    /// It shows that the playbook expects the node to work.
-    Awaits,
-    Commits,
-}
-
-fn effect(run: &Run<'_>, step: &TaskStep, job: &Job) -> Option<(usize, Effect)> {
-    let layout = &run.cluster.locations.get(run.hosts.get(job.target)?.name())?.layout;
+/// Returns the hosts on which `jobs` write files that request a restart.
+fn reconfigured(step: &TaskStep, jobs: &[Job]) -> Vec<usize> {
     let requests_restart = step.task.notify.iter().any(|it| it == previous_files::RESTART);
-    let of_change = |change: &Change| {
-        let effect = match (change, QuorumHazard::from_change(change, &layout.service)) {
-            (_, Some(QuorumHazard::Restarts)) => Effect::Restarts,
-            (_, Some(QuorumHazard::Stops)) => Effect::Stops,
-            (Change::Service { name, action: ServiceAction::Start, .. }, _)
-                if *name == layout.service =>
-            {
-                Effect::Starts
-            }
-            (Change::Remove { path }, _) if *path == previous_files::directory(layout) => {
-                Effect::Commits
-            }
-            (Change::Kubernetes { action: ApiAction::StartMaintenance(request), .. }, _) => {
-                return (!request.drain.as_ref()?.is_final).then_some((job.owner, Effect::Drains));
-            }
-            _ => requests_restart.then_some(Effect::Configures)?,
-        };
-        Some((job.target, effect))
-    };
-    job.changes().find_map(of_change).or_else(|| {
-        let state = job.items.first()?.stage.input()?.args.get("state").and_then(|it| it.as_str());
-        match (step.task.module.name, state) {
-            // A play declares with this that a command will restart Kubernetes.
-            ("member", Some("api_spare")) => Some((job.owner, Effect::Restarts)),
-            ("ready", _) | ("kube_maintenance", Some("finished")) => {
-                Some((job.owner, Effect::Awaits))
-            }
-            _ => None,
-        }
-    })
+    let changing = jobs.iter().filter(|job| requests_restart && job.changes().next().is_some());
+    changing.map(|job| job.target).collect()
 }
 
 /// Returns the labels and taints that `job` sets, or would set without check mode.
@@ -150,15 +125,9 @@ fn keeps_changes(run: &Run<'_>) -> bool {
     run.context.participation.is_some_and(|it| it.envelope().keeps_changes)
 }
 
-/// Turns harm into a warning if the user has accepted it.
-fn unless_kept(run: &Run<'_>, verdict: Verdict) -> Verdict {
-    match verdict {
-        Err(harm) if keeps_changes(run) => {
-            run.context.warn(format!("the change is kept, although {harm}"));
-            Ok(())
-        }
-        other => other,
-    }
+/// Returns the reads that show what earlier runs have left open on a node.
+pub(crate) fn reads(layout: &Layout) -> [Read; 2] {
+    [record::read(layout), previous_files::directory_read(layout)]
 }
 
 /// Takes over the transactions that earlier runs have left open.
@@ -171,7 +140,8 @@ pub(crate) fn resume(run: &mut Run<'_>) {
     }
     for (index, host) in run.hosts.iter_mut().enumerate() {
         let Some(location) = run.cluster.locations.get(host.name()) else { continue };
-        let Some(ReadResult::File(Some(bytes))) = host.host_state.peek(&read(&location.layout))
+        let Some(ReadResult::File(Some(bytes))) =
+            host.host_state.peek(&record::read(&location.layout))
         else {
             continue;
         };
@@ -218,38 +188,15 @@ pub(crate) fn before_task<'a>(
             run.transactions.edits_nodes = false;
             return metadata::apply(run, desired).await;
         }
-        let mut committing = Vec::new();
-        for job in &mut *jobs {
-            match effect(run, step, job) {
-                Some((index, Effect::Commits)) if run.transactions.open.contains_key(&index) => {
-                    committing.push(index);
-                }
-                None | Some((_, Effect::Starts | Effect::Awaits | Effect::Commits)) => {}
-                Some((index, effect)) => {
-                    if let Err(harm) = prepare(run, index, effect).await? {
-                        reject(run, job, &harm);
-                    }
-                }
-            }
+        if run.transactions.is_driving {
+            return Ok(());
         }
-        if let Err(harm) = commit_files(run, &committing).await? {
-            for job in jobs.iter_mut().filter(|job| committing.contains(&job.target)) {
-                reject(run, job, &harm);
-            }
+        for index in reconfigured(step, jobs) {
+            metadata::remove_taints(run).await?;
+            judge::begin(run, index, true).await?;
         }
-        Ok(())
+        adapter::before_task(run, step, jobs).await
     })
-}
-
-async fn prepare(run: &mut Run<'_>, index: usize, effect: Effect) -> Result<Verdict, Failure> {
-    metadata::remove_taints(run).await?;
-    driver::begin(run, index, effect == Effect::Configures).await;
-    let Transactions { open, moved, .. } = &run.transactions;
-    // A second restart is that of a rollback.
-    let first = open.get(&index).filter(|it| effect == Effect::Restarts && !it.is_due);
-    let endangered = first.map(|it| planner::endangered(&it.record, moved)).unwrap_or_default();
-    let verdict = driver::move_pods(run, index, &endangered).await?;
-    Ok(unless_kept(run, verdict))
 }
 
 /// Records the `jobs` that have passed the safety checks.
@@ -258,52 +205,14 @@ pub(crate) async fn before_changes(
     step: &TaskStep,
     jobs: &[Job],
 ) -> Result<(), Failure> {
-    for job in jobs {
-        let Some((index, effect)) = effect(run, step, job) else { continue };
-        let open = run.transactions.open.get_mut(&index).filter(|_| !run.context.options.check);
-        let Some(transaction) = open else { continue };
-        transaction.is_due = matches!(effect, Effect::Starts | Effect::Restarts | Effect::Awaits);
-        transaction.record.cordons |= effect == Effect::Drains;
-        // A node that stops may never return.
-        if !transaction.is_stored && effect != Effect::Stops {
-            driver::store(run, index).await?;
-        }
+    if run.context.options.check || run.transactions.is_driving {
+        return Ok(());
     }
-    Ok(())
-}
-
-/// Decides whether `hosts` may delete their previous files.
-async fn commit_files(run: &mut Run<'_>, hosts: &[usize]) -> Result<Verdict, Failure> {
-    let Some(first) = hosts.first().and_then(|index| run.hosts.get(*index)) else {
-        return Ok(Ok(()));
-    };
-    let is_rollback = first.registered_vars.contains_key("k3sup_rollback");
-    metadata::remove_taints(run).await?;
-    if is_rollback {
-        return driver::finish_rollback(run, hosts).await.map(Ok);
+    for index in reconfigured(step, jobs) {
+        run.transactions.open.entry(index).and_modify(|it| it.is_due = false);
+        judge::store_baseline(run, index, false).await?;
     }
-    let verdict = driver::verify(run, hosts, Subject::Settings).await?;
-    let verdict = unless_kept(run, verdict);
-    if verdict.is_ok() {
-        driver::commit(run, hosts).await?;
-        run.transactions.committed.extend(hosts);
-    }
-    Ok(verdict)
-}
-
-/// Fails `job` in the way that makes `start-finish.yml` roll its host back.
-fn reject(run: &mut Run<'_>, job: &mut Job, harm: &str) {
-    let mut outcome = ItemOutcome { hint: Some(KEEP_HINT.to_owned()), ..ItemOutcome::failed(harm) };
-    let committed = run.host_names(&run.transactions.committed);
-    let fields = [("failed", json!(true)), ("msg", json!(harm)), ("committed", json!(committed))];
-    outcome.result.extend(fields.map(|(key, value)| (key.to_owned(), value)));
-    if let Some(host) = run.hosts.get_mut(job.owner) {
-        host.set_var("k3sup_start", Var::Plain(outcome.result.clone().into()));
-    }
-    run.transactions.moved.clear();
-    for item in &mut job.items {
-        item.stage = ItemStage::Ended(Box::new(outcome.clone()));
-    }
+    adapter::before_changes(run, step, jobs).await
 }
 
 /// Verifies the nodes that were left for the end of the run.
@@ -311,7 +220,7 @@ pub(crate) async fn after_plays(run: &mut Run<'_>) -> Result<(), Failure> {
     if std::mem::take(&mut run.transactions.judges_last) { after_wave(run).await } else { Ok(()) }
 }
 
-/// Verifies the nodes that a wave has disrupted and that have no previous files to return to.
+/// Verifies the nodes that an earlier run, an override or a command of the node itself has disrupted.
 pub(crate) async fn after_wave(run: &mut Run<'_>) -> Result<(), Failure> {
     let (mut due, mut relabelled) = (Vec::new(), Vec::new());
     run.transactions.open.retain(|_, it| it.is_stored);
@@ -330,22 +239,14 @@ pub(crate) async fn after_wave(run: &mut Run<'_>) -> Result<(), Failure> {
     if due.is_empty() {
         return Ok(());
     }
-    let name = "Wait until the node is as healthy as before".to_owned();
-    run.context.emit(&Event::Task { name, handler: false });
     let is_relabelled = due.iter().any(|index| relabelled.contains(index));
     let subject = if is_relabelled { Subject::Settings } else { Subject::Irreversible };
     // Labels and taints are committed or undone on all their nodes together.
     relabelled.retain(|index| is_relabelled && !due.contains(index));
     let hosts = [due, relabelled].concat();
-    let verdict = driver::verify(run, &hosts, subject).await?;
-    match unless_kept(run, verdict) {
-        Ok(()) => driver::commit(run, &hosts).await,
-        Err(harm) if is_relabelled => Err(metadata::undo(run, &hosts, &harm).await?),
-        Err(harm) => {
-            let names = run.host_names(&hosts).join(", ");
-            Err(Failure::new(ExitCode::HostFailed, format!("{harm} (new since the restart of {names})"))
-                .hint("no further node was restarted; follow the advice of `k3sup-rs doctor`, and run the command again")
-                .hint("to continue despite this, add --keep-changes"))
-        }
+    match judge::verify(run, &hosts, subject).await? {
+        Ok(verified) => judge::commit(run, verified).await,
+        Err(rejection) if is_relabelled => Err(metadata::undo(run, &hosts, &rejection).await?),
+        Err(rejection) => Err(rejection.stop(run, &hosts)),
     }
 }

@@ -20,6 +20,9 @@ pub(super) struct Record {
     pub(super) node: String,
     healthy: Vec<(Option<String>, Aspect)>,
     faulty: Vec<(Option<String>, Aspect)>,
+    /// The aspects that report only faults, if an older fault may have kept them from being checked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unknown: Vec<(Option<String>, Aspect)>,
     /// The warnings of the node's components.
     pub(super) warnings: Vec<String>,
     /// The workloads that had a ready pod on the node.
@@ -46,7 +49,7 @@ pub(super) fn path(layout: &Layout) -> String {
 }
 
 /// Returns the read of a host's record.
-pub(crate) fn read(layout: &Layout) -> Read {
+pub(super) fn read(layout: &Layout) -> Read {
     Read::File { path: path(layout), bytes_max: BYTES_MAX }
 }
 
@@ -64,6 +67,16 @@ impl Record {
             let all = health.assessments.iter().filter(|it| it.severity == severity);
             all.map(|it| (it.host.clone(), it.aspect)).collect()
         };
+        let is_unsure = |it: &Assessment| match it.aspect {
+            Aspect::Extensions => it.severity != Severity::Bad,
+            aspect => aspect < Aspect::Extensions && it.severity == Severity::Bad,
+        };
+        let mut unknown = Vec::new();
+        if health.workloads.is_none() || health.assessments.iter().any(is_unsure) {
+            unknown = [Aspect::Extensions, Aspect::UpstreamDns, Aspect::HostPorts]
+                .map(|aspect| (None, aspect))
+                .into();
+        }
         let mut workloads = health.workloads.clone().unwrap_or_default();
         workloads.retain(|it| it.kind() != "Service" && it.ready_on.iter().any(|it| it == node));
         for workload in &mut workloads {
@@ -76,6 +89,7 @@ impl Record {
             node: node.to_owned(),
             healthy: aspects(Severity::Good),
             faulty: aspects(Severity::Bad),
+            unknown,
             warnings: component_warnings(health, host),
             workloads,
             starts_pods: false,
@@ -105,8 +119,11 @@ impl Record {
     /// Returns the recorded health, without its messages.
     pub(super) fn health(&self) -> ClusterHealth {
         let mut health = ClusterHealth::default();
-        for (aspects, severity) in [(&self.healthy, Severity::Good), (&self.faulty, Severity::Bad)]
-        {
+        for (aspects, severity) in [
+            (&self.healthy, Severity::Good),
+            (&self.faulty, Severity::Bad),
+            (&self.unknown, Severity::Unknown),
+        ] {
             for (host, aspect) in aspects {
                 let mut assessment = Assessment::new(*aspect, severity, "");
                 assessment.host.clone_from(host);

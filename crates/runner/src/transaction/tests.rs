@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_cluster::health::{Aspect, Assessment, WorkloadState};
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use super::comparison::Losses;
 use super::planner::{Policy, RECOVERY_TIME, Step, Verification};
@@ -147,6 +147,10 @@ fn the_final_comparison_also_names_what_the_command_itself_has_edited() {
 
 #[test]
 fn the_optional_fields_of_a_record_are_kept() {
-    let stored = include_str!("fixtures/optional-fields.json");
-    assert_eq!(Record::decode(stored.as_bytes()).unwrap().encode(), stored.trim_end());
+    for stored in [
+        include_str!("fixtures/optional-fields.json"),
+        include_str!("fixtures/unknown-aspects.json"),
+    ] {
+        assert_eq!(Record::decode(stored.as_bytes()).unwrap().encode(), stored.trim_end());
+    }
 }

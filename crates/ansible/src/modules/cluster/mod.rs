@@ -9,6 +9,7 @@ pub(crate) mod kube_nodes;
 pub(crate) mod kube_object;
 pub(crate) mod labels;
 pub(crate) mod member;
+pub(crate) mod node_disruption;
 pub(crate) mod pod_probe;
 pub(crate) mod query;
 pub(crate) mod ready;
@@ -18,6 +19,8 @@ use super::ModuleSpec;
 
 /// Returns whether `module` needs the full program on the host, instead of the small executor.
 pub fn needs_full_program(module: &ModuleSpec) -> bool {
-    matches!(module.name, "authorities" | "binary" | "member" | "pod_probe" | "ready" | "token")
-        || module.name.starts_with("kube_")
+    matches!(
+        module.name,
+        "authorities" | "binary" | "member" | "node_disruption" | "pod_probe" | "ready" | "token"
+    ) || module.name.starts_with("kube_")
 }

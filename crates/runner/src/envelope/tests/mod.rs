@@ -1,6 +1,7 @@
 //! Tests of the envelope, with inventories in files and hosts in memory.
 
 mod catalog;
+mod disruptions;
 mod identity;
 mod operations;
 mod reference_page;
@@ -194,7 +195,7 @@ impl Project {
         let token = if playbook.is_empty() { "" } else { "0123456789abcdef" };
         Job {
             playbook,
-            library: Library::built_in(),
+            library: Library::new(None, self.dir.path()),
             fleet: reach::fleet(&envelope.inventory, Secret::new(token)),
             options: self.options.clone(),
             connector: &self.connector,

@@ -198,3 +198,9 @@ fn the_records_of_format_1_are_read_and_their_digests_still_match() {
     project.up().unwrap();
     assert_eq!(project.screen.plan, ["snapshot.retention: 60 → 61", "restart s1"]);
 }
+
+#[test]
+fn the_finished_hosts_of_a_stored_operation_are_read() {
+    let history: History = decode(include_bytes!("fixtures/unfinished-restart.json")).unwrap();
+    assert_eq!(history.operations[0].finished_hosts, ["s1"]);
+}

@@ -5,11 +5,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use super::*;
 use crate::fake::{FakeApplication, FakeFile, crash_points};
 
-const SETTING: &str = "config: {tls-san: [evicting]}";
+pub(super) const SETTING: &str = "config: {tls-san: [evicting]}";
 const TAINT: &str = "node_taints: ['a=b:NoExecute']";
 
 /// Returns a running cluster with the application's two pods on `s1` and `s2`.
-fn serving(distribution: Distribution, hosts: &[&str]) -> Project {
+pub(super) fn serving(distribution: Distribution, hosts: &[&str]) -> Project {
     let mut project = Project::new(distribution, hosts);
     if distribution == Distribution::Embedded {
         for name in ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl"] {
@@ -43,22 +43,22 @@ fn serving(distribution: Distribution, hosts: &[&str]) -> Project {
 }
 
 impl Project {
-    fn application(&self) -> FakeApplication {
+    pub(super) fn application(&self) -> FakeApplication {
         self.world().application.clone().unwrap()
     }
 
-    fn fill(&self, node: &str) {
+    pub(super) fn fill(&self, node: &str) {
         self.world().application.as_mut().unwrap().full.insert(node.to_owned());
     }
 
-    fn succeeds(&mut self) -> bool {
+    pub(super) fn succeeds(&mut self) -> bool {
         self.try_up()
             .is_ok_and(|summary| summary.failed.is_empty() && summary.unreachable.is_empty())
     }
 
     /// Asserts that the application has always served, and that no transaction has left a trace.
     #[track_caller]
-    fn assert_unharmed(&self, case: &str) {
+    pub(super) fn assert_unharmed(&self, case: &str) {
         let (application, world) = (self.application(), self.world());
         let FakeApplication { ready_on, cordoned, was_down, .. } = &application;
         assert!(ready_on.len() == 2 && cordoned.is_empty() && !was_down, "{case}: {application:?}");

@@ -8,13 +8,13 @@ use k3sup_rs_ansible::template::{Reference, Var, Vars};
 use k3sup_rs_core::error::Failure;
 
 use super::JobPhase;
-use crate::Run;
 use crate::execution::items::LoopCursor;
 use crate::execution::job::Job;
 use crate::execution::wait::pause;
 use crate::files::module_content::syntax;
 use crate::phases::quorum::check_safety;
 use crate::variables::vars::PlayVars;
+use crate::{Run, transaction};
 
 impl Run<'_> {
     /// Returns whether `step` has a loop whose items must run one after another.
@@ -78,7 +78,14 @@ impl Run<'_> {
             let prepare = |cursor: &mut LoopCursor| task_context.prepare_next(cursor, step);
             let mut jobs: Vec<Job> = cursors.iter_mut().filter_map(prepare).collect();
             self.process_jobs(&mut jobs, JobPhase::Plan, step).await;
+            let is_judged = transaction::applies(self);
+            if is_judged {
+                transaction::before_task(self, step, &mut jobs).await?;
+            }
             let findings = check_safety(self, &jobs).await?.unwrap_or_default();
+            if is_judged && findings.is_empty() {
+                Box::pin(transaction::before_changes(self, step, &jobs)).await?;
+            }
             self.apply_jobs(&mut jobs, &findings, step, vars, host_indices).await?;
             for (cursor, job) in cursors.iter_mut().zip(&mut jobs) {
                 cursor.advance(&self.context, step, job);

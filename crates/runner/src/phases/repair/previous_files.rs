@@ -23,7 +23,7 @@ pub(crate) const RESTART_MARKER: &str = "restart_the_node";
 const INDEX_BYTES_MAX: u64 = 1 << 20;
 
 /// An entry of the index.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct PreviousFile {
     path: String,
     /// `None` if the file did not exist, or was a symbolic link.
@@ -33,7 +33,7 @@ struct PreviousFile {
     link: Option<String>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct SavedContent {
     /// The hash of the content, which is also the name of the copy.
     sha256: String,
@@ -44,7 +44,7 @@ struct SavedContent {
 }
 
 /// The files that a rollback of one node would restore.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct PreviousFiles {
     layout: Layout,
     files: Vec<PreviousFile>,
@@ -84,7 +84,7 @@ fn index_path(layout: &Layout) -> String {
     format!("{}/index.json", directory(layout))
 }
 
-pub(super) fn directory_read(layout: &Layout) -> Read {
+pub(crate) fn directory_read(layout: &Layout) -> Read {
     Read::Path { path: directory(layout), follow: false, hash: false }
 }
 
@@ -147,8 +147,43 @@ impl PreviousFiles {
         Ok(self)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.files.is_empty()
+    }
+
+    pub(crate) fn paths(&self) -> Vec<String> {
+        self.files.iter().map(|file| file.path.clone()).collect()
+    }
+
+    pub(crate) fn directory(&self) -> String {
+        directory(&self.layout)
+    }
+
+    /// Returns whether the files select an older release of Kubernetes.
+    pub(crate) fn has_release(&self) -> bool {
+        self.files.iter().any(|file| file.link.is_some() && file.path.ends_with("/current"))
+    }
+
+    fn write_index(&self) -> Change {
+        let index = FileContent::Bytes(json!(self.files).to_string().into());
+        put_private(index_path(&self.layout), index)
+    }
+
+    /// Undoes [`retire`], and marks the node's restart as pending.
+    pub(crate) async fn reinstate(
+        self,
+        context: &RunContext<'_>,
+        host: &mut HostRun,
+    ) -> Result<(), RemoteError> {
+        let user = host.writing_user();
+        let restart = [RESTART.to_owned()];
+        let mut changes =
+            pending::mark_pending(context, host, user.as_deref(), &restart, true).await?;
+        changes.push(self.write_index());
+        // The rollback needs only the copies, so it goes on if the disk is full.
+        host.apply_idempotent(context, user.as_deref(), changes).await?;
+        self.attach_to(host);
+        Ok(())
     }
 
     /// Stores the list in `host`, and in its variable `k3sup_previous_files`.
@@ -189,11 +224,10 @@ impl PreviousFiles {
             put_private(format!("{directory}/{sha256}"), content)
         });
         self.files.push(PreviousFile { path: path.to_owned(), saved, link });
-        let index = FileContent::Bytes(json!(self.files).to_string().into());
         let mut changes =
             vec![Change::MakeDirectory { path: directory, mode: 0o700, owner: None, group: None }];
         changes.extend(copy);
-        changes.push(put_private(index_path(&self.layout), index));
+        changes.push(self.write_index());
         Some(changes)
     }
 }
@@ -227,6 +261,20 @@ pub(crate) async fn save_before(
     }
     previous.attach_to(host);
     Ok(saving)
+}
+
+/// Deletes the index and the pending restart, and returns the list. The copies stay on the host.
+pub(crate) async fn retire(
+    context: &RunContext<'_>,
+    host: &mut HostRun,
+) -> Result<Option<PreviousFiles>, RemoteError> {
+    let Some(previous) = host.previous_files.take() else { return Ok(None) };
+    PreviousFiles::empty(&previous.layout).attach_to(host);
+    host.pending_handlers.insert(RESTART.to_owned());
+    pending::clear_markers(context, host).await?;
+    let (user, path) = (host.writing_user(), index_path(&previous.layout));
+    host.apply_idempotent(context, user.as_deref(), vec![Change::Remove { path }]).await?;
+    Ok(Some(previous))
 }
 
 /// Replaces the list with the host's index, after a request of which only a part may be applied.

@@ -1,0 +1,276 @@
+//! Tests of the driver: every kind of disruption meets every fault, on both distributions.
+
+use super::transactions::{SETTING, serving};
+use super::*;
+use crate::fake::crash_points;
+
+const HOSTS: [&str; 3] = ["s1", "s2", "s3"];
+
+/// A command, and the edit that gives it something to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Command {
+    Up,
+    Upgrade,
+    Restart,
+    Reboot,
+    RotateCertificates,
+}
+
+/// Returns the commands that restart the nodes of `distribution`.
+fn commands(distribution: Distribution) -> Vec<Command> {
+    let mut commands = vec![Command::Up, Command::Upgrade, Command::Restart, Command::Reboot];
+    commands.extend((distribution == Distribution::K3s).then_some(Command::RotateCertificates));
+    commands
+}
+
+impl Project {
+    /// Returns a copy in which `command` has work to do.
+    fn before(&self, command: Command) -> Self {
+        let mut project = self.fork();
+        project.options.break_lock = true;
+        let mut world = project.world();
+        (world.changes, world.started) = (0, Vec::new());
+        let is_k3s = world.distribution == Distribution::K3s;
+        drop(world);
+        match command {
+            Command::Up => project.write(SITE, "config: {tls-san: [harmless]}"),
+            Command::Upgrade if is_k3s => project.write("k3s", "v1.35.7+k3s1"),
+            Command::Upgrade => project.write(SITE, "upgrade_to: '{{ inventory_dir }}/k3s'"),
+            Command::Reboot => project.write(SITE, "reboot_all: true"),
+            Command::Restart | Command::RotateCertificates => {}
+        }
+        project
+    }
+
+    fn completes(&mut self, command: Command) -> bool {
+        let (spec, playbook) = match command {
+            Command::Up => return self.succeeds(),
+            Command::Upgrade => (OperationSpec::UPGRADE, "upgrade.yml"),
+            Command::Restart => (OperationSpec::RESTART, "restart.yml"),
+            Command::Reboot => (OperationSpec::REBOOT, "reboot.yml"),
+            Command::RotateCertificates => {
+                (OperationSpec::ROTATE_CERTIFICATES, "certificate-rotate.yml")
+            }
+        };
+        let (mut screen, mut phases) = (Screen::default(), spec.phases());
+        // The binaries of in-memory hosts cannot be run for that check.
+        phases.retain(|phase| *phase != Phase::RequireFiles);
+        let result = self.supervise(spec, async |project, envelope, supervisor| {
+            supervisor.begin().await?;
+            let (job, step) =
+                (project.job(envelope, playbook), Some(Participation::Step(envelope)));
+            let summary = execute(job, step, &phases, None, &mut screen).await?;
+            if summary.failed.is_empty() && summary.unreachable.is_empty() {
+                return Ok(());
+            }
+            Err(Failure::new(ExitCode::HostFailed, "a host has failed"))
+        });
+        self.screen.warnings.extend(screen.warnings);
+        self.screen.warnings.extend(result.as_ref().err().map(|it| it.message.clone()));
+        result.is_ok()
+    }
+
+    /// Returns the hosts whose node has started since the last call.
+    fn take_started(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.world().started).into_iter().collect()
+    }
+
+    /// Repeats `command` without its fault, and asserts that the cluster is as it should be.
+    #[track_caller]
+    fn assert_recovers(&mut self, command: Command, case: &str) {
+        assert!(self.completes(command), "{case}: {:#?}", self.screen.warnings);
+        self.assert_unharmed(case);
+        let world = self.world();
+        assert!(!world.quorum_lost && HOSTS.iter().all(|it| world.hosts[*it].running), "{case}");
+    }
+
+    fn has_setting(&self, host: &str, text: &str) -> bool {
+        self.world().hosts[host].started_with.as_ref().is_some_and(|files| files.contains(text))
+    }
+}
+
+fn for_each_command(test: impl Fn(&Project, Command, &str)) {
+    for distribution in DISTRIBUTIONS {
+        let cluster = serving(distribution, &HOSTS);
+        for command in commands(distribution) {
+            test(&cluster, command, &format!("{distribution:?}, {command:?}"));
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn a_node_that_does_not_start_ends_the_rollout() {
+    for_each_command(|cluster, command, case| {
+        let mut project = cluster.before(command);
+        for host in project.world().hosts.values_mut() {
+            host.crashes_left = 2;
+        }
+        assert!(!project.completes(command), "{case}");
+        let has_crashed = |host: &&&str| project.world().hosts[**host].crashes_left == 0;
+        assert_eq!(HOSTS.iter().filter(has_crashed).count(), 1, "{case}");
+        let is_undone = HOSTS.iter().all(|host| project.world().hosts[*host].running);
+        assert_eq!(is_undone, matches!(command, Command::Up | Command::Upgrade), "{case}");
+        project.world().hosts.values_mut().for_each(|host| host.crashes_left = 0);
+        // The service manager would have started the node again by now.
+        assert!(is_undone || project.succeeds(), "{case}: {:#?}", project.screen.warnings);
+        project.assert_recovers(command, case);
+    });
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn pods_that_are_ready_only_now_and_then_end_the_rollout() {
+    for_each_command(|cluster, command, case| {
+        let mut project = cluster.before(command);
+        project.world().application.as_mut().unwrap().ready_on = HOSTS.map(String::from).into();
+        project.world().application.as_mut().unwrap().replicas = 3;
+        project.world().application.as_mut().unwrap().flaps_after_a_start = true;
+        assert!(!project.completes(command), "{case}");
+        assert_eq!(project.world().started.iter().collect::<BTreeSet<_>>().len(), 1, "{case}");
+        assert!(!project.completes(command), "{case}: the second run must not take it as given");
+        assert_eq!(project.take_started().len(), 1, "{case}");
+        let mut world = project.world();
+        let application = world.application.as_mut().unwrap();
+        (application.flaps_after_a_start, application.is_flapping) = (false, false);
+        application.replicas = 2;
+        drop(world);
+        project.assert_recovers(command, case);
+    });
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn no_node_is_changed_while_its_applications_are_unknown() {
+    for_each_command(|cluster, command, case| {
+        let mut project = cluster.before(command);
+        project.world().application.as_mut().unwrap().is_unreadable = true;
+        assert!(!project.completes(command), "{case}");
+        assert!(project.take_started().is_empty() && project.application().drained.is_empty());
+        project.assert_unharmed(case);
+        project.world().application.as_mut().unwrap().is_unreadable = false;
+        project.assert_recovers(command, case);
+    });
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn the_run_after_a_killed_one_finishes_every_node() {
+    for_each_command(|cluster, command, case| {
+        let mut whole = cluster.before(command);
+        whole.assert_recovers(command, case);
+        let count = whole.world().changes;
+        for point in crash_points(1..count) {
+            let (mut project, case) = (cluster.before(command), format!("{case}, {point}"));
+            project.world().changes_left = Some(point);
+            project.completes(command);
+            project.world().changes_left = None;
+            let is_stopped = HOSTS.iter().any(|host| !project.world().hosts[*host].running);
+            assert!(!is_stopped || project.succeeds(), "{case}");
+            project.assert_recovers(command, &case);
+            assert_eq!(project.take_started().len(), HOSTS.len(), "{case}");
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn an_emptied_task_file_removes_no_drain_verification_or_rollback() {
+    let cluster = serving(Distribution::K3s, &HOSTS);
+    let files = crate::distribution::embedded_files();
+    // Only these lie on the way of a disruption. Without one that declares it, nothing is disrupted.
+    let parts = [
+        "maintenance-",
+        "rollback",
+        "start-finish",
+        "hook",
+        "unblock",
+        "upgrade-restart",
+        "upgrade-finish",
+        "release/",
+        "passwd",
+        "reencryption",
+    ];
+    let paths = files.map(|(path, _)| *path).filter(|path| path.starts_with("playbooks/"));
+    for path in paths.filter(|path| parts.iter().any(|part| path.contains(part))) {
+        let emptied = |command| {
+            let project = cluster.before(command);
+            project.write(path, "[]");
+            project
+        };
+        let mut project = emptied(Command::Upgrade);
+        project.world().host("s2").crashes_left = 2;
+        assert!(!project.completes(Command::Upgrade), "{path}");
+        let node = project.world().hosts["s2"].clone();
+        assert!(node.running && !node.version.contains("1.35.7"), "{path}");
+        assert!(project.application().drained.contains(&"s2".to_owned()), "{path}");
+        assert!(project.application().cordoned.is_empty(), "{path}");
+
+        // `up` fails earlier without the facts of this file.
+        if !path.contains("passwd") {
+            let mut project = emptied(Command::Up);
+            project.write(SITE, SETTING);
+            project.fill("s2");
+            project.fill("s3");
+            assert!(!project.succeeds() && project.has_warning("was harmed"), "{path}");
+            assert!(!project.has_setting("s1", "evicting"), "{path}");
+            project.assert_unharmed(path);
+        }
+    }
+}
+
+#[test]
+fn a_setting_that_a_later_node_rejects_is_undone_on_the_earlier_ones() {
+    let mut project = serving(Distribution::K3s, &HOSTS).before(Command::Up);
+    project.world().host("s3").crashes_left = 2;
+    assert!(!project.succeeds());
+    assert!(project.has_warning("also back on s2, s1"), "{:#?}", project.screen.warnings);
+    assert!(HOSTS.iter().all(|host| !project.has_setting(host, "harmless")));
+    project.assert_unharmed("after the rollback");
+    project.write(SITE, "{}");
+    project.take_started();
+    assert!(project.succeeds() && project.take_started().is_empty());
+}
+
+#[test]
+fn a_repeated_restart_continues_after_the_last_finished_node() {
+    let mut project = serving(Distribution::K3s, &HOSTS).before(Command::Restart);
+    let mut probe = project.before(Command::Restart);
+    probe.assert_recovers(Command::Restart, "without a fault");
+    let last = probe.world().started.last().unwrap().clone();
+    project.world().host(&last).crashes_left = 2;
+    assert!(!project.completes(Command::Restart));
+    project.take_started();
+    project.world().host(&last).running = true;
+    project.assert_recovers(Command::Restart, "the second run");
+    assert_eq!(project.take_started(), [last].into());
+    project.assert_recovers(Command::Restart, "the third run");
+    assert_eq!(project.take_started().len(), HOSTS.len());
+}
+
+#[test]
+fn a_setting_is_refused_before_any_write_while_a_server_is_off() {
+    let mut project = serving(Distribution::K3s, &HOSTS).before(Command::Up);
+    let mut world = project.world();
+    (world.host("s3").unreachable, world.host("s3").running) = (true, false);
+    drop(world);
+    for is_check in [true, false] {
+        project.options.check = is_check;
+        project.assert_refused("s3 is down");
+    }
+    project.options.tags = vec!["workloads".to_owned()];
+    assert_eq!(project.up().unwrap().unreachable.len(), 1);
+    assert!(project.take_started().is_empty());
+}
+
+#[test]
+fn a_release_that_fails_on_one_agent_reaches_no_further_batch() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2", "a1", "a2", "a3", "a4"]);
+    project.write(SITE, "agent_batch: 2");
+    project.write("k3s", "v1.35.7+k3s1");
+    project.world().host("a1").crashes_left = 9;
+    project.take_started();
+    assert!(!project.succeeds());
+    let started = project.take_started();
+    assert!(started.contains("a2") && !started.contains("a3"), "{started:?}");
+}

@@ -1,0 +1,25 @@
+# systemd would signal K3s's containers only after the network is down, and then wait for 90 seconds. This transient unit
+# acts only at a shutdown, after K3s has stopped. The built-in node stops its containers itself.
+
+- name: Arrange for the containers to stop at the shutdown
+  command:
+    argv: [sh, -s, "{{ layout.service }}", "{{ drain_grace_period | default(30) }}"]
+    stdin: |
+      [ -d /run/systemd/system ] || exit 0
+      cat >/run/k3sup-stop-containers.sh <<'END'
+      [ "$(systemctl is-system-running)" = stopping ] || exit 0
+      shims=$(for process in /proc/[0-9]*; do
+          case $(readlink "$process/exe") in */containerd-shim*) ;; *) continue ;; esac
+          tr '\0' '\n' <"$process/cmdline" | grep -qx /run/k3s/containerd/containerd.sock && basename "$process"
+      done)
+      containers() { for shim in $shims; do cat /proc/"$shim"/task/*/children; done 2>/dev/null; }
+      kill -TERM $(containers) 2>/dev/null
+      for _ in $(seq "$1"); do [ -n "$(containers)" ] || break; sleep 1; done
+      kill -KILL $(containers) $shims 2>/dev/null
+      exit 0
+      END
+      systemctl stop k3sup-stop-containers.service 2>/dev/null
+      systemd-run --quiet --collect --unit k3sup-stop-containers --remain-after-exit -p "Before=$1.service" \
+          -p 'After=network-online.target remote-fs.target' -p "TimeoutStopSec=$(($2 + 30))" \
+          -p "ExecStop=/bin/sh /run/k3sup-stop-containers.sh $2" --description 'Containers of K3s' /bin/true
+  when: distribution == 'k3s' and role != 'loadbalancer' and not ansible_facts.lab_root
