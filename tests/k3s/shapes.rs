@@ -130,9 +130,22 @@ fn no_command_takes_the_only_api_server_down_for_good() {
     for command in [&["restart"][..], &["up"], &["certificate", "rotate"]] {
         assert_refused(command, "encryption-config.json is damaged");
     }
-    let advice = crate::support::shown(&lab.run(lab.args("doctor", &[])));
+    let advice = crate::support::shown(&lab.run(["doctor", "-i", lab.inventory_path()]));
     assert!(advice.contains("on server2 to a safe place"), "{advice}");
     std::fs::remove_file(&keys).unwrap();
     lab.operate_ok(&["restart", "--limit", "server2"]);
     assert!(keys.exists());
+
+    let key = lab.host_dir("server1").join("var/lib/rancher/k3s/server/tls/server-ca.key");
+    lab.ok(["snapshot", "save", "-i", lab.inventory_path()]);
+    std::fs::write(&key, "").unwrap();
+    let advice = crate::support::shown(&lab.run(["doctor", "-i", lab.inventory_path()]));
+    assert!(advice.contains("server-ca.key on server1 to a safe place"), "{advice}");
+    assert_refused(&["restore", "--snapshot", "latest"], "server-ca.key is damaged");
+    std::fs::remove_file(&key).unwrap();
+
+    // Without its kubeconfig, the server also seems not to respond.
+    let config = lab.host_dir("server2").join("etc/rancher/k3s");
+    std::fs::rename(&config, config.with_extension("lost")).unwrap();
+    assert_refused(&["restart", "--limit", "server2"], "config.yaml is missing");
 }

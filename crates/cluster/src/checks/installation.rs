@@ -6,6 +6,7 @@ use super::finding::{Check, Finding};
 use super::inspection::{FileFault, FileKind, HostInspection};
 use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
+use crate::layout::Distribution;
 
 /// Returns the problems of the node on `host`.
 pub(super) fn check(
@@ -73,7 +74,8 @@ fn file_finding(
     Finding::failure(Check::Node, noun, format!("its {noun} {path} is {state}")).with_remedy(remedy)
 }
 
-/// Describes the damaged and missing certificates and keys, of either the CAs or the node itself.
+/// Describes the damaged and missing certificates and keys: either those of the built-in node's CAs,
+/// or those that a node gets again when it starts.
 pub(super) fn credential_faults(
     cluster: &ClusterFacts,
     host: &HostObservation,
@@ -94,10 +96,16 @@ pub(super) fn credential_faults(
         .flat_map(|stem| [format!("{stem}.crt"), format!("{stem}.key")])
         .filter(|required| files.iter().all(|(file, _)| file != required));
     let damaged = files.iter().filter(|(_, is_intact)| !is_intact);
+    // K3s has its CAs in the datastore too.
+    let is_irreplaceable = |file: &str| {
+        cluster.distribution != Distribution::K3s
+            && file.starts_with("server/")
+            && file.contains("-ca.")
+    };
     damaged
         .map(|(file, _)| (file.clone(), "damaged"))
         .chain(missing.map(|file| (file, "missing")))
-        .filter(|(file, _)| (file.starts_with("server/") && file.contains("-ca.")) == of_cas)
+        .filter(|(file, _)| is_irreplaceable(file) == of_cas)
         .map(|(file, state)| (format!("{}/{file}", host.data_dir), state))
         .collect()
 }
@@ -124,8 +132,10 @@ fn check_credentials(
     if !damaged.is_empty() && !replaces_them {
         let (files, name) = (damaged.join(" and "), &host.name);
         // The remains of such a file may have a key that the datastore lacks.
-        let step = if files.contains("/server/cred/") {
-            format!("move {files} on {name} to a safe place (K3s has a copy in its datastore)")
+        let step = if files.contains("/server/cred/") || files.contains("-ca.") {
+            format!(
+                "move {files} on {name} to a safe place (K3s 1.22 and later has a copy in its datastore)"
+            )
         } else {
             format!("delete {files} on {name}")
         };

@@ -74,11 +74,13 @@ pub(super) async fn for_snapshot(
         None => "the token is not the one that the cluster had when the snapshot was taken",
     };
     let file = cluster_state::token_file(&job.inventory.cluster_name)?;
+    let file = file.display();
     Err(Failure::new(ExitCode::BadInput, message)
-        .hint(format!(
-            "a token that `up` has generated is in {}; put your copy of that file there",
-            file.display()
-        ))
+        .hint(if job.inventory.token.is_some() {
+            format!("only the inventory's `token` was tried; an earlier one may be in {file} or beside it")
+        } else {
+            format!("a token that `up` has generated is in {file}; put your copy of that file there")
+        })
         .hint(
             "a snapshot from before a token rotation needs the token of that time: pass it as \
              `-e token=…` or `-e @FILE`",

@@ -76,22 +76,28 @@ fn fatal_k3s_credentials(inspection: &HostInspection, kind: RestartKind) -> Vec<
         .collect()
 }
 
-/// Checks the working nodes among the hosts that `restarts` selects.
+/// Checks the hosts that `restarts` selects. A node that is down anyway is checked only before its
+/// files are written, which does not repair its credentials.
 pub(crate) async fn refuse_missing_files(
     run: &mut Run<'_>,
     kind: RestartKind,
     restarts: impl Fn(&HostRun) -> bool,
 ) -> Result<(), Failure> {
+    let is_target =
+        |it: &HostRun| (it.is_server() || is_agent(it)) && !it.observe_only && restarts(it);
+    // A missing file may be the very reason why a running node does not respond to the control node.
+    let service_reads = |it: &HostRun| {
+        let is_needed = kind == RestartKind::Reboot || is_silent(&run.cluster, it);
+        Vec::from_iter((is_target(it) && is_needed).then(|| service_read(it)))
+    };
+    run.read_all(run.hosts.iter().map(service_reads).collect()).await;
     let depth = |it: &HostRun| {
-        let is_target = (it.is_server() || is_agent(it)) && !it.observe_only && restarts(it);
-        let works = is_target && !is_silent(&run.cluster, it);
-        SurveyDepth { basics: works, node: works, ..SurveyDepth::default() }
+        let runs = !is_silent(&run.cluster, it) || service_of(it).is_some_and(|it| it.active);
+        let is_checked = is_target(it) && (runs || kind == RestartKind::NewSettings);
+        SurveyDepth { basics: is_checked, node: is_checked, ..SurveyDepth::default() }
     };
     let depths: Vec<SurveyDepth> = run.hosts.iter().map(depth).collect();
     let inspections = inspect_hosts(run, &depths).await;
-    if kind == RestartKind::Reboot {
-        run.read_all(run.hosts.iter().map(|host| vec![service_read(host)]).collect()).await;
-    }
     let (mut lines, mut hints, mut has_damaged_credentials) = (Vec::new(), Vec::new(), false);
     for host in &run.hosts {
         let Some((name, found)) = inspections.get_key_value(host.name()) else { continue };
@@ -119,7 +125,8 @@ pub(crate) async fn refuse_missing_files(
     let message = format!("these nodes would not start again\n{}", lines.join("\n"));
     let failure = Failure { hints, ..Failure::new(ExitCode::Refused, message) };
     Err(failure.hint(if has_damaged_credentials {
-        "first follow the advice of `k3sup-rs doctor`; no node was stopped"
+        "move the damaged files of K3s to a safe place, and run the command again: K3s 1.22 and later \
+         writes them anew when it starts. No node was stopped"
     } else {
         "run `k3sup-rs up` first; no node was stopped"
     }))

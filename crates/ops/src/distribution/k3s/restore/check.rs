@@ -12,7 +12,9 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_runner::RestartKind;
 
+use crate::maintenance::check_files;
 use crate::restore::check::refusal_error;
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
@@ -32,6 +34,8 @@ pub(super) async fn servers(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
 ) -> Result<(), Failure> {
+    // The reset loads the keys on the disk before it replaces them.
+    check_files(job.context, &job.inventory, RestartKind::NewSettings).await?;
     let mut problems = Vec::new();
     for server in &mut servers.connected {
         let node_ip = job
