@@ -2,6 +2,7 @@
 
 import binascii
 import os
+import ssl
 
 from .files import CERTIFICATES, read, write
 from .log import fatal, log
@@ -12,6 +13,14 @@ from .stdlib import Any, sha256
 AUTHORITIES = ["server-ca", "client-ca", "request-header-ca", "etcd/peer-ca", "etcd/server-ca"]
 # Settings that must be equal on all servers. Source: pkg/daemons/config/types.go, CriticalControlArgs (v1.23 to v1.36).
 CRITICAL = ["cluster-cidr", "service-cidr", "flannel-backend", "disable-network-policy", "disable-helm-controller", "secrets-encryption"]
+
+# A well-formed certificate. Each cluster gets it with another signature, which nothing verifies.
+CA_TEMPLATE = (
+    "MIIBPDCB76ADAgECAhRvswixpfP48xA13inDqVuqvxWnazAFBgMrZXAwEzERMA8GA1UEAwwIZmFrZS1rM3MwIBcNMjYxMjMxMjE0MTA3WhgPMj"
+    "EyNjEyMDcyMTQxMDdaMBMxETAPBgNVBAMMCGZha2UtazNzMCowBQYDK2VwAyEAom0xY7h/vexPO0v+7ZX1YQhtPaMIQIYJ8uedygkUVA2jUzBR"
+    "MB0GA1UdDgQWBBQadreKOhJExZLdK5gI00S9/ob5bjAfBgNVHSMEGDAWgBQadreKOhJExZLdK5gI00S9/ob5bjAPBgNVHRMBAf8EBTADAQH/MA"
+    "UGAytlcANBAH2eseaQ9YFib2uIqLN2A0Ek4Y0JUD24gM7WBnaxy/CkeSlFljTJQn5XBq/pZaZP2Y/NVY3vsxPCW4iYdLj/9Q4="
+)
 
 
 def password_of(token: str) -> str:
@@ -74,9 +83,9 @@ def found(state: Json, config: Json, token: str, data_dir: str, external: str | 
         for name in AUTHORITIES:
             write(f"{data_dir}/server/tls/{name}.crt", read(CERTIFICATES + ".ca"))
             write(f"{data_dir}/server/tls/{name}.key", read(CERTIFICATES + ".ca-key"))
-        write(f"{data_dir}/server/tls/service.key", "of service accounts")
+        write(f"{data_dir}/server/tls/service.key", "-----BEGIN PRIVATE KEY-----\nof service accounts\n-----END PRIVATE KEY-----\n")
     if not os.path.exists(ca):
-        write(ca, f"-----BEGIN CERTIFICATE-----\n{os.urandom(16).hex()}\n-----END CERTIFICATE-----\n")
+        write(ca, ssl.DER_cert_to_PEM_cert(binascii.a2b_base64(CA_TEMPLATE)[:-16] + os.urandom(16)))
     cluster: Json = {
         "ca_hash": ca_hash(data_dir), "ca": read(ca), "password": password_of(token), "external": external, "members": [], "nodes": {},
         "passwords": {}, "critical": {key: config.get(key) for key in CRITICAL},
