@@ -11,19 +11,26 @@ use crate::hosts::reconnect::ChangeOutcome;
 
 const NO_SERVER: &str = "no API server responds";
 
-/// Returns the indices of the servers that were ready when they were last observed.
+/// Returns the indices of the servers that were ready when they were last observed. If there are none,
+/// returns all, because the run may have repaired them since.
 pub(super) fn servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
     let hosts = run.hosts.iter().enumerate().filter(|(_, host)| host.lost_reason.is_none());
-    let ready = hosts.filter(|(_, host)| {
-        run.cluster.is_ready(host.name()) || run.cluster.view(host).is_some_and(|view| view.ready)
-    });
-    ready
+    let mut servers: Vec<(usize, KubernetesApi)> = hosts
         .filter_map(|(index, host)| {
             let location = run.cluster.locations.get(host.name())?;
             location.api_server_read()?;
             Some((index, location.kubernetes.as_ref()?.api.clone()?))
         })
-        .collect()
+        .collect();
+    let is_ready = |(index, _): &(usize, KubernetesApi)| {
+        run.hosts.get(*index).is_some_and(|host| {
+            run.cluster.is_ready(host.name()) || run.cluster.view(host).is_some_and(|it| it.ready)
+        })
+    };
+    if servers.iter().any(is_ready) {
+        servers.retain(is_ready);
+    }
+    servers
 }
 
 pub(crate) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer, String> {

@@ -274,3 +274,18 @@ fn a_release_that_fails_on_one_agent_reaches_no_further_batch() {
     let started = project.take_started();
     assert!(started.contains("a2") && !started.contains("a3"), "{started:?}");
 }
+
+#[test]
+fn the_only_server_is_judged_through_its_own_api_after_its_repair() {
+    let mut project = serving(Distribution::K3s, &["s1", "a1"]);
+    project.world().application.as_mut().unwrap().ready_on = vec!["s1".into(), "a1".into()];
+    let (envelope, mut events) = (project.envelope(OperationSpec::UP).unwrap(), Vec::new());
+    project.world().host("s1").running = false;
+    let mut run = Run::new(project.job(&envelope, "site.yml"), &mut events).unwrap();
+    block_on(observation::observe(&mut run, observation::Depth::Nodes));
+    project.world().host("s1").running = true;
+    let query = k3sup_rs_cluster::protocol::ApiQuery::Workloads;
+    assert!(block_on(crate::transaction::api::ask(&mut run, query)).is_ok());
+    drop(run);
+    assert!(project.succeeds());
+}
