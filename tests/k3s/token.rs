@@ -251,6 +251,8 @@ fn agents_restart_between_their_hooks_and_in_their_batches() {
     let lab = k3s::lab(1, 2, "    agent_batch: 2\n");
     k3s::issue_certificates(&lab);
     lab.up(&[]);
+    // A running node does not miss this file until it restarts.
+    std::fs::remove_file(lab.host_dir("agent1").join("etc/rancher/node/password")).unwrap();
     let log = lab.dir.path().join("hooks.log");
     let [before, after] =
         ["before", "after"].map(|name| format!("echo {name} >> {}", log.display()));

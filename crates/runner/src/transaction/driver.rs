@@ -28,6 +28,7 @@ impl Driver<'_, '_, '_> {
     async fn disrupt(&mut self) -> Result<(), Failure> {
         self.observe_baseline().await?;
         self.require_spare_capacity().await?;
+        self.prepare_next_start().await?;
         self.run_hook_and_drain().await?;
         self.apply().await?;
         self.restart().await?;
@@ -51,8 +52,15 @@ impl Driver<'_, '_, '_> {
         let is_k3s_server = |node: &Node| node.interrupts_server() && node.is_k3s;
         self.attempt(is_k3s_server, steps::wait_for_reencryption(), Setback::NotRestarted).await?;
         self.attempt(Node::needs_spare, steps::require_spare(self.kind), Setback::NotRestarted)
-            .await?;
-        self.attempt(is_k3s_server, steps::check_password_file(), Setback::NotRestarted).await
+            .await
+    }
+
+    /// Removes the causes for which a running K3s would not start again.
+    async fn prepare_next_start(&mut self) -> Result<(), Failure> {
+        let is_server = |node: &Node| node.interrupts_server() && node.is_k3s;
+        self.attempt(is_server, steps::check_password_file(), Setback::NotRestarted).await?;
+        let is_k3s = |node: &Node| node.interrupts() && node.is_k3s;
+        self.attempt(is_k3s, steps::release_lost_node_password(), Setback::NotRestarted).await
     }
 
     async fn run_hook_and_drain(&mut self) -> Result<(), Failure> {

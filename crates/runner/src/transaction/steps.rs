@@ -22,6 +22,16 @@ pub(super) fn check_password_file() -> Json {
     import("k3s/passwd-file.yml", &json!({}))
 }
 
+/// A running node that has lost its password file would be rejected at its next start. The API may be
+/// what the restart is to repair, so a failure does not count.
+pub(super) fn release_lost_node_password() -> Json {
+    json!([{
+        "import_tasks": "k3s/delete-node-password.yml",
+        "when": "k3sup_node.has_kubelet and k3sup_api_servers | length > 0 and k3sup_bootstrap is defined",
+        "ignore_errors": true,
+    }])
+}
+
 pub(super) fn require_spare(kind: Kind) -> Json {
     let timeout = if kind == Kind::Release { 120 } else { MEMBER_TIMEOUT };
     json!([{
