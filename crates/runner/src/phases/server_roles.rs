@@ -39,8 +39,8 @@ pub(crate) fn check(run: &Run<'_>) -> Result<(), Failure> {
     let message =
         format!("with these roles, no server that runs {component} would keep running it");
     Err(Failure::new(ExitCode::Refused, message).hint(format!(
-        "nothing was changed. First let a further server run {component} with `server_role: all`, \
-         and run `k3sup-rs up`; then take it from the others"
+        "nothing was changed. To move {component} to another host, add that as a new server and run \
+         `k3sup-rs up`; then `k3sup-rs remove` the old one"
     )))
 }
 
