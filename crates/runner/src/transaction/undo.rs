@@ -1,5 +1,7 @@
 //! The last step of the driver: undoes what it can on the nodes that have failed, and describes the result.
 
+use std::fmt;
+
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::{Value as Json, json};
 
@@ -8,9 +10,28 @@ use super::node::{Kind, Node, Setback};
 use super::stage::StepFailure;
 use super::{KEEP_HINT, adapter, judge, rollout, steps};
 use crate::execution::job::ItemOutcome;
+use crate::hosts::host::HostRun;
 
 /// The result of the steps of one host.
 type Steps = Result<(), StepFailure>;
+
+/// The return of the earlier nodes of a play to their previous settings.
+#[derive(Default)]
+struct Reversal {
+    names: Vec<String>,
+    /// The reason why it has stopped.
+    obstacle: Option<String>,
+}
+
+/// Writes whole sentences, each after a space.
+impl fmt::Display for Reversal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.names.is_empty() {
+            write!(f, " The previous settings are also back on {}.", self.names.join(", "))?;
+        }
+        self.obstacle.iter().try_for_each(|text| write!(f, " {text}; run `k3sup-rs doctor`."))
+    }
+}
 
 impl Driver<'_, '_, '_> {
     pub(super) async fn undo_failures(&mut self) -> Result<(), Failure> {
@@ -192,8 +213,7 @@ impl Driver<'_, '_, '_> {
         let index = node.index;
         let paths = rollout::previous_paths(self.stage.run, index).join(", ");
         self.stage.run.transactions.moved.clear();
-        let mut reverted = Vec::new();
-        let mut result = Ok(());
+        let (mut reversal, mut result) = (Reversal::default(), Ok(()));
         if !adapter::roll_back_settings(self, index, cause).await? {
             result = self.restore_files(index).await?;
             // These exit while the only etcd server restarts, and start again only with its settings.
@@ -203,7 +223,7 @@ impl Driver<'_, '_, '_> {
                 drop(self.restore_files(*dependent).await?);
             }
             if result.is_ok() && dependents.contains(&index) {
-                reverted = self.revert(rollout::revertible(self.stage.run)).await?;
+                self.revert(rollout::revertible(self.stage.run), &mut reversal).await?;
             }
             if result.is_ok() {
                 result = self.resume_with_previous_files(index).await?;
@@ -212,15 +232,11 @@ impl Driver<'_, '_, '_> {
         let mut text = match result {
             Ok(()) => {
                 let earlier = rollout::revertible(self.stage.run).into_iter().rev().collect();
-                reverted.extend(self.revert(earlier).await?);
+                self.revert(earlier, &mut reversal).await?;
                 judge::finish_rollback(self.stage.run, &[index]).await?;
-                let others = match self.stage.run.host_names(&reverted).join(", ") {
-                    names if names.is_empty() => names,
-                    names => format!(" The previous settings are also back on {names}."),
-                };
                 format!(
                     "It was rolled back ({paths}) and is ready again, and no further node was \
-                     changed.{others} Correct the inventory and run `k3sup-rs up` again"
+                     changed.{reversal} Correct the inventory and run `k3sup-rs up` again"
                 )
             }
             Err(failure) => format!(
@@ -238,24 +254,36 @@ impl Driver<'_, '_, '_> {
     }
 
     /// Returns `hosts`, which have passed, to their previous files, one at a time. Stops at the first
-    /// that fails or cannot be spared, and returns those before it.
-    async fn revert(&mut self, hosts: Vec<usize>) -> Result<Vec<usize>, Failure> {
-        let mut reverted = Vec::new();
+    /// that fails or cannot be spared.
+    async fn revert(&mut self, hosts: Vec<usize>, reversal: &mut Reversal) -> Result<(), Failure> {
         for index in hosts {
-            match self.revert_node(index).await {
-                Ok(Ok(())) => reverted.push(index),
-                Ok(Err(_)) => break,
-                Err(refusal) if refusal.code == ExitCode::Refused => break,
-                Err(failure) => return Err(failure),
+            if reversal.obstacle.is_some() {
+                break;
             }
-            rollout::forget(self.stage.run, index);
+            let name = self.stage.run.host_names(&[index]).concat();
+            let reason = match self.revert_node(index).await {
+                Ok(Ok(())) => {
+                    rollout::forget(self.stage.run, index);
+                    reversal.names.push(name);
+                    continue;
+                }
+                Ok(Err(failure)) => format!("the step \"{}\" failed", failure.task),
+                Err(refusal) if refusal.code == ExitCode::Refused => refusal.message,
+                Err(failure) => return Err(failure),
+            };
+            reversal.obstacle = Some(format!("{name} could not be rolled back: {reason}"));
         }
-        Ok(reverted)
+        Ok(())
     }
 
     async fn revert_node(&mut self, index: usize) -> Result<Steps, Failure> {
-        rollout::reopen(self.stage.run, index).await?;
-        let mut result = self.perform_file(index, "maintenance-start.yml", json!({})).await?;
+        let is_server = self.stage.run.hosts.get(index).is_some_and(HostRun::is_server);
+        let spare = is_server.then(|| steps::require_spare(Kind::Rollback));
+        let mut result = self.perform(index, spare).await?;
+        if result.is_ok() {
+            rollout::reopen(self.stage.run, index).await?;
+            result = self.perform_file(index, "maintenance-start.yml", json!({})).await?;
+        }
         if result.is_ok() {
             result = self.restore_files(index).await?;
         }
