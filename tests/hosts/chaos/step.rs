@@ -111,7 +111,11 @@ impl Step {
         }
         if self.operation.is_some() {
             testbed.run_all_advice(fault, host);
-        } else if let Some(problem) = &problem {
+        }
+        // After the manual part of its advice, `doctor` may no longer ask for the rest.
+        let is_due = self.operation.is_none()
+            || (fault.by_hand.is_some() && fault.is_gone.is_some_and(|it| !it(testbed, host)));
+        if let Some(problem) = problem.as_ref().filter(|_| is_due) {
             testbed.run_advice(problem);
         }
         if let Some(is_gone) = fault.is_gone {
