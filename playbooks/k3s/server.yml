@@ -1,5 +1,11 @@
 # Writes all of a server's configuration except the join configuration.
 
+# K3s creates only its default directory (k3s pkg/etcd/snapshot.go, `snapshotDir`).
+- name: Create the snapshot directory
+  file:
+    path: "{{ k3s_config['etcd-snapshot-dir'] }}"
+    state: directory
+  when: k3s_config['etcd-snapshot-dir'] | default('') is match('/')
 - name: Write the configuration
   import_tasks: k3s/server-config.yml
 - name: Create the drop-in directory
