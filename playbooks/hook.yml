@@ -14,6 +14,6 @@
     cmd: "{{ hook_command }}"
     timeout: "{{ k3sup_setting('hooks.timeout') }}"
   environment: *hook_environment
-  connection: local
+  delegate_to: localhost
   become: false
   when: k3sup_setting('hooks.run_on') == 'control'

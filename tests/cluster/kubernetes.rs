@@ -69,6 +69,8 @@ fn files_and_hooks_work_without_kubernetes() {
         !output.status.success()
             && !String::from_utf8_lossy(&output.stdout).contains("Restart the service")
     );
+    let text = crate::support::shown(&output);
+    assert!(text.contains("the step \"Run the before hook\" failed"), "{text}");
 }
 
 /// The steps share one control plane, which takes long to start.

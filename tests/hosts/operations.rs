@@ -119,7 +119,12 @@ fn one_after_another(before: &[Unit], mut after: Vec<Unit>) {
 
 fn restarts(fleet: &Fleet) {
     let (writer, before) = (writer(fleet, "restart"), services(fleet));
-    ok(fleet, &["restart", "--yes"]);
+    // The machines have no such file, so the hook must run on the control node.
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let hook = format!("echo $K3SUP_HOST >>{}", log.path().display());
+    let hooks = serde_json::json!({ "hooks": { "run_on": "control", "after": hook } });
+    ok(fleet, &["restart", "--yes", "-e", &hooks.to_string()]);
+    assert!(std::fs::read_to_string(log.path()).unwrap().contains("server1"));
     one_after_another(&before, services(fleet));
     assert_good(fleet, writer);
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::{FutureExt, LocalBoxFuture};
-use k3sup_rs_ansible::playbook::program::{HostFlow, PlayProgram, ProgramStep};
-use k3sup_rs_ansible::playbook::{HostOrder, Play, VarLayer};
+use k3sup_rs_ansible::playbook::program::{HostFlow, PlayProgram, ProgramStep, TaskStep};
+use k3sup_rs_ansible::playbook::{HostOrder, Play, SpannedText, VarLayer};
 use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::json;
@@ -16,13 +16,14 @@ use super::pending;
 use super::play_keywords::ResolvedKeywords;
 use super::selection::wave_sizes;
 use crate::event::Event;
+use crate::hosts::host::HostRun;
 use crate::phases::repair::prepare_play;
 use crate::phases::servers::target_servers;
 use crate::phases::{prepare_step, repair};
 use crate::variables::vars::{PlayVars, VarScope};
 use crate::variables::vars_files::has_templated_vars_files;
 use crate::workloads::volumes::prepare_late_restores;
-use crate::{Run, transaction};
+use crate::{LOCALHOST, Run, transaction};
 
 /// The modules after which the name of a file in `vars_files` may be a different one.
 pub(super) const HOST_VARIABLE_MODULES: [&str; 4] =
@@ -303,13 +304,32 @@ impl Run<'_> {
         if step.task.module.name == "node_disruption" && !self.context.library.is_user_playbook() {
             return transaction::drive(self, play_state, program, step, wave, is_handler).await;
         }
-        self.run_task(play_state, program, step, wave, is_handler).await?;
+        let adds_control_node = self.lacks_control_node(step);
+        if adds_control_node {
+            self.hosts.push(HostRun::implicit(self.fleet.distribution));
+        }
+        let result = self.run_task(play_state, program, step, wave, is_handler).await;
+        if adds_control_node {
+            self.hosts.pop();
+        }
+        result?;
         if HOST_VARIABLE_MODULES.contains(&step.task.module.name) {
             self.resolve_inventory_changes()?;
             let hosts = self.active_hosts(play_state.vars.remaining_hosts());
             self.reload_vars_files(play_state, &hosts)?;
         }
         self.check_notifications(play_state, step, wave)
+    }
+
+    /// Returns whether `step` of a built-in playbook runs on the control node. That host joins the run
+    /// only for the task, because the checks of a cluster take every host for one of its own.
+    fn lacks_control_node(&self, step: &TaskStep) -> bool {
+        let is = |keyword: &Option<SpannedText>, text| {
+            keyword.as_ref().is_some_and(|it| it.text == text)
+        };
+        (is(&step.inherited.delegate_to, LOCALHOST) || is(&step.inherited.connection, "local"))
+            && !self.context.library.is_user_playbook()
+            && self.hosts.iter().all(|host| host.name() != LOCALHOST)
     }
 
     /// Returns whether failed hosts still have work to do: an `always` section or forced handlers.

@@ -116,6 +116,10 @@ impl Run<'_> {
                 hosts,
                 &ItemOutcome { result, ..ItemOutcome::default() },
             );
+            // The task's own name may be a template.
+            self.update_hosts(hosts, |host| {
+                host.last_failure.iter_mut().for_each(|(task, _)| name.clone_into(task));
+            });
         }
     }
 
