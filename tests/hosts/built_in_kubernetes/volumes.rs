@@ -296,7 +296,7 @@ fn a_host_that_is_reinstalled_during_an_outage_gets_its_files(
 ) {
     cluster.fleet.on("server1", "systemctl stop k3sup");
     wipe(cluster, "agent1");
-    expect(cluster, "up", 0, "known only now");
+    expect(cluster, "up", 0, "gets the backup");
     assert_eq!(describe(cluster, "shop"), original);
 }
 
