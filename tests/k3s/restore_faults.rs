@@ -110,7 +110,7 @@ fn settings_that_cannot_work_are_refused_before_anything_stops() {
         5,
     );
     assert!(
-        output.contains("`cluster-init` cannot be set") && output.contains("nothing was stopped"),
+        output.contains("`cluster-init` cannot be set") && output.contains("nothing was changed"),
         "{output}"
     );
     let output = fails(&others, &[&restore[..], &["--passphrase-file", "passphrase"]].concat(), 5);
