@@ -103,3 +103,21 @@ fn adopted_nodes_follow_the_agent_token() {
         assert_survives_a_reboot(&others.lab);
     }
 }
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn doctor_names_a_wrong_token_on_an_agent_that_has_joined() {
+    let lab = k3s::lab(1, 1, "");
+    lab.up(&[]);
+    let is_named = || {
+        let text = crate::support::shown(&lab.run(["doctor", "-i", lab.inventory_path()]));
+        text.contains("the token on agent1 is not the cluster's")
+    };
+    std::fs::write(lab.host_dir("agent1").join("etc/rancher/k3s/token"), "wrong\n").unwrap();
+    assert!(is_named());
+    lab.up(&[]);
+    assert!(!is_named());
+    // The servers' configuration shows that the agents have a token of their own.
+    lab.up(&["-e", "agent_token=separate-secret"]);
+    assert!(!is_named());
+}

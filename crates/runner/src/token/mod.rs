@@ -12,6 +12,7 @@ use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
+use k3sup_rs_cluster::decisions::credentials::agents_share_token;
 use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
@@ -231,8 +232,17 @@ fn has_wrong_agent_token(run: &Run<'_>, host: &HostRun, survey: &TokenSurvey) ->
     let derived = run.provisioner().default_agent_secret(&cluster.password);
     host.fleet.role == Some(Role::Agent)
         && own.password != cluster.password
-        && derived.is_some_and(|derived| own.password != derived)
+        && derived.map_or_else(|| k3s_agents_share_token(run), |derived| own.password != derived)
         && run.hosts.iter().all(|host| host.fleet.vars.get("agent_token").is_none())
+}
+
+/// Returns whether the K3s servers are known to have no separate agent token.
+fn k3s_agents_share_token(run: &Run<'_>) -> bool {
+    let servers = run.hosts.iter().filter(|host| host.is_server());
+    let installations = servers.filter_map(|host| host.facts()?.k3s.first());
+    let has_agent_token = installations
+        .map(|it| it.setting("agent-token").or(it.setting("agent-token-file")).is_some());
+    agents_share_token(&has_agent_token.collect::<Vec<_>>())
 }
 
 async fn survey_tokens(run: &mut Run<'_>, known: &[Secret]) -> TokenSurvey {
