@@ -10,11 +10,10 @@
     - "{{ layout.config_dir }}/config.yaml.d"
     - "{{ layout.data_dir }}"
 - name: Create the snapshot directory
-  file:
-    path: "{{ config['etcd-snapshot-dir'] }}"
-    state: directory
-    mode: "0700"
-  when: config is defined and config['etcd-snapshot-dir'] is defined
+  import_tasks: snapshot-directory.yml
+  vars:
+    snapshot_dir: "{{ config['etcd-snapshot-dir'] }}"
+  when: config is defined and config['etcd-snapshot-dir'] | default('') is truthy
 - name: Create the binary directory
   import_tasks: bin-directory.yml
 - name: Install the binary

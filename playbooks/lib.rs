@@ -156,6 +156,7 @@ pub static SHARED: &[(&str, &str)] = embed![
     "repair-node.yml",
     "rollback-files.yml",
     "rollback.yml",
+    "snapshot-directory.yml",
     "start-finish.yml",
     "stop-containers-at-shutdown.yml",
     "unblock-service.yml",

@@ -1,11 +1,10 @@
 # Writes all of a server's configuration except the join configuration.
 
-# K3s creates only its default directory (k3s pkg/etcd/snapshot.go, `snapshotDir`).
 - name: Create the snapshot directory
-  file:
-    path: "{{ k3s_config['etcd-snapshot-dir'] }}"
-    state: directory
-  when: k3s_config['etcd-snapshot-dir'] | default('') is match('/')
+  import_tasks: snapshot-directory.yml
+  vars:
+    snapshot_dir: "{{ k3s_config['etcd-snapshot-dir'] }}"
+  when: k3s_config['etcd-snapshot-dir'] | default('') is truthy
 - name: Write the configuration
   import_tasks: k3s/server-config.yml
 - name: Create the drop-in directory

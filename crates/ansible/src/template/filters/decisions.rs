@@ -1,7 +1,10 @@
 //! The filters `k3sup.NAME`, which give playbooks the functions of [`k3sup_rs_cluster::decisions`].
 //! They only convert arguments.
 
+use std::path::Path;
+
 use k3sup_rs_cluster::decisions::{configuration, credentials, encryption, membership, versions};
+use k3sup_rs_core::fs::fstab;
 use minijinja::value::{Kwargs, Rest, Value};
 use minijinja::{Environment, Error};
 use serde::de::DeserializeOwned;
@@ -40,6 +43,11 @@ const DECISIONS: &[(&str, Filter)] = &[
         "agents_share_token",
         |flags, _| Ok(credentials::agents_share_token(&booleans(flags)?).into()),
     ),
+    ("missing_mount", |path, args| {
+        let (table, mounts) = (args.required_text("fstab")?, args.required_text("mounts")?);
+        let point = fstab::missing_mount(&table, &mounts, Path::new(&text_of(path)?));
+        Ok(point.map(|it| it.display().to_string()).unwrap_or_default().into())
+    }),
     ("is_passwd_modified", |passwd, args| {
         let ipsec_psk = parse(&args.required("ipsec_psk")?)?;
         Ok(credentials::is_passwd_modified(&parse(passwd)?, &ipsec_psk).into())

@@ -46,7 +46,7 @@ impl EventSink for Screen {
             self.warnings.push(message.clone());
         }
         if let Event::Result(result) = event
-            && result.status == Status::Failed
+            && (result.status == Status::Failed || result.task.starts_with("Warn about"))
         {
             self.warnings.push(format!("{}: {:?}", result.task, result.message));
         }

@@ -6,6 +6,7 @@ use super::super::identity::HostIdentity;
 use super::super::records::decode;
 use super::super::spec::{Resume, SnapshotPolicy, Step};
 use super::*;
+use crate::fake::FakeFile;
 use crate::hosts::lock_renewal::while_renewing;
 
 const HOSTS: [&str; 4] = ["s1", "s2", "s3", "a1"];
@@ -203,4 +204,27 @@ fn the_records_of_format_1_are_read_and_their_digests_still_match() {
 fn the_finished_hosts_of_a_stored_operation_are_read() {
     let history: History = decode(include_bytes!("fixtures/unfinished-restart.json")).unwrap();
     assert_eq!(history.operations[0].finished_hosts, ["s1"]);
+}
+
+#[test]
+fn the_snapshot_directory_is_not_created_below_a_missing_mount() {
+    for distribution in DISTRIBUTIONS {
+        let mut project = Project::running(distribution, &["s1"], "{}");
+        let put = |project: &Project, path: &str, text: &'static str| {
+            let file = FakeFile { content: Some(text.into()), mode: 0o644 };
+            project.world().host("s1").files.insert(path.to_owned(), file);
+        };
+        let exists = |project: &Project| project.world().hosts["s1"].files.contains_key("/nas/k3s");
+        put(&project, "/etc/fstab", "nas:/share /nas nfs nofail");
+        put(&project, "/proc/mounts", "/dev/sda / ext4");
+        project.write(SITE, "config: {etcd-snapshot-dir: /nas/k3s}");
+        project.up().unwrap();
+        assert!(!exists(&project) && project.has_warning("/nas is in /etc/fstab but not mounted"));
+        put(&project, "/proc/mounts", "/dev/sda / ext4\nnas:/share /nas nfs");
+        project.up().unwrap();
+        assert!(exists(&project) && !project.has_warning("not mounted"));
+        project.write(SITE, "config: {etcd-snapshot-dir: snapshots}");
+        project.up().unwrap();
+        assert!(project.has_warning("use an absolute path"), "{:?}", project.screen.warnings);
+    }
 }
