@@ -201,6 +201,16 @@ fn temporary_credentials_upload_a_snapshot() {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
+fn verify_takes_latest_as_a_name() {
+    let lab = lab(1, k3s::VERSION, "");
+    lab.up(&[]);
+    let (name, _) = save(&lab, &[]);
+    let text = lab.ok(["snapshot", "verify", "latest", "-i", lab.inventory_path()]);
+    assert!(text.contains(&name), "{text}");
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_snapshot_that_cannot_be_read_is_not_called_damaged() {
     let s3 = MockS3::start(Quirks { unreadable: true, ..Quirks::default() });
     let lab = lab(1, k3s::VERSION, &with_s3(&s3.endpoint, ""));

@@ -173,7 +173,7 @@ async fn verify_stored(
         VerifySelection::Named(names) => {
             let mut names = names.clone();
             for name in names.iter_mut().filter(|name| *name == "latest") {
-                let candidates = stores.candidates(name).await;
+                let candidates = stores.candidates_for_latest(snapshots_listed.clone()).await;
                 *name = select_snapshot(&candidates, name, None, &stores.problems)?.view.name;
             }
             snapshots_listed.retain(|snapshot| names.contains(&snapshot.view.name));

@@ -138,8 +138,16 @@ impl SnapshotStores {
     /// Like [`Self::list`], for finding the snapshot `name`. For `latest`, it leaves out those of other
     /// clusters in S3, unless there are no others.
     pub(super) async fn candidates(&mut self, name: &str) -> Vec<StoredSnapshot> {
-        let mut all = self.list().await;
-        if name == "latest" && self.bucket.is_some() {
+        let all = self.list().await;
+        if name == "latest" { self.candidates_for_latest(all).await } else { all }
+    }
+
+    /// Leaves out of `all` the snapshots that other clusters have put into the bucket, unless no other is left.
+    pub(super) async fn candidates_for_latest(
+        &mut self,
+        mut all: Vec<StoredSnapshot>,
+    ) -> Vec<StoredSnapshot> {
+        if self.bucket.is_some() {
             let lineage = self.lineage().await;
             let is_own = |it: &StoredSnapshot| it.place != S3 || !lineage.is_foreign(&it.view);
             if all.iter().any(is_own) {
