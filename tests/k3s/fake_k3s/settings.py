@@ -9,7 +9,7 @@ from .stdlib import Any, from_json
 
 AGENT_KEYS = {"node-name", "node-ip", "token", "token-file", "server", "data-dir", "bind-address", "node-label", "node-taint", "debug", "snapshotter", "kubelet-arg", "kube-proxy-arg", "with-node-id"}
 LISTS = {"tls-san", "disable", "node-label", "node-taint", "kubelet-arg", "kube-proxy-arg"}
-SWITCHES = {"cluster-init", "cluster-reset", "debug", "disable-network-policy", "secrets-encryption", "with-node-id"}
+SWITCHES = {"cluster-init", "cluster-reset", "debug", "disable-apiserver", "disable-etcd", "disable-network-policy", "secrets-encryption", "with-node-id"}
 
 
 def parse(text: str) -> Json:

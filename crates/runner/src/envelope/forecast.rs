@@ -16,14 +16,14 @@ use k3sup_rs_cluster::protocol::{
 use k3sup_rs_cluster::snapshots::expired;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings::eval_host_var;
-use serde_json::{Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
 
 use super::plan::ChangePlan;
-use crate::Run;
 use crate::execution::job::ItemStage;
 use crate::hosts::host::HostRun;
 use crate::phases::repair::gets_release;
 use crate::phases::repair::previous_files::{RESTART, RESTART_MARKER};
+use crate::{NodeLocation, Run};
 
 /// The modules that change nothing, and whose results the conditions of later tasks read.
 const PURE_MODULES: [&str; 3] = ["stat", "slurp", "set_fact"];
@@ -36,6 +36,8 @@ pub(super) struct Forecast {
     pub(super) losses: BTreeSet<String>,
     /// The K3s servers on which a setting changes that must match on all servers.
     pub(super) shared_setting_hosts: BTreeSet<String>,
+    /// The new content of [`overrides_path`], by the index of each adopted node on which it changes.
+    overrides: BTreeMap<usize, Map<String, Json>>,
 }
 
 /// Returns the forecast for `playbook`. `installed` are the hosts that have a node.
@@ -55,6 +57,7 @@ pub(super) async fn forecast(
     for play in playbook.plays.iter().filter(|play| !play.handlers.is_empty()) {
         forecast.add_restarts(run, play, &mut restarting).await;
     }
+    forecast.compare_overrides(run).await;
     for (index, (host, registered)) in run.hosts.iter_mut().zip(registered).enumerate() {
         host.registered_vars = registered;
         let is_node = matches!(host.fleet.role, Some(Role::Server | Role::Agent));
@@ -119,16 +122,17 @@ impl Forecast {
         let Some((host, location)) = host.zip(location) else { return };
         for change in changes {
             match change {
-                Change::Remove { path } => drop(self.losses.insert(path.clone())),
+                Change::Remove { path } => {
+                    self.losses.insert(path.clone());
+                    if *path == overrides_path(location) {
+                        self.overrides.insert(index, Map::new());
+                    }
+                }
                 Change::PutFile { path, .. } if *path == location.layout.binary => {
                     self.plan.is_destructive |= location.k3s.is_some() && host.is_server();
                 }
-                // An adopted server has only the settings that differ from its own in this file.
-                Change::PutFile { path, content, .. } if path.ends_with("/zz-k3sup-rs.yaml") => {
-                    let new = new_settings(content).unwrap_or_default();
-                    if !flags::differences(&[("old", &Map::new()), ("new", &new)]).is_empty() {
-                        self.shared_setting_hosts.insert(host.name().to_owned());
-                    }
+                Change::PutFile { path, content, .. } if *path == overrides_path(location) => {
+                    self.overrides.extend(new_settings(content).map(|new| (index, new)));
                 }
                 Change::PutFile { path, content, .. } if *path == location.layout.config_file => {
                     let Some(new) = new_settings(content) else { continue };
@@ -144,6 +148,32 @@ impl Forecast {
                     }
                 }
                 _ => {}
+            }
+        }
+    }
+
+    /// Adds the adopted servers whose shared settings change.
+    async fn compare_overrides(&mut self, run: &mut Run<'_>) {
+        let read = |run: &Run<'_>, index: usize| {
+            let host = run.hosts.get(index).filter(|it| it.is_server())?;
+            let path = overrides_path(run.cluster.locations.get(host.name())?);
+            self.overrides.contains_key(&index).then_some(Read::File { path, bytes_max: 1 << 20 })
+        };
+        let reads: Vec<_> = (0..run.hosts.len()).map(|index| read(run, index)).collect();
+        run.read_all(reads.iter().cloned().map(Vec::from_iter).collect()).await;
+        for (index, (host, read)) in run.hosts.iter().zip(reads).enumerate() {
+            let Some((read, new)) = read.zip(self.overrides.remove(&index)) else { continue };
+            let old = match host.host_state.peek(&read) {
+                Some(ReadResult::File(Some(text))) => settings(text),
+                _ => Map::new(),
+            };
+            let own = host.facts().and_then(|facts| facts.k3s.first()).map(|it| &it.settings);
+            let [old, new] = [old, new].map(|overrides| {
+                let own = own.into_iter().flatten();
+                own.map(|(key, values)| (key.clone(), json!(values))).chain(overrides).collect()
+            });
+            if !flags::differences(&[("old", &old), ("new", &new)]).is_empty() {
+                self.shared_setting_hosts.insert(host.name().to_owned());
             }
         }
     }
@@ -165,6 +195,11 @@ impl Forecast {
         self.plan.is_destructive |= action == "delete";
         self.plan.objects.entry(action).or_default().push(object);
     }
+}
+
+/// Returns the file with those settings of an adopted K3s that differ from its own.
+fn overrides_path(location: &NodeLocation) -> String {
+    format!("{}.d/zz-k3sup-rs.yaml", location.layout.config_file)
 }
 
 /// Returns the settings in a configuration file.

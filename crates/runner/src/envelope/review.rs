@@ -44,7 +44,7 @@ pub(super) async fn review(
         let state = envelope.state.lock();
         (state.history.applied.clone(), state.digest_key.clone(), state.observed.installed.clone())
     };
-    let Forecast { mut plan, losses, shared_setting_hosts } = if let Some(playbook) = playbook {
+    let Forecast { mut plan, losses, shared_setting_hosts, .. } = if let Some(playbook) = playbook {
         forecast(run, playbook, &installed).await
     } else {
         read_templates(run, envelope).await;
