@@ -39,7 +39,7 @@ pub async fn reset(context: &Context) -> Result<(), Failure> {
                 && !operation.envelope.targets_only_strangers()
                 && !health(context, HealthScope::ControlPlane).await?.ready_api_servers().is_empty()
             {
-                return Err(refusal.hint("to reinstall a server, run `k3sup-rs replace NODE`"));
+                return Err(refusal);
             }
             Box::pin(leaving::announce(context, &inventory, &nodes, Fate::Erased)).await?;
             operation.begin(&question).await?;

@@ -11,6 +11,7 @@ use super::{
     Fate, LeavingNode, assess, bad_input, converge, install_only_on, inventory_for,
     report_pending_changes,
 };
+use crate::kubernetes::require_other_api_server;
 use crate::operation::{Operation, OperationRequest, OperationSpec};
 use crate::volume::leaving;
 use crate::{Context, Preflight, distribution, preflight, server};
@@ -55,6 +56,8 @@ pub async fn replace(
     let context =
         &context.with_options(|options| options.preflight = Preflight { skip: true, force: true });
     let inventory = inventory_for(context, &request.node)?;
+    // The records of the old node are deleted through the API before its successor joins.
+    require_other_api_server(&inventory, &[&request.node])?;
     OperationRequest::new(context, OperationSpec::REPLACE, &inventory)
         .about(&request.node)
         .with_arguments(request.with.iter().flat_map(|with| ["--with", with]))
@@ -89,7 +92,10 @@ async fn replace_node(
     operation.begin(&question(&node, &replacement)).await?;
     let mut changed = false;
     if let Replacement::Host(_) = replacement {
-        if should_add_before_removing(&node.impact) {
+        let has_only_api = other_host.is_some_and(|new| {
+            require_other_api_server(&target.clone().without(new), &[&request.node]).is_err()
+        });
+        if has_only_api || should_add_before_removing(&node.impact) {
             changed |= converge(context, target.clone()).await?;
         }
         changed |= node.leave(context, "remove.yml").await?;
