@@ -2,16 +2,14 @@
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
+use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
-use k3sup_rs_runner::RestartKind;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::client::{ClientResult, HostClient};
-use crate::maintenance::check_files;
 use crate::operation::{OperationRequest, OperationSpec};
 use crate::playbook_run::{PlaybookRun, ensure_success};
 use crate::{Context, distribution, kubernetes};
@@ -113,9 +111,6 @@ pub async fn rotate(context: &Context) -> Result<(), Failure> {
     let distribution = distribution::select(inventory.distribution);
     OperationRequest::new(context, spec, &inventory)
         .run(async |operation| {
-            if inventory.distribution == Distribution::K3s {
-                check_files(context, &inventory, RestartKind::NewCertificates).await?;
-            }
             operation.begin("Issue new certificates?").await?;
             let playbook = PlaybookRun::of(spec, "certificate-rotate.yml").on(inventory);
             let outcome = playbook.run(operation.context).await?;

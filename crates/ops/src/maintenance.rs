@@ -1,14 +1,10 @@
 //! Rolling maintenance: restarts, reboots and package upgrades, one server at a time.
 
-use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::{RestartKind, require_files};
 
 use crate::Context;
-use crate::observer::Discard;
 use crate::operation::{OperationRequest, OperationSpec};
 use crate::playbook_run::{PlaybookRun, has_work};
-use crate::preflight::read_only_job;
 
 /// Options for rebooting hosts.
 #[derive(Clone, Copy, Debug, Default)]
@@ -55,12 +51,12 @@ pub async fn reboot(context: &Context, request: RebootRequest) -> Result<(), Fai
         .with_arguments(request.all.then_some("--all"))
         .run(async |operation| {
             let context = operation.context;
-            if let Err(refusal) = check_files(context, &inventory, RestartKind::Reboot).await
+            if let Err(refusal) = operation.check_restarts()
                 && has_work(&playbook, context, &inventory, &context.connector(&inventory)?).await?
             {
                 return Err(refusal);
             }
-            operation.begin(&question).await?;
+            operation.begin_unchecked(&question).await?;
             playbook.on(inventory).run_to_success(context).await.map(drop)
         })
         .await
@@ -79,21 +75,10 @@ pub async fn upgrade_os(context: &Context, request: OsUpgradeRequest) -> Result<
         .with_arguments(request.no_reboot.then_some("--no-reboot"))
         .run(async |operation| {
             if !request.no_reboot {
-                check_files(context, &inventory, RestartKind::Reboot).await?;
+                operation.check_restarts()?;
             }
-            operation.begin(&question).await?;
+            operation.begin_unchecked(&question).await?;
             playbook.on(inventory).run_to_success(operation.context).await.map(drop)
         })
         .await
-}
-
-/// Fails if a working node within `--limit` would not start again.
-pub(crate) async fn check_files(
-    context: &Context,
-    inventory: &Inventory,
-    kind: RestartKind,
-) -> Result<(), Failure> {
-    let connector = context.connector(inventory)?;
-    let job = read_only_job(inventory, context.options.limit.as_deref(), &connector);
-    require_files(job, kind, &mut Discard).await
 }

@@ -109,9 +109,20 @@ pub(crate) struct Operation<'a> {
 }
 
 impl Operation<'_> {
-    /// Asks `question` if the command's policy says so. Then takes the lock, saves the snapshot and
-    /// records the start. Does nothing in check mode.
+    /// Fails if a node that the command restarts would not start again.
+    pub(crate) fn check_restarts(&self) -> Result<(), Failure> {
+        self.supervisor.map_or(Ok(()), Supervisor::check_restarts)
+    }
+
+    /// Calls [`Self::check_restarts`], and asks `question` if the command's policy says so. Then takes
+    /// the lock, saves the snapshot and records the start, except in check mode.
     pub(crate) async fn begin(&self, question: &str) -> Result<(), Failure> {
+        self.check_restarts()?;
+        self.begin_unchecked(question).await
+    }
+
+    /// Like [`Self::begin`], for a run that damaged files must not stop.
+    pub(crate) async fn begin_unchecked(&self, question: &str) -> Result<(), Failure> {
         let Some(supervisor) = self.supervisor else { return Ok(()) };
         if self.envelope.spec.asks() && !self.context.options.check {
             self.context.confirm(question)?;

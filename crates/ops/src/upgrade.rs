@@ -7,7 +7,7 @@ use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{Requirement, RestartKind, require_files, require_nodes};
+use k3sup_rs_runner::{Requirement, require_nodes};
 
 use crate::membership::refused;
 use crate::observer::Discard;
@@ -86,12 +86,9 @@ async fn upgrade_nodes(
         kubernetes::removed_apis::check(context, &inventory, &connector, version).await?;
     }
     let playbook = PlaybookRun::of(OperationSpec::UPGRADE, PLAYBOOK);
-    let job = || read_only_job(&inventory, options.limit.as_deref(), &connector);
-    let can_restart = async {
-        require_nodes(job(), Requirement::Addresses, &mut Discard).await?;
-        require_files(job(), RestartKind::NewBinary, &mut Discard).await
-    };
-    if let Err(refusal) = can_restart.await
+    let job = read_only_job(&inventory, options.limit.as_deref(), &connector);
+    let addresses = require_nodes(job, Requirement::Addresses, &mut Discard).await;
+    if let Err(refusal) = addresses.and_then(|()| operation.check_restarts())
         && has_work(&playbook, context, &inventory, &connector).await?
     {
         return Err(refusal);
@@ -108,7 +105,7 @@ async fn upgrade_nodes(
             .map_or("the inventory's K3s version", String::as_str);
         let cluster = &inventory.cluster_name;
         let question = format!("Upgrade {target_nodes} of cluster {cluster} to {target_version}?");
-        operation.begin(&question).await?;
+        operation.begin_unchecked(&question).await?;
         if needs_snapshot {
             save_snapshot(context, &view, distribution.datastore(&inventory)).await?;
         }

@@ -132,7 +132,7 @@ fn check_credentials(
     if !damaged.is_empty() && !replaces_them {
         let (files, name) = (damaged.join(" and "), &host.name);
         // The remains of such a file may have a key that the datastore lacks.
-        let step = if files.contains("/server/cred/") || files.contains("-ca.") {
+        let step = if damaged.iter().any(|path| is_shared_credential(path)) {
             format!(
                 "move {files} on {name} to a safe place (K3s 1.22 and later has a copy in its datastore)"
             )
@@ -143,6 +143,11 @@ fn check_credentials(
     }
     let finding = Finding::failure(Check::Certificates, *value, describe_credentials(&faults));
     Some(finding.with_remedy(remedy))
+}
+
+/// Returns whether a file of K3s is the same on all servers, so that its datastore has a copy.
+pub fn is_shared_credential(path: &str) -> bool {
+    ["server/cred/", "-ca.", "server/tls/service."].iter().any(|part| path.contains(part))
 }
 
 /// Returns the advice that restarts a node: `up` leaves a ready one alone.

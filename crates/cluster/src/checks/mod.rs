@@ -18,7 +18,7 @@ mod finding;
 mod firewall;
 mod identity;
 mod inspection;
-mod installation;
+pub(crate) mod installation;
 mod leader;
 mod limits;
 mod machine;

@@ -11,12 +11,10 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::{Token, files, token};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_runner::RestartKind;
 use k3sup_rs_runner::token::{TokenState, TokenSurvey};
 pub(crate) use policy::{LocalTokens, RunToken};
 pub(crate) use store::TokenStore;
 
-use crate::maintenance::check_files;
 use crate::observer::Discard;
 use crate::operation::{Operation, OperationRequest, OperationSpec};
 use crate::playbook_run::PlaybookRun;
@@ -65,6 +63,11 @@ async fn replace_token(
     let local = LocalTokens::new(&inventory, context.options.check)?;
     let next = next_token(&local, &survey, new_token.as_ref())?;
     let playbook = |token| PlaybookRun::of(OperationSpec::ROTATE_TOKEN, PLAYBOOK).with_token(token);
+    let is_consistent = survey.outdated.is_empty() && survey.misconfigured.is_empty();
+    // `up` repairs damaged files, but an unfinished rotation blocks `up`.
+    if is_consistent && !survey.is_on_a_server(&next.password) && local.store.pending()?.is_none() {
+        operation.check_restarts()?;
+    }
     if context.options.check {
         playbook(next.text()).run_to_success(context).await?;
         return Ok(TokenRotation::default());
@@ -76,18 +79,13 @@ async fn replace_token(
     let question = format!(
         "Replace the token of cluster {cluster}{source}? The old one stops working{restart}"
     );
-    operation.begin(&question).await?;
+    operation.begin_unchecked(&question).await?;
     local.keep_all(&survey, Some(&next))?;
-    let is_consistent = survey.outdated.is_empty() && survey.misconfigured.is_empty();
     if let Some(current) = survey.token()
         && restarts
         && !survey.is_on_a_server(&next.password)
     {
         if is_consistent {
-            // `up` is the repair, and an unfinished rotation blocks it.
-            if local.store.pending()?.is_none() {
-                check_files(context, &inventory, RestartKind::NewToken).await?;
-            }
             restart_silent_servers(context, &inventory, &survey, current).await?;
         } else {
             // A server accepts a new token only if it was started with the current one.

@@ -64,7 +64,8 @@ impl OperationRecord {
         }
         let is_complete_up = is_whole && self.command == OperationSpec::UP.command;
         resume(self) == Some(Resume::Fence)
-            || (is_complete_up && resume(earlier) != Some(Resume::Repeat))
+            || (is_complete_up
+                && !matches!(resume(earlier), Some(Resume::Repeat | Resume::Continue(_))))
     }
 }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | Identify the hosts, and notice unfinished operations | `identify` |
 //! | Compare the inventory with what was applied, and show the plan | `review` |
+//! | Check that the nodes which restart would start again | `restarts` |
 //! | Lock, check that nothing has changed since, save a snapshot, and record the start | `recording` |
 //! | Verify the servers, and compare the applications with the start | `supervisor` |
 //! | Record the result | `recording` |
@@ -25,6 +26,7 @@ pub(crate) mod progress;
 mod project;
 mod recording;
 mod records;
+mod restarts;
 mod review;
 mod spec;
 mod supervisor;

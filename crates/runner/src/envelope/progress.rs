@@ -4,6 +4,7 @@
 
 use super::observation::{Depth, Observation, observe};
 use super::recording::{changes, now_unix_s, write};
+use super::spec::Resume;
 use super::{Envelope, Participation};
 use crate::Run;
 
@@ -12,7 +13,10 @@ const ATTEMPT_AGE_MAX_S: u64 = 24 * 3600;
 
 fn envelope<'a>(run: &Run<'a>) -> Option<&'a Envelope> {
     let envelope = run.context.participation.map(Participation::envelope);
-    envelope.filter(|it| matches!(it.command_line.as_str(), "restart" | "reboot --all"))
+    envelope.filter(|envelope| {
+        let is_given = |argument: &&str| envelope.command_line.split(' ').any(|it| it == *argument);
+        matches!(envelope.spec.resume, Resume::Continue(arguments) if arguments.iter().all(is_given))
+    })
 }
 
 /// Returns whether an unsuccessful run of the same command has finished `host`, and says so.

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::inventory::variables::read_inputs;
 use k3sup_rs_ansible::playbook::Playbook;
-use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState as _;
 
@@ -16,12 +15,9 @@ use super::observation::{Depth, Observation, observe};
 use super::plan::{ChangePlan, list};
 use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
-use super::{Envelope, project};
+use super::{Envelope, project, restarts};
 use crate::cluster_variables::complete_cluster_variables;
-use crate::hosts::host::HostRun;
 use crate::operator::owner;
-use crate::phases::outages::RestartKind;
-use crate::phases::outages::files::refuse_missing_files;
 use crate::workloads::prepare_workloads;
 use crate::{Phase, Run};
 
@@ -79,12 +75,8 @@ pub(super) async fn review(
         crate::phases::server_roles::check(run)?;
         crate::phases::quorum::check_rollout(run, &plan.nodes)?;
     }
-    if let Some(restarting) =
-        plan.nodes.get("restart").filter(|_| run.fleet.distribution == Distribution::K3s)
-    {
-        let restarts =
-            |host: &HostRun| host.is_server() && restarting.iter().any(|it| it == host.name());
-        refuse_missing_files(run, RestartKind::NewSettings, restarts).await?;
+    if let Some(restarting) = plan.nodes.get("restart") {
+        restarts::check(run, envelope.spec.restarts, restarting).await?;
     }
     crate::phases::shared_settings::plan(run, &shared_setting_hosts)?;
     warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;

@@ -4,7 +4,7 @@
 //! `docs/reference/safeguards.md` and the tests of identity are generated from these specifications.
 
 use super::identity::VerdictKind;
-use crate::Phase;
+use crate::{Phase, RestartKind};
 
 /// The policy of one command for each step of its envelope.
 #[derive(Debug)]
@@ -19,6 +19,7 @@ pub struct OperationSpec {
     pub(crate) settings: SettingsPolicy,
     /// The phases that its playbook needs besides [`Phase::MAINTENANCE`].
     pub(crate) needs: &'static [Phase],
+    pub(crate) restarts: RestartPolicy,
     pub(crate) confirm: Step,
     pub(crate) snapshot: SnapshotPolicy,
     /// Whether every server that was ready at the start must be ready at the end.
@@ -71,12 +72,30 @@ impl IdentityPolicy {
 pub(crate) enum Resume {
     /// By running it again.
     Repeat,
+    /// The same. If the command has these arguments, it skips the nodes that it has finished, because
+    /// nothing on a node shows whether it has been restarted.
+    Continue(&'static [&'static str]),
     /// By running it again, or by a complete `up`.
     RepeatOrUp,
     /// By the command that its fence names. It replaces all other unfinished operations.
     Fence,
     /// It leaves no node between two states. Such a command is not recorded.
     Unneeded,
+}
+
+/// The nodes that a command restarts. It is refused if one of them would not start again from its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RestartPolicy {
+    /// All targets.
+    Nodes(RestartKind),
+    /// All targets, if they run K3s. The built-in node makes the change while it runs.
+    K3sNodes(RestartKind),
+    /// The servers, if they run K3s.
+    K3sServers(RestartKind),
+    /// The K3s servers that the plan restarts with new settings.
+    Planned,
+    /// The envelope checks none, for this reason.
+    Never(&'static str),
 }
 
 /// A path that shows an unfinished operation.
@@ -137,6 +156,10 @@ impl OperationSpec {
 
 const STORE_UNCHANGED: SnapshotPolicy = SnapshotPolicy::Never("it leaves the stored data alone");
 const STOPS_NO_NODE: Step = Step::Never("it stops no node");
+const RESTARTS_NO_NODE: RestartPolicy = RestartPolicy::Never("it restarts no node");
+const UP_FOLLOWS: RestartPolicy = RestartPolicy::Never("the `up` that follows writes the files");
+const RESETS_ONE_SERVER: RestartPolicy =
+    RestartPolicy::Never("it checks the server that it resets");
 const DELETES_NOTHING: Step = Step::Never("it deletes nothing");
 const UNATTENDED: Step = Step::Never("scripts run it unattended");
 const WAITS_FOR_NODES: Step = Step::Never("its last play waits for every node");
@@ -174,6 +197,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Record,
         needs: SETS_UP_NODES,
+        restarts: RestartPolicy::Planned,
         confirm: UNATTENDED,
         snapshot: SnapshotPolicy::IfDestructive,
         verify: WAITS_FOR_NODES,
@@ -184,6 +208,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: SETS_UP_NODES,
+        restarts: RESTARTS_NO_NODE,
         confirm: UNATTENDED,
         snapshot: SnapshotPolicy::Never("it only adds a node"),
         verify: WAITS_FOR_NODES,
@@ -194,27 +219,30 @@ specifications! {
         markers: &[Marker::Binary(".upgrading")],
         settings: SettingsPolicy::Ignore,
         needs: &[Phase::ResolveRelease],
+        restarts: RestartPolicy::Nodes(RestartKind::NewBinary),
         confirm: Step::Always,
         snapshot: SnapshotPolicy::Never("it needs `pre-upgrade`, which is never deleted"),
         verify: Step::Always,
     }
     RESTART "restart" {
         identity: IdentityPolicy::Exact,
-        resume: Resume::Repeat,
+        resume: Resume::Continue(&[]),
         markers: &[],
         settings: SettingsPolicy::Ignore,
-        needs: &[Phase::RequireServers, Phase::RequireAddresses, Phase::RequireFiles],
+        needs: &[Phase::RequireServers, Phase::RequireAddresses],
+        restarts: RestartPolicy::Nodes(RestartKind::Service),
         confirm: Step::Always,
         snapshot: STORE_UNCHANGED,
         verify: Step::Always,
     }
     REBOOT "reboot" {
         identity: IdentityPolicy::Exact,
-        resume: Resume::Repeat,
+        resume: Resume::Continue(&["--all"]),
         markers: &[],
         settings: SettingsPolicy::Ignore,
         // Unlike a restart, a reboot may give a host its address back.
         needs: &[Phase::RequireServers],
+        restarts: RestartPolicy::Nodes(RestartKind::Reboot),
         confirm: Step::Always,
         snapshot: STORE_UNCHANGED,
         verify: Step::Always,
@@ -225,6 +253,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RestartPolicy::Nodes(RestartKind::Reboot),
         confirm: Step::Always,
         snapshot: STORE_UNCHANGED,
         verify: Step::Always,
@@ -236,6 +265,7 @@ specifications! {
         settings: SettingsPolicy::Review,
         // `up` follows, which must not find bad input once the node has left.
         needs: &[Phase::ReadWorkloads],
+        restarts: UP_FOLLOWS,
         confirm: Step::Always,
         snapshot: SnapshotPolicy::IfPossible,
         verify: Step::Always,
@@ -246,6 +276,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Review,
         needs: &[Phase::ReadWorkloads],
+        restarts: UP_FOLLOWS,
         confirm: Step::Always,
         snapshot: SnapshotPolicy::IfPossible,
         verify: Step::Always,
@@ -256,6 +287,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RestartPolicy::K3sNodes(RestartKind::NewCertificates),
         confirm: UNATTENDED,
         snapshot: STORE_UNCHANGED,
         verify: Step::Always,
@@ -271,6 +303,7 @@ specifications! {
         ],
         settings: SettingsPolicy::Ignore,
         needs: &[Phase::RequireAllNodes],
+        restarts: RestartPolicy::K3sNodes(RestartKind::Service),
         confirm: Step::Always,
         snapshot: SnapshotPolicy::IfPossible,
         verify: Step::Always,
@@ -281,6 +314,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::RecordOne("config.secrets-encryption"),
         needs: &[],
+        restarts: RestartPolicy::K3sServers(RestartKind::Service),
         confirm: Step::Always,
         snapshot: SnapshotPolicy::Never("it would hold the Secrets in plain text"),
         verify: Step::Always,
@@ -291,6 +325,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RestartPolicy::K3sServers(RestartKind::Service),
         confirm: Step::Always,
         snapshot: SnapshotPolicy::IfPossible,
         verify: Step::Always,
@@ -301,6 +336,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RestartPolicy::K3sNodes(RestartKind::NewToken),
         confirm: Step::Always,
         snapshot: SnapshotPolicy::Never("the revoked token would open it"),
         verify: Step::Always,
@@ -311,6 +347,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Review,
         needs: &[Phase::ResolveRelease, Phase::RequireToken, Phase::ReadWorkloads],
+        restarts: RESETS_ONE_SERVER,
         confirm: Step::Always,
         snapshot: SnapshotPolicy::Never("it saves `before-restore` just before it stops the servers"),
         verify: COMPARES_MEMBERS,
@@ -321,6 +358,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Review,
         needs: &[Phase::ResolveRelease, Phase::RequireToken, Phase::ReadWorkloads],
+        restarts: RESETS_ONE_SERVER,
         confirm: Step::Always,
         snapshot: SnapshotPolicy::Never("there is no quorum, and the old data is kept"),
         verify: COMPARES_MEMBERS,
@@ -331,6 +369,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RESTARTS_NO_NODE,
         confirm: Step::Always,
         snapshot: SnapshotPolicy::IfPossible,
         verify: STOPS_NO_NODE,
@@ -341,6 +380,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RESTARTS_NO_NODE,
         confirm: Step::Always,
         snapshot: SnapshotPolicy::Never("the disk may be full, and no key changes"),
         verify: Step::Always,
@@ -351,6 +391,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RestartPolicy::Never("it tests whether nodes start again"),
         confirm: Step::Always,
         snapshot: SnapshotPolicy::Never("it writes only keys of its own"),
         verify: COMPARES_MEMBERS,
@@ -361,6 +402,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RESTARTS_NO_NODE,
         confirm: Step::Always,
         snapshot: SnapshotPolicy::Never("it would be erased with its server"),
         verify: Step::Never("it stops nodes for good"),
@@ -371,6 +413,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RESTARTS_NO_NODE,
         confirm: DELETES_NOTHING,
         snapshot: STORE_UNCHANGED,
         verify: STOPS_NO_NODE,
@@ -381,6 +424,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RESTARTS_NO_NODE,
         confirm: DELETES_NOTHING,
         snapshot: STORE_UNCHANGED,
         verify: STOPS_NO_NODE,
@@ -391,6 +435,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RESTARTS_NO_NODE,
         confirm: Step::Always,
         snapshot: STORE_UNCHANGED,
         verify: STOPS_NO_NODE,
@@ -401,6 +446,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Review,
         needs: &[],
+        restarts: RESTARTS_NO_NODE,
         confirm: Step::Always,
         snapshot: STORE_UNCHANGED,
         verify: STOPS_NO_NODE,
@@ -411,6 +457,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Review,
         needs: &[],
+        restarts: RESTARTS_NO_NODE,
         confirm: UNATTENDED,
         snapshot: STORE_UNCHANGED,
         verify: STOPS_NO_NODE,
@@ -421,6 +468,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RESTARTS_NO_NODE,
         confirm: Step::Always,
         snapshot: STORE_UNCHANGED,
         verify: STOPS_NO_NODE,
@@ -431,6 +479,7 @@ specifications! {
         markers: &[],
         settings: SettingsPolicy::Ignore,
         needs: &[],
+        restarts: RESTARTS_NO_NODE,
         confirm: Step::Always,
         snapshot: STORE_UNCHANGED,
         verify: STOPS_NO_NODE,

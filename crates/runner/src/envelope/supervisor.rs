@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 
 use super::observation::{Depth, Observation, observe};
 use super::spec::{IdentityPolicy, Step};
-use super::{Envelope, Participation, SafetySnapshot, identify, recording, review};
+use super::{Envelope, Participation, SafetySnapshot, identify, recording, restarts, review};
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
 use crate::hosts::lock::holder_id;
@@ -26,6 +26,9 @@ pub trait Supervisor {
     /// Identifies the hosts of another inventory that the command is going to use.
     fn identify<'a>(&'a self, job: Job<'a>) -> LocalBoxFuture<'a, Result<(), Failure>>;
 
+    /// Fails if a node that the command restarts would not start again.
+    fn check_restarts(&self) -> Result<(), Failure>;
+
     /// Takes the lock, saves the snapshot, and records the start. Does nothing in check mode.
     fn begin(&self) -> LocalBoxFuture<'_, Result<(), Failure>>;
 }
@@ -35,6 +38,8 @@ struct Supervision<'a> {
     run: Mutex<Run<'a>>,
     envelope: &'a Envelope,
     snapshot: &'a dyn SafetySnapshot,
+    /// The check of the nodes' files, made while the run still had the agents.
+    restarts: Result<(), Failure>,
 }
 
 /// Runs `command` in its `envelope`, if the hosts of `job` are what the inventory says.
@@ -71,10 +76,11 @@ impl<'a> Supervision<'a> {
             observe(&mut run, Depth::Nodes).await;
             identify::admit(&mut run, envelope).await?;
             review::review(&mut run, envelope, None).await?;
+            let restarts = restarts::check(&mut run, envelope.spec.restarts, &[]).await;
             // The host of a node that leaves may be erased or exchanged, so each step locks it.
             let leaving = envelope.leaving_node();
             run.hosts.retain(|host| host.is_server() && Some(host.name()) != leaving);
-            Ok(Self { run: Mutex::new(run), envelope, snapshot })
+            Ok(Self { run: Mutex::new(run), envelope, snapshot, restarts })
         })
     }
 
@@ -122,6 +128,11 @@ impl Supervisor for Supervision<'_> {
             observe(&mut run, Depth::Nodes).await;
             identify::judge(&run, self.envelope, &Observation::of(&run)).map(drop)
         })
+    }
+
+    fn check_restarts(&self) -> Result<(), Failure> {
+        let Err(Failure { code, message, hints, .. }) = &self.restarts else { return Ok(()) };
+        Err(Failure { hints: hints.clone(), ..Failure::new(*code, message.clone()) })
     }
 
     fn begin(&self) -> LocalBoxFuture<'_, Result<(), Failure>> {

@@ -60,6 +60,7 @@ impl Credentials for K3s {
         }
         let ca_dir = request.ca_dir.as_ref().map(|path| json!({ "k3s_ca_path": path }).to_string());
         let context = &context.with_options(|options| options.extra_vars.extend(ca_dir));
+        operation.check_restarts()?;
         if options.check {
             return run(context, ROTATE_CA).await.map(|_| CaRotation::Checked);
         }

@@ -6,13 +6,11 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::protocol::CommandSpec;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_k3s::k3s_supervisor;
-use k3sup_rs_runner::RestartKind;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::K3s;
 use crate::client::{ClientError, ErrorCause, HostClient};
 use crate::distribution::encryption::Encryption;
-use crate::maintenance::check_files;
 use crate::secrets_encrypt::{EncryptionChange, EncryptionState};
 use crate::server::{self, ActiveServer};
 use crate::{Context, failures, kubernetes};
@@ -37,12 +35,10 @@ impl Encryption for K3s {
 
     async fn check_encryption_change(
         &self,
-        context: &Context,
-        inventory: &Inventory,
+        _: &Context,
+        _: &Inventory,
         change: EncryptionChange,
     ) -> Result<Option<&'static str>, Failure> {
-        let servers = context.with_options(|options| options.limit = Some("servers".to_owned()));
-        check_files(&servers, inventory, RestartKind::Service).await?;
         Ok(Some(match change {
             EncryptionChange::Enable => {
                 "Encrypt the Secrets of the cluster and restart its servers, one after another?"

@@ -52,9 +52,7 @@ impl Project {
                 (OperationSpec::ROTATE_CERTIFICATES, "certificate-rotate.yml")
             }
         };
-        let (mut screen, mut phases) = (Screen::default(), spec.phases());
-        // The binaries of in-memory hosts cannot be run for that check.
-        phases.retain(|phase| *phase != Phase::RequireFiles);
+        let (mut screen, phases) = (Screen::default(), spec.phases());
         let result = self.supervise(spec, async |project, envelope, supervisor| {
             supervisor.begin().await?;
             let (job, step) =
@@ -233,19 +231,21 @@ fn a_setting_that_a_later_node_rejects_is_undone_on_the_earlier_ones() {
 }
 
 #[test]
-fn a_repeated_restart_continues_after_the_last_finished_node() {
-    let mut project = serving(Distribution::K3s, &HOSTS).before(Command::Restart);
-    let mut probe = project.before(Command::Restart);
-    probe.assert_recovers(Command::Restart, "without a fault");
-    let last = probe.world().started.last().unwrap().clone();
-    project.world().host(&last).crashes_left = 2;
-    assert!(!project.completes(Command::Restart));
-    project.take_started();
-    project.world().host(&last).running = true;
-    project.assert_recovers(Command::Restart, "the second run");
-    assert_eq!(project.take_started(), [last].into());
-    project.assert_recovers(Command::Restart, "the third run");
-    assert_eq!(project.take_started().len(), HOSTS.len());
+fn a_repeated_restart_or_reboot_continues_after_the_last_finished_node() {
+    for command in [Command::Restart, Command::Reboot] {
+        let mut project = serving(Distribution::K3s, &HOSTS).before(command);
+        let mut probe = project.before(command);
+        probe.assert_recovers(command, "without a fault");
+        let last = probe.world().started.last().unwrap().clone();
+        project.world().host(&last).crashes_left = 2;
+        assert!(!project.completes(command));
+        project.take_started();
+        project.world().host(&last).running = true;
+        project.assert_recovers(command, "the second run");
+        assert_eq!(project.take_started(), [last].into(), "{command:?}");
+        project.assert_recovers(command, "the third run");
+        assert_eq!(project.take_started().len(), HOSTS.len());
+    }
 }
 
 #[test]

@@ -184,6 +184,9 @@ impl Project {
     fn envelope(&self, spec: &'static OperationSpec) -> Result<Envelope, Failure> {
         let mut envelope =
             Envelope::new(spec, rand::random::<u64>().to_string(), self.inventory()?);
+        if spec.command == OperationSpec::REBOOT.command {
+            envelope.command_line += " --all";
+        }
         envelope.accepts_inventory = self.accepts_inventory;
         envelope.keeps_changes = self.keeps_changes;
         envelope.from_cluster = self.from_cluster.map(str::to_owned);

@@ -93,7 +93,7 @@ fn a_run_renews_its_lock_while_it_is_busy_and_not_after_the_release() {
 fn every_command_names_an_unfinished_one_until_that_is_repeated() {
     let cluster = Project::running(Distribution::Embedded, &["s1"], "");
     let is_resumed =
-        |spec: &&&OperationSpec| matches!(spec.resume, Resume::Repeat | Resume::RepeatOrUp);
+        |spec: &&&OperationSpec| !matches!(spec.resume, Resume::Fence | Resume::Unneeded);
     for killed in OperationSpec::ALL.iter().filter(is_resumed) {
         let mut at_kill = None;
         let result = cluster.fork().supervise(killed, async |project, _, supervisor| {
@@ -101,7 +101,7 @@ fn every_command_names_an_unfinished_one_until_that_is_repeated() {
         });
         let mut project = result.ok().and(at_kill).unwrap();
         project.options.break_lock = true;
-        let advice = format!("to finish it, run `k3sup-rs {}`", killed.command);
+        let advice = format!("to finish it, run `k3sup-rs {}", killed.command);
         for spec in OperationSpec::ALL.iter().filter(|spec| spec.command != killed.command) {
             let failure = project.supervise(spec, async |_, _, _| {
                 Err(Failure::new(ExitCode::Refused, "").hint("other"))

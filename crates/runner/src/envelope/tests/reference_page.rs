@@ -1,9 +1,11 @@
 //! Generates the table of `docs/reference/safeguards.md`.
 
-use super::super::spec::{IdentityPolicy, Resume, SettingsPolicy, SnapshotPolicy, Step};
+use super::super::spec::{
+    IdentityPolicy, RestartPolicy, Resume, SettingsPolicy, SnapshotPolicy, Step,
+};
 use super::*;
 
-const HEADER: &str = "| Command | Runs despite | Settings | Asks | Snapshot | Servers verified | Finished by |\n|---|---|---|---|---|---|---|\n";
+const HEADER: &str = "| Command | Runs despite | Settings | Files checked | Asks | Snapshot | Servers verified | Finished by |\n|---|---|---|---|---|---|---|---|\n";
 
 fn row(spec: &OperationSpec) -> String {
     let step = |step| match step {
@@ -23,6 +25,13 @@ fn row(spec: &OperationSpec) -> String {
         SettingsPolicy::Review => "Compared",
         SettingsPolicy::Record => "Compared and recorded",
     };
+    let files = match spec.restarts {
+        RestartPolicy::Nodes(_) => "On all targets",
+        RestartPolicy::K3sNodes(_) => "On K3s",
+        RestartPolicy::K3sServers(_) => "On K3s servers",
+        RestartPolicy::Planned => "On K3s servers that restart",
+        RestartPolicy::Never(reason) => &step(Step::Never(reason)),
+    };
     let snapshot = match spec.snapshot {
         SnapshotPolicy::IfPossible => "Yes".to_owned(),
         SnapshotPolicy::IfDestructive => "If it deletes objects or changes K3s".to_owned(),
@@ -30,13 +39,17 @@ fn row(spec: &OperationSpec) -> String {
     };
     let resume = match spec.resume {
         Resume::Repeat => "Itself",
+        Resume::Continue([]) => "Itself, without the finished nodes",
+        Resume::Continue(arguments) => {
+            &format!("Itself; with `{}`, without the finished nodes", arguments.join(" "))
+        }
         Resume::RepeatOrUp => "Itself or `up`",
         Resume::Fence => "What the fence names",
         Resume::Unneeded => "Not recorded",
     };
     let (command, asks, verifies) = (spec.command, step(spec.confirm), step(spec.verify));
     format!(
-        "| `{command}` | {identity} | {settings} | {asks} | {snapshot} | {verifies} | {resume} |\n"
+        "| `{command}` | {identity} | {settings} | {files} | {asks} | {snapshot} | {verifies} | {resume} |\n"
     )
 }
 

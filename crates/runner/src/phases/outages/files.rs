@@ -1,6 +1,7 @@
 //! Refuses to stop a working node that could not start again from its files.
 
 use futures::future::LocalBoxFuture;
+use k3sup_rs_cluster::__private::is_shared_credential;
 use k3sup_rs_cluster::checks::{FileFault, FileKind, HostInspection};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
@@ -66,13 +67,11 @@ impl RestartKind {
 /// Returns the damaged certificates and keys of a server. K3s replaces only those that are missing
 /// or expire (`pkg/daemons/control/deps/deps.go`, `createClientCertKey`), and requests an agent's anew.
 fn fatal_k3s_credentials(inspection: &HostInspection, kind: RestartKind) -> Vec<&str> {
-    let is_shared =
-        |file: &str| ["server/cred/", "-ca.", "/service."].iter().any(|part| file.contains(part));
     let damaged = inspection.credentials.iter().flatten().filter(|(_, is_intact)| !is_intact);
     damaged
         .map(|(file, _)| file.as_str())
         .filter(|file| file.starts_with("server/"))
-        .filter(|file| kind != RestartKind::NewCertificates || is_shared(file))
+        .filter(|file| kind != RestartKind::NewCertificates || is_shared_credential(file))
         .collect()
 }
 

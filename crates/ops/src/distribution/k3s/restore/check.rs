@@ -12,9 +12,10 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::network::NodeNetwork;
 use k3sup_rs_distribution::settings::eval_host_var;
-use k3sup_rs_runner::RestartKind;
+use k3sup_rs_runner::{RestartKind, require_files};
 
-use crate::maintenance::check_files;
+use crate::observer::Discard;
+use crate::preflight::read_only_job;
 use crate::restore::check::refusal_error;
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
@@ -34,8 +35,6 @@ pub(super) async fn servers(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
 ) -> Result<(), Failure> {
-    // The reset loads the keys on the disk before it replaces them.
-    check_files(job.context, &job.inventory, RestartKind::NewSettings).await?;
     let mut problems = Vec::new();
     for server in &mut servers.connected {
         let node_ip = job
@@ -50,6 +49,14 @@ pub(super) async fn servers(
         );
     }
     if problems.is_empty() { Ok(()) } else { Err(refusal_error(problems.join("\n"))) }
+}
+
+/// Checks the certificates and keys of the server `first`, which K3s loads before the reset replaces them.
+/// The other servers receive theirs when they join.
+pub(super) async fn check_credentials(job: &RestoreJob<'_>, first: &str) -> Result<(), Failure> {
+    let connector = job.context.connector(&job.inventory)?;
+    let job = read_only_job(&job.inventory, Some(first), &connector);
+    require_files(job, RestartKind::NewSettings, &mut Discard).await
 }
 
 /// Checks that `server` can be the one that is reset. A recovery (`needs_service`) does not install K3s.

@@ -54,7 +54,8 @@ impl RestoreChecks for K3s {
         is_recovery: bool,
     ) -> Result<(), Failure> {
         check::servers(job, servers).await?;
-        check::check_first_server(servers.get(first)?, is_recovery)
+        check::check_first_server(servers.get(first)?, is_recovery)?;
+        check::check_credentials(job, first).await
     }
 
     fn check_snapshot_format(&self, snapshot: &SnapshotView) -> Result<(), Failure> {
