@@ -87,8 +87,11 @@ fn a_refused_drain_changes_nothing(fleet: &Fleet, newer: &str) {
         )
     };
     let before = agent();
-    let output = fails(fleet, "upgrade", &["--to", newer, "--yes", "-e", "drain_timeout=5s"]);
-    assert!(output.contains("the step \"Drain the node\" failed on agent1"), "{output}");
+    let output = fails(fleet, "upgrade", &["--to", newer, "--yes"]);
+    assert!(
+        output.contains("agent1: no controller would recreate the pod default/web"),
+        "{output}"
+    );
     assert_eq!(agent(), before);
     assert_eq!(kubectl(fleet, "get node agent1 --output=jsonpath={.spec.unschedulable}"), "");
 }

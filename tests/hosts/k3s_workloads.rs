@@ -69,6 +69,16 @@ fn manual_real_k3s_undoes_harmful_edits_and_upgrades_through_up() {
     cluster.wait_for_output("get nodes -o jsonpath={..capacity.pods}", "50 50 50 50");
 }
 
+#[test]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
+fn manual_real_k3s_judges_edits_by_the_application() {
+    let mut cluster = Cluster { fleet: fleet(&HOSTS[..3]) };
+    write_manifest(&cluster, "web.json", &application("web", WEB, 3));
+    cluster.fleet.common += "    manifests: [manifests]\n";
+    // The first two are for the built-in node, and K3s chooses the cgroup driver itself.
+    harm::judge_edits(&mut cluster, &["kubernetes_images", "service_environment", "cgroupDriver"]);
+}
+
 fn write_manifest(cluster: &Cluster, name: &str, object: &Json) {
     std::fs::create_dir_all(cluster.file("manifests")).unwrap();
     std::fs::write(cluster.file("manifests").join(name), format!("{object:#}")).unwrap();
@@ -148,21 +158,21 @@ fn a_changed_file_restarts_its_node(cluster: &mut Cluster) {
 }
 
 fn a_blocked_drain_is_predicted_and_undone(cluster: &mut Cluster) {
-    let before = processes(cluster, ["server3"]);
+    const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
+    let before = processes(cluster, SERVERS);
     let on_server3 = r#"'{"spec":{"nodeName":"server3","terminationGracePeriodSeconds":1}}'"#;
     cluster.kubectl(&format!("run lone --image={IMAGE} --overrides={on_server3}"));
     cluster.kubectl("create poddisruptionbudget strict --selector=run=lone --min-available=1");
     cluster.wait_for_output("get pdb strict -o jsonpath={.status.currentHealthy}", "1");
-    let reboot = ["--all", "--yes", "--limit", "server3"];
-    let (_, check) = cluster.run("reboot", &[&reboot[..], &["--check"]].concat());
-    assert!(check.contains("default/strict") && check.contains("default/lone"), "{check}");
-
     let blocked = ["--drain-force", "--drain-timeout", "3s", "--drain-selector", "run=lone"];
-    for (verb, arguments) in [("reboot", &reboot[..]), ("remove", &["server3", "--yes"])] {
-        let (code, output) = cluster.run(verb, &[arguments, &blocked].concat());
-        assert!(code != Some(0) && output.contains("cannot drain server3"), "{output}");
-        assert_eq!(cluster.kubectl("get node server3 -o jsonpath={.spec.unschedulable}"), "");
-        assert_eq!(processes(cluster, ["server3"]), before);
+    for (verb, target, expected) in [
+        ("reboot", "--all", "default/strict can never"),
+        ("remove", "server3", "cannot drain server3"),
+    ] {
+        let (code, output) = cluster.run(verb, &[&[target, "--yes"], &blocked[..]].concat());
+        assert!(code != Some(0) && output.contains(expected), "{output}");
+        assert_eq!(cluster.kubectl("get nodes -o jsonpath={..spec.unschedulable}"), "");
+        assert_eq!(processes(cluster, SERVERS), before);
     }
     cluster.kubectl("delete pod/lone pdb/strict");
 }

@@ -51,24 +51,28 @@ fn a_refused_drain_leaves_the_agent_as_it_was() {
     Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
     let next = release(&lab, NEXT, false);
     let process = state(&lab)["alive"]["agent1"].clone();
-    let refused = |command: &str, more: &[&str], reason: &str, expected: Json| {
+    let refused = |command: &str, more: &[&str], reason: &str| {
         let printed = lab.refused(command, more, 2);
         assert!(printed.contains("the step \"Drain the node\" failed on agent1"), "{printed}");
         assert!(printed.contains(reason) && !printed.contains("did not start"), "{printed}");
         assert_runs(&lab, "agent1", fake(), VERSION);
         assert_eq!(state(&lab)["alive"]["agent1"], process, "the agent was restarted");
-        assert_eq!(cordoned(&lab), expected);
+        assert_eq!(cordoned(&lab), json!([]));
     };
     let budget = lab.host_dir("agent1").join("fake-k3s-disruption-budget");
     std::fs::write(&budget, "").unwrap();
     let reason = "the PodDisruptionBudget default/web allows no disruption";
-    refused("upgrade", &["--to", &next, "--drain-timeout", "1s"], reason, json!([]));
-    refused("reboot", &["--all", "--limit", "agent1", "--drain-timeout", "1s"], reason, json!([]));
+    refused("upgrade", &["--to", &next, "--drain-timeout", "1s"], reason);
+    refused("reboot", &["--all", "--limit", "agent1", "--drain-timeout", "1s"], reason);
 
     let bare_pod = lab.host_dir("agent1").join("fake-k3s-bare-pod");
     std::fs::rename(budget, &bare_pod).unwrap();
     cordon(&lab, "agent1");
-    refused("upgrade", &["--to", &next], "pods of agent1: default/bare", json!(["agent1"]));
+    let printed = lab.refused("upgrade", &["--to", &next], 6);
+    assert!(
+        printed.contains("agent1: no controller would recreate the pod default/bare"),
+        "{printed}"
+    );
 
     std::fs::remove_file(bare_pod).unwrap();
     lab.operate_ok(&["upgrade", "--to", &next]);
@@ -114,9 +118,9 @@ fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
 fn the_rest_of_a_batch_finishes_when_one_agent_fails() {
     let lab = lab(1, 3, "    agent_batch: 2\n");
     lab.up(&[]);
-    std::fs::write(lab.host_dir("agent1").join("fake-k3s-bare-pod"), "").unwrap();
+    std::fs::write(lab.host_dir("agent1").join("fake-k3s-disruption-budget"), "").unwrap();
     let next = release(&lab, NEXT, false);
-    lab.refused("upgrade", &["--to", &next], 2);
+    lab.refused("upgrade", &["--to", &next, "--drain-timeout", "1s"], 2);
     assert_runs(&lab, "agent1", fake(), VERSION);
     assert_runs(&lab, "agent2", &next, NEXT);
     assert_runs(&lab, "agent3", fake(), VERSION);

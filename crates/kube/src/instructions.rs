@@ -19,6 +19,9 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
         ApiQuery::Maintenance(request) => {
             ApiAnswer::Maintenance(maintenance::plan(client, &request).await?)
         }
+        ApiQuery::DrainObstacles(request) => {
+            ApiAnswer::DrainObstacles(maintenance::obstacles(client, &request).await?)
+        }
         ApiQuery::InMaintenance(node) => {
             ApiAnswer::Flag(maintenance::is_unfinished(client, &node).await?)
         }

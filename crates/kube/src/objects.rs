@@ -313,6 +313,7 @@ pub(crate) struct BudgetStatus {
     pub(crate) disruptions_allowed: i64,
     pub(crate) current_healthy: i64,
     pub(crate) desired_healthy: i64,
+    pub(crate) expected_pods: i64,
 }
 
 impl DisruptionBudget {

@@ -51,10 +51,8 @@ pub async fn reboot(context: &Context, request: RebootRequest) -> Result<(), Fai
         .with_arguments(request.all.then_some("--all"))
         .run(async |operation| {
             let context = operation.context;
-            if let Err(refusal) = operation.check_restarts()
-                && has_work(&playbook, context, &inventory, &context.connector(&inventory)?).await?
-            {
-                return Err(refusal);
+            if has_work(&playbook, context, &inventory, &context.connector(&inventory)?).await? {
+                operation.check_restarts()?;
             }
             operation.begin_unchecked(&question).await?;
             playbook.on(inventory).run_to_success(context).await.map(drop)
@@ -76,6 +74,8 @@ pub async fn upgrade_os(context: &Context, request: OsUpgradeRequest) -> Result<
         .run(async |operation| {
             if !request.no_reboot {
                 operation.check_restarts()?;
+                has_work(&playbook, operation.context, &inventory, &context.connector(&inventory)?)
+                    .await?;
             }
             operation.begin_unchecked(&question).await?;
             playbook.on(inventory).run_to_success(operation.context).await.map(drop)

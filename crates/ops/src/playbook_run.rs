@@ -251,7 +251,7 @@ impl<'a> PlaybookRun<'a> {
 
 /// Runs `run` in check mode without any output, and returns whether a run has work to do.
 ///
-/// Invalid settings and missing releases are errors. A failed or unreachable host counts as
+/// Invalid settings, missing releases and impossible drains are errors. A failed or unreachable host counts as
 /// work, so that the real run reports it.
 pub(crate) async fn has_work(
     run: &PlaybookRun<'_>,

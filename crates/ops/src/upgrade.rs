@@ -86,17 +86,15 @@ async fn upgrade_nodes(
         kubernetes::removed_apis::check(context, &inventory, &connector, version).await?;
     }
     let playbook = PlaybookRun::of(OperationSpec::UPGRADE, PLAYBOOK);
-    let job = read_only_job(&inventory, options.limit.as_deref(), &connector);
-    let addresses = require_nodes(job, Requirement::Addresses, &mut Discard).await;
-    if let Err(refusal) = addresses.and_then(|()| operation.check_restarts())
-        && has_work(&playbook, context, &inventory, &connector).await?
-    {
-        return Err(refusal);
+    let has_work = has_work(&playbook, context, &inventory, &connector).await?;
+    if has_work {
+        let job = read_only_job(&inventory, options.limit.as_deref(), &connector);
+        require_nodes(job, Requirement::Addresses, &mut Discard).await?;
+        operation.check_restarts()?;
     }
     if !options.check {
         // Nothing deletes these snapshots, so a run that cannot start or has nothing to do saves none.
-        let needs_snapshot = is_enabled("upgrade_snapshot")
-            && has_work(&playbook, context, &inventory, &connector).await?;
+        let needs_snapshot = is_enabled("upgrade_snapshot") && has_work;
         let target_nodes = options.limit.as_deref().unwrap_or("all nodes");
         let target_version = target
             .kubernetes

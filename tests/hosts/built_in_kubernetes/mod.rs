@@ -171,9 +171,17 @@ fn a_blocked_drain_is_predicted_and_undone(cluster: &mut Cluster) {
     cluster.kubectl("create poddisruptionbudget strict --selector=run=lone --min-available=1");
     cluster.wait_for_output("get pdb strict -o jsonpath={.status.currentHealthy}", "1");
     let reboot = ["--all", "--yes", "--limit", "server3"];
-    let (_, check) = cluster.run("reboot", &[&reboot[..], &["--check"]].concat());
-    assert!(check.contains("default/strict") && check.contains("default/lone"), "{check}");
+    for mode in ["--check", "--yes"] {
+        let (code, output) = cluster.run("reboot", &["--all", mode]);
+        assert!(output.contains("default/strict can never") && output.contains("default/lone"), "{output}");
+        assert_eq!(code, Some(6));
+        assert!(mode == "--check" || !output.contains("Reboot the host"), "{output}");
+    }
 
+    // The drain waits for a budget that its owner may lift.
+    let uid = cluster.kubectl("get pod lone -o jsonpath={.metadata.uid}");
+    let owner = json!({ "apiVersion": "v1", "kind": "Pod", "name": "lone", "uid": uid });
+    cluster.kubectl(&format!("patch pdb strict -p '{}'", json!({ "metadata": { "ownerReferences": [owner] } })));
     let blocked = ["--drain-force", "--drain-timeout", "3s", "--drain-selector", "run=lone"];
     let (code, output) = cluster.run("reboot", &[&reboot[..], &blocked].concat());
     assert!(code != Some(0) && output.contains("the host was not rebooted"), "{output}");

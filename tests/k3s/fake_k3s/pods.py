@@ -53,7 +53,7 @@ def respond_about_drains(cluster: Json, url: str) -> tuple[int, object] | None:
     """Answer the requests of a drain. Source: Kubernetes pkg/registry/core/pod/storage/eviction.go (v1.21)."""
     path, _, query = unquote(url).partition("?")
     if path == "/apis/policy/v1/poddisruptionbudgets":
-        status = {"disruptionsAllowed": 0, "currentHealthy": 1, "desiredHealthy": 1}
+        status = {"disruptionsAllowed": 0, "currentHealthy": 1, "desiredHealthy": 1, "expectedPods": 2}
         budget = {"metadata": {"name": "web", "namespace": "default"}, "spec": {"selector": {"matchLabels": {"app": "web"}}}, "status": status}
         return 200, {"items": [budget]}
     if path == "/api/v1/namespaces/default/pods/web/eviction":

@@ -120,6 +120,8 @@ pub enum ApiQuery {
     Workloads,
     /// The effect of [`ApiAction::SetNodeMetadata`] on pods: [`ApiAnswer::NodeEffects`].
     NodeEffects(Vec<NodeMetadata>),
+    /// The reasons why a drain could never complete: [`ApiAnswer::DrainObstacles`].
+    DrainObstacles(Maintenance),
 }
 
 /// A change to the cluster's objects.
@@ -256,6 +258,8 @@ pub enum ApiAnswer {
     Workloads(Vec<WorkloadState>),
     /// The effect on each node whose labels or taints change.
     NodeEffects(Vec<NodeEffect>),
+    /// A description of each obstacle.
+    DrainObstacles(Vec<String>),
 }
 
 /// A disruption of one node.

@@ -85,6 +85,14 @@ pub(crate) async fn plan(
     Ok(plan)
 }
 
+/// Describes what keeps a drain from ever completing.
+pub(crate) async fn obstacles(
+    client: &Client,
+    request: &Maintenance,
+) -> Result<Vec<String>, ApiError> {
+    Ok(Surroundings::read(client, request).await?.lasting_obstacles(request))
+}
+
 /// Records the node's workloads, and drains it if that is requested. A failed drain is undone.
 pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), ApiError> {
     let mut surroundings = retry(|| Surroundings::read(client, request)).await?;

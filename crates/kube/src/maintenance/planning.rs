@@ -122,6 +122,51 @@ impl Surroundings {
         })
     }
 
+    /// Describes what blocks the drain however long it waits.
+    pub(super) fn lasting_obstacles(&self, request: &Maintenance) -> Vec<String> {
+        let drain = request.drain.as_ref().filter(|_| self.obstacle(&request.node).is_none());
+        let Some(drain) = drain else { return Vec::new() };
+        let mut obstacles = BTreeSet::new();
+        for pod in self.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
+            if pod.metadata.controller().is_none() && !drain.force {
+                obstacles.insert(format!(
+                    "no controller would recreate the pod {}; move it yourself, or pass `--drain-force` to delete it",
+                    pod.metadata.qualified_name()
+                ));
+            }
+            let covering: Vec<_> = self.budgets.iter().filter(|it| it.covers(pod)).collect();
+            if !pod.is_ready() || covering.iter().any(|it| self.may_be_lifted(it, pod)) {
+                continue;
+            }
+            match covering.as_slice() {
+                [] => {}
+                [budget] if budget.status.desired_healthy < budget.status.expected_pods => {}
+                // The controller has yet to count its pods.
+                [budget] if budget.status.expected_pods == 0 => {}
+                [budget] => drop(obstacles.insert(format!(
+                    "the PodDisruptionBudget {} can never allow an eviction, because it needs {} of {} pods; relax it, or add a replica",
+                    budget.metadata.qualified_name(),
+                    budget.status.desired_healthy,
+                    budget.status.expected_pods,
+                ))),
+                several => drop(obstacles.insert(describe_overlap(several))),
+            }
+        }
+        obstacles.into_iter().collect()
+    }
+
+    /// Returns whether an operator may lift `budget` once the node of `pod` is cordoned. `CloudNativePG` and
+    /// Longhorn do, and own their pods. Zalando's operator moves the label of the primary, which its
+    /// budget selects, to another pod of a `StatefulSet`.
+    fn may_be_lifted(&self, budget: &DisruptionBudget, pod: &Pod) -> bool {
+        let is_owned = !budget.metadata.owner_references.is_empty();
+        let Some(owner) = pod.metadata.controller() else { return is_owned };
+        let is_sibling = |it: &&Pod| it.metadata.controller().is_some_and(|it| it.uid == owner.uid);
+        is_owned
+            || !["apps/v1", "v1"].contains(&owner.api_version.as_str())
+            || self.neighbours.iter().filter(is_sibling).any(|it| !budget.covers(it))
+    }
+
     pub(super) fn plan(&self, request: &Maintenance) -> MaintenancePlan {
         let (node, workloads) = (&request.node, self.workloads());
         let mut plan =
@@ -191,17 +236,18 @@ pub(super) fn blocking_budgets(budgets: &[DisruptionBudget], pods: &[Pod]) -> Ve
                     ));
                 }
             }
-            several => {
-                let names: Vec<String> =
-                    several.iter().map(|budget| budget.metadata.qualified_name()).collect();
-                descriptions.insert(format!(
-                    "the PodDisruptionBudgets {} cover the same pod, which Kubernetes then refuses to evict",
-                    names.join(" and ")
-                ));
-            }
+            several => drop(descriptions.insert(describe_overlap(several))),
         }
     }
     descriptions.into_iter().collect()
+}
+
+fn describe_overlap(budgets: &[&DisruptionBudget]) -> String {
+    let names: Vec<String> = budgets.iter().map(|it| it.metadata.qualified_name()).collect();
+    format!(
+        "the PodDisruptionBudgets {} cover the same pod, which Kubernetes then refuses to evict",
+        names.join(" and ")
+    )
 }
 
 #[cfg(test)]
@@ -210,6 +256,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::objects::OwnerReference;
     use crate::objects::samples::{node, parse, pod};
 
     fn budget(name: &str, app: &str, allowed: i64) -> DisruptionBudget {
@@ -294,6 +341,43 @@ mod tests {
         assert!(plan(&["a", "b"], vec![budget("one", "web", 1)]).blocking_budgets.is_empty());
         let plan = plan(&["a", "b"], vec![budget("one", "web", 1), budget("two", "web", 1)]);
         assert!(plan.blocking_budgets[0].contains("shop/one and shop/two"), "{plan:?}");
+    }
+
+    #[test]
+    fn only_a_budget_that_needs_all_pods_and_has_no_operator_blocks_for_good() {
+        let count = |edit: fn(&mut DisruptionBudget, &mut Vec<Pod>)| {
+            let mut pods = vec![
+                pod("web-1", "a", Some("StatefulSet")),
+                pod("web-2", "b", Some("StatefulSet")),
+            ];
+            for pod in &mut pods {
+                "apps/v1".clone_into(&mut pod.metadata.owner_references[0].api_version);
+            }
+            let mut budget = budget("web", "web", 0);
+            budget.status.expected_pods = 2;
+            edit(&mut budget, &mut pods);
+            let (nodes, budgets) = (vec![node("a"), node("b")], vec![budget]);
+            let (pods, neighbours) = (pods[..1].to_vec(), pods);
+            let request =
+                Maintenance { node: "a".to_owned(), drain: Some(DrainOptions::default()) };
+            Surroundings { nodes, pods, neighbours, budgets, volumes: Vec::new() }
+                .lasting_obstacles(&request)
+                .len()
+        };
+        assert_eq!(count(|_, _| ()), 1);
+        assert_eq!(count(|budget, _| budget.status.expected_pods = 0), 0, "it is new");
+        assert_eq!(count(|budget, _| budget.status.expected_pods = 3), 0, "a replica is starting");
+        assert_eq!(
+            count(|budget, _| budget.metadata.owner_references.push(OwnerReference::default())),
+            0
+        );
+        assert_eq!(
+            count(|_, pods| pods[0].metadata.owner_references[0].api_version =
+                "longhorn.io/v1".into()),
+            0
+        );
+        assert_eq!(count(|_, pods| pods[1].metadata.labels.clear()), 0, "it selects a primary");
+        assert_eq!(count(|_, pods| pods[0].metadata.owner_references.clear()), 2);
     }
 
     #[test]

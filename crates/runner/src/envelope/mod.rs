@@ -221,6 +221,7 @@ pub(crate) async fn after_plays(
     run: &mut Run<'_>,
     mut plays: Result<(), Failure>,
 ) -> Result<(), Failure> {
+    plays = plays.and_then(|()| crate::transaction::drains::refuse_obstacles(run));
     match run.context.participation {
         Some(Participation::Owner(envelope, _)) => {
             let workloads = std::mem::take(&mut envelope.state.lock().workloads);

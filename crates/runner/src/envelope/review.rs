@@ -17,7 +17,10 @@ use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
 use super::{Envelope, project, restarts};
 use crate::cluster_variables::complete_cluster_variables;
+use crate::hosts::host::HostRun;
 use crate::operator::owner;
+use crate::phases::repair::gets_release;
+use crate::transaction::drains;
 use crate::workloads::prepare_workloads;
 use crate::{Phase, Run};
 
@@ -74,6 +77,7 @@ pub(super) async fn review(
     if playbook.is_some() {
         crate::phases::server_roles::check(run)?;
         crate::phases::quorum::check_rollout(run, &plan.nodes)?;
+        check_drains(run, plan.nodes.get("restart").map_or(&[], Vec::as_slice)).await?;
     }
     if let Some(restarting) = plan.nodes.get("restart") {
         restarts::check(run, envelope.spec.restarts, restarting).await?;
@@ -83,6 +87,16 @@ pub(super) async fn review(
     let mut state = envelope.state.lock();
     (state.inputs, state.plan) = (Some(current), plan);
     Ok(())
+}
+
+/// Refuses a plan whose drains cannot complete. Of the `restarting` nodes, those with a new release are drained.
+async fn check_drains(run: &mut Run<'_>, restarting: &[String]) -> Result<(), Failure> {
+    let is_drained =
+        |host: &HostRun| restarting.iter().any(|it| it == host.name()) && gets_release(run, host);
+    let hosts = run.hosts.iter().enumerate().filter(|(_, host)| is_drained(host));
+    let indices: Vec<usize> = hosts.map(|(index, _)| index).collect();
+    drains::find_obstacles(run, &indices).await;
+    drains::refuse_obstacles(run)
 }
 
 /// Returns the refusal of a slip if there is one, because it may be why a phase has ended with

@@ -27,6 +27,8 @@ pub(crate) struct FakeApplication {
     pub(crate) was_down: bool,
     /// The nodes that were drained, in order.
     pub(crate) drained: Vec<String>,
+    /// The nodes from which its disruption budget allows no eviction.
+    pub(crate) pinned: BTreeSet<String>,
     /// Whether the API fails to list it for a check of the health.
     pub(crate) is_unreadable: bool,
     /// Whether its pods are ready only at every third look, once a node has started.
@@ -88,6 +90,9 @@ impl FakeApplication {
                 is_due: request.drain.is_some() && !self.cordoned.contains(&request.node),
                 ..MaintenancePlan::default()
             }),
+            ApiQuery::DrainObstacles(request) => ApiAnswer::DrainObstacles(
+                self.pinned.get(&request.node).map(|_| "a budget".to_owned()).into_iter().collect(),
+            ),
             ApiQuery::InMaintenance(node) => ApiAnswer::Flag(self.cordoned.contains(node)),
             ApiQuery::NodeEffects(nodes) => ApiAnswer::NodeEffects(self.effects(nodes)),
             ApiQuery::NodeMetadata(nodes) => {

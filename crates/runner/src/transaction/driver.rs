@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use super::judge::{self, Subject, Verified};
 use super::node::{Kind, Node, Setback};
 use super::stage::{Stage, StepFailure};
-use super::{adapter, applies, metadata, rollout, steps};
+use super::{adapter, applies, drains, metadata, rollout, steps};
 use crate::Run;
 use crate::envelope::progress;
 use crate::event::Event;
@@ -21,12 +21,15 @@ pub(super) struct Driver<'a, 'c, 'p> {
     pub(super) stage: Stage<'a, 'c, 'p>,
     pub(super) kind: Kind,
     pub(super) nodes: Vec<Node>,
+    /// Harm that cannot be undone. It ends the command once the failed nodes have been dealt with.
+    stop: Option<Failure>,
 }
 
 impl Driver<'_, '_, '_> {
     /// A node skips the steps after the one at which it fails, until the last.
     async fn disrupt(&mut self) -> Result<(), Failure> {
         self.observe_baseline().await?;
+        self.refuse_impossible_drains().await?;
         self.require_spare_capacity().await?;
         self.prepare_next_start().await?;
         self.run_hook_and_drain().await?;
@@ -46,6 +49,14 @@ impl Driver<'_, '_, '_> {
             judge::begin(self.stage.run, index, false).await?;
         }
         Ok(())
+    }
+
+    /// A check goes on, so that it names the obstacles on all nodes.
+    async fn refuse_impossible_drains(&mut self) -> Result<(), Failure> {
+        let hosts = self.hosts(|node| node.interrupts() && node.request.drain);
+        let run = &mut *self.stage.run;
+        drains::find_obstacles(run, &hosts).await;
+        if run.context.options.check { Ok(()) } else { drains::refuse_obstacles(run) }
     }
 
     async fn require_spare_capacity(&mut self) -> Result<(), Failure> {
@@ -153,21 +164,18 @@ impl Driver<'_, '_, '_> {
             metadata::remove_taints(run).await?;
         }
         let is_reversible = |node: &Node| node.has_previous_files && hosts.contains(&node.index);
-        if !self.nodes.iter().any(is_reversible) {
-            return match judge::verify(run, &hosts, Subject::Irreversible).await? {
-                Ok(verified) => Ok(Some(verified)),
-                Err(rejection) => Err(rejection.stop(run, &hosts)),
-            };
-        }
-        match judge::verify(run, &hosts, Subject::Settings).await? {
-            Ok(verified) => Ok(Some(verified)),
-            Err(rejection) => {
+        let is_reversible = self.nodes.iter().any(is_reversible);
+        let subject = if is_reversible { Subject::Settings } else { Subject::Irreversible };
+        match judge::verify(run, &hosts, subject).await? {
+            Ok(verified) => return Ok(Some(verified)),
+            Err(rejection) if is_reversible => {
                 for index in hosts {
                     self.set_back(index, Setback::Harmed(rejection.clone()));
                 }
-                Ok(None)
             }
+            Err(rejection) => self.stop = Some(rejection.stop(run, &hosts)),
         }
+        Ok(None)
     }
 
     async fn commit(&mut self, verified: Verified) -> Result<(), Failure> {
@@ -252,15 +260,19 @@ pub(crate) fn drive<'a>(
         let name = run.display_name(step, &play_state.vars, &hosts);
         let mut jobs = run.prepare(step, &play_state.vars, &hosts);
         let mut nodes: Vec<Node> = jobs.iter_mut().filter_map(|job| Node::of(run, job)).collect();
+        let mut stop = None;
         if let Some(kind) = nodes.first().map(|node| node.kind) {
             let stage = Stage { run, play_state, caller: step, is_handler };
-            let mut driver = Driver { stage, kind, nodes };
+            let mut driver = Driver { stage, kind, nodes, stop: None };
             if kind == Kind::Rollback {
                 driver.roll_back_repairs().await?;
             } else {
                 driver.disrupt().await?;
             }
-            nodes = driver.nodes;
+            (nodes, stop) = (driver.nodes, driver.stop);
+        }
+        if stop.is_some() {
+            jobs.retain(|job| nodes.iter().any(|it| it.index == job.owner && it.has_failed()));
         }
         run.context.emit(&Event::Task { name: name.clone(), handler: is_handler });
         run.context.sinks.lock().report.task_tags(&step.inherited.tags);
@@ -272,7 +284,7 @@ pub(crate) fn drive<'a>(
             fatal.inherited.any_errors_fatal = Some(Setting::Is(true));
             run.stop_other_hosts(play_state, program, &fatal, wave);
         }
-        Ok(())
+        stop.map_or(Ok(()), Err)
     })
 }
 

@@ -6,6 +6,7 @@
 //! | `driver` | The sequence, which a `node_disruption` task starts. `undo` is its last step |
 //! | `node`, `steps`, `stage` | Which steps apply to a node, their tasks, and how those run |
 //! | `judge` | Records the baseline, and verifies a node against it. `planner` makes its decisions |
+//! | `drains` | Refuses a drain that can never complete |
 //! | `rollout` | Keeps the previous files of the nodes that have passed |
 //! | `metadata` | Labels and taints |
 //! | `adapter` | Overrides that restart nodes themselves |
@@ -16,6 +17,7 @@ mod adapter;
 pub(crate) mod api;
 mod comparison;
 mod domain;
+pub(crate) mod drains;
 mod driver;
 mod judge;
 mod metadata;
@@ -65,6 +67,8 @@ pub(crate) struct Transactions {
     moved: BTreeSet<String>,
     /// The nodes whose new files are committed.
     committed: Vec<Committed>,
+    /// The reasons why nodes cannot be drained, each with its node.
+    obstacles: Vec<String>,
     /// Whether the current task is one of the driver's.
     is_driving: bool,
     /// Whether the run disrupts no node, and its objects may repair the harm of an earlier run. That

@@ -113,6 +113,10 @@ impl Node {
         self.setback.is_none()
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        self.outcome.status == Status::Failed
+    }
+
     pub(super) fn restarts(&self) -> bool {
         self.request.restart
     }
@@ -159,7 +163,7 @@ impl Node {
     /// node may get it.
     pub(super) fn ends_rollout(&self) -> bool {
         self.kind == Kind::Settings
-            && self.outcome.status == Status::Failed
+            && self.has_failed()
             && (self.interrupts() || self.has_previous_files)
     }
 }

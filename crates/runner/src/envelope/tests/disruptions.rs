@@ -289,3 +289,48 @@ fn the_only_server_is_judged_through_its_own_api_after_its_repair() {
     drop(run);
     assert!(project.succeeds());
 }
+
+#[test]
+fn an_agent_that_does_not_start_is_rolled_back_although_its_batch_is_harmed() {
+    let mut project = serving(Distribution::K3s, &["s1", "a1", "a2"]);
+    project.write(SITE, "agent_batch: 2");
+    project.write("k3s", "v1.35.7+k3s1");
+    let mut world = project.world();
+    let application = world.application.as_mut().unwrap();
+    (application.ready_on, application.replicas) = (["s1", "a1", "a2"].map(String::from).into(), 3);
+    drop(world);
+    project.options.limit = Some("s1".to_owned());
+    assert!(project.completes(Command::Upgrade));
+    project.options.limit = None;
+    project.world().host("a1").crashes_left = 2;
+    project.world().application.as_mut().unwrap().flaps_after_a_start = true;
+    assert!(!project.completes(Command::Upgrade));
+    let node = project.world().hosts["a1"].clone();
+    assert!(node.running && !node.version.contains("1.35.7"), "{:#?}", project.screen.warnings);
+    assert!(
+        project.has_warning("it runs the previous one again"),
+        "{:#?}",
+        project.screen.warnings
+    );
+    assert!(project.has_warning("new since the restart of a2"), "{:#?}", project.screen.warnings);
+}
+
+#[test]
+fn a_drain_that_can_never_complete_is_refused_by_the_plan() {
+    let cluster = serving(Distribution::K3s, &HOSTS);
+    cluster.world().application.as_mut().unwrap().pinned = ["s2", "s3"].map(String::from).into();
+    let expected = "cannot be drained\ns2: a budget\ns3: a budget";
+    cluster.before(Command::Upgrade).assert_refused(expected);
+    for command in [Command::Upgrade, Command::Reboot] {
+        let mut project = cluster.before(command);
+        project.options.check = true;
+        assert!(!project.completes(command));
+        assert!(project.has_warning("s2: a budget") && project.has_warning("s3: a budget"));
+    }
+    for choice in ["drain: false", "hooks: {before: 'true'}"] {
+        let mut project = cluster.before(Command::Upgrade);
+        project.write(SITE, choice);
+        project.options.check = true;
+        assert!(project.completes(Command::Upgrade), "{choice}: {:?}", project.screen.warnings);
+    }
+}
