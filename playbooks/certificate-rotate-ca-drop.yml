@@ -15,26 +15,21 @@
   hosts: servers
   serial: 1
   any_errors_fatal: true
+  vars:
+    rotation:
+      name: Remove the old CAs
+      arguments: [certificate, rotate-ca, --stage, drop]
   tasks:
-    - name: Check that another API server works
-      member:
-        state: api_spare
-      when: k3sup_node.has_api
-    - name: Remove the old CAs
-      command:
-        argv:
-          ["{{ layout.binary }}", certificate, rotate-ca, --stage, drop, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+    - name: Reload the node
+      node_disruption: {kind: reload, apply: rotate-on-node.yml}
 
 - name: Stop trusting the old CAs on agents
   hosts: agents
   any_errors_fatal: true
+  vars:
+    rotation:
+      name: Register the agent again
+      arguments: [certificate, rotate]
   tasks:
-    - name: Register the agent again
-      command:
-        argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+    - name: Reload the node
+      node_disruption: {kind: reload, apply: rotate-on-node.yml}

@@ -5,36 +5,31 @@
   hosts: servers
   serial: 1
   any_errors_fatal: true
+  vars: &rotation
+    rotation:
+      name: Rotate the certificates
+      arguments: [certificate, rotate]
   tasks:
-    - name: Rotate on a broken server
+    - name: Reload a broken server
+      node_disruption: {kind: reload, apply: rotate-on-node.yml}
       when: k3sup_node.has_api and inventory_hostname not in k3sup_api_servers
-      block: &rotate
-        - name: Check that another API server works
-          member:
-            state: api_spare
-          when: k3sup_node.has_api
-        - name: Rotate the certificates
-          command:
-            argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
-        - name: Wait until the node is ready
-          ready:
-            timeout: "{{ k3sup_timeout('ready') }}"
 
 - name: Rotate server certificates, one at a time
   hosts: servers
   serial: 1
   any_errors_fatal: true
+  vars: *rotation
   tasks:
-    - name: Rotate on a working server
+    - name: Reload a working server
+      node_disruption: {kind: reload, apply: rotate-on-node.yml}
       when: not k3sup_node.has_api or inventory_hostname in k3sup_api_servers
-      block: *rotate
 
 - name: Rotate agent certificates
   hosts: agents
+  vars:
+    rotation:
+      name: Rotate the certificate
+      arguments: [certificate, rotate]
   tasks:
-    - name: Rotate the certificate
-      command:
-        argv: ["{{ layout.binary }}", certificate, rotate, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+    - name: Reload the node
+      node_disruption: {kind: reload, apply: rotate-on-node.yml}

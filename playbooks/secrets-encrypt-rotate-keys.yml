@@ -8,33 +8,25 @@
   hosts: servers
   serial: 1
   any_errors_fatal: true
+  vars:
+    rotation:
+      name: Decrypt with both keys
+      arguments: [secrets-encrypt, rotate-keys, --stage, add]
   tasks:
-    - name: Check that another API server works
-      member:
-        state: api_spare
-    - name: Decrypt with both keys
-      command:
-        argv:
-          ["{{ layout.binary }}", secrets-encrypt, rotate-keys, --stage, add, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+    - name: Reload the node
+      node_disruption: {kind: reload, apply: rotate-on-node.yml}
 
 - name: Switch to the new key, one server at a time
   hosts: servers
   serial: 1
   any_errors_fatal: true
+  vars:
+    rotation:
+      name: Encrypt with the new key
+      arguments: [secrets-encrypt, rotate-keys, --stage, switch]
   tasks:
-    - name: Check that another API server works
-      member:
-        state: api_spare
-    - name: Encrypt with the new key
-      command:
-        argv:
-          ["{{ layout.binary }}", secrets-encrypt, rotate-keys, --stage, switch, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+    - name: Reload the node
+      node_disruption: {kind: reload, apply: rotate-on-node.yml}
 
 - name: Encrypt all Secrets with the current key
   hosts: servers
@@ -50,14 +42,10 @@
   hosts: servers
   serial: 1
   any_errors_fatal: true
+  vars:
+    rotation:
+      name: Remove the old key
+      arguments: [secrets-encrypt, rotate-keys, --stage, drop]
   tasks:
-    - name: Check that another API server works
-      member:
-        state: api_spare
-    - name: Remove the old key
-      command:
-        argv:
-          ["{{ layout.binary }}", secrets-encrypt, rotate-keys, --stage, drop, --data-dir, "{{ layout.data_dir }}", --server, "{{ k3sup_node.supervisor }}"]
-    - name: Wait until the node is ready
-      ready:
-        timeout: "{{ k3sup_timeout('ready') }}"
+    - name: Reload the node
+      node_disruption: {kind: reload, apply: rotate-on-node.yml}

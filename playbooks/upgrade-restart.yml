@@ -1,4 +1,4 @@
-# Starts the binary that upgrade-node.yml has installed. On failure, rolls back and sets `upgrade_failure`.
+# Only for overrides of upgrade-node.yml, which import it. Starts the binary that they have installed. On failure, rolls back and sets `upgrade_failure`.
 
 - name: Start the new binary
   when: binary_installed is defined

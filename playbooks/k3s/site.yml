@@ -83,55 +83,10 @@
               {{ k3s_version_output.stdout.splitlines()[0] }} cannot copy SQLite to etcd: with `cluster-init` it creates an empty
               cluster instead. Nothing was changed. Upgrade this server to K3s 1.22 or later first.
           when: not k3s_version_output.stdout | k3sup.k3s_supports('sqlite_migration')
-        - name: Stop the service
-          service:
-            name: "{{ layout.service }}"
-            state: stopped
-        - name: Prepare the migration
-          block:
-            - name: Back up the SQLite database
-              command:
-                argv:
-                  - cp
-                  - -a
-                  - "{{ layout.data_dir }}/server/db/."
-                  - "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
-                creates: "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
-            - name: Create the drop-in directory
-              file:
-                path: "{{ layout.config_file }}.d"
-                state: directory
-                mode: "0755"
-            - name: Write the cluster-init configuration
-              template:
-                src: k3s/bootstrap.yaml.j2
-                dest: "{{ layout.config_file }}.d/bootstrap.yaml"
-                mode: "0600"
-              vars:
-                enter: true
-          rescue:
-            - name: Remove this run's backup of the SQLite database
-              file:
-                path: "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
-                state: absent
-            - name: Start the service on SQLite again
-              service:
-                name: "{{ layout.service }}"
-                state: started
-                timeout: "{{ k3sup_timeout('start_cluster') }}"
-            - name: Report the failed migration
-              fail:
-                msg: >-
-                  the step "{{ ansible_failed_task.name }}" failed on {{ inventory_hostname }}; it runs on SQLite as
-                  before
-        - name: Start the service
-          service:
-            name: "{{ layout.service }}"
-            state: started
-            timeout: "{{ k3sup_timeout('start_cluster') }}"
-        - name: Wait until the server is a ready voter
-          ready:
-            timeout: "{{ k3sup_timeout('ready') }}"
+        - name: Restart the server with etcd
+          node_disruption:
+            kind: offline
+            apply: k3s/migrate-sqlite.yml
 
 # These servers exit while the only etcd server restarts, and start again only with its value of each setting that must
 # match (k3s pkg/cluster/bootstrap.go, `compareConfig`). A rollback restores their files together with that server's.

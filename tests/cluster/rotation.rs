@@ -272,14 +272,14 @@ fn a_new_agent_token_invalidates_the_old_one() {
 
 /// Runs a CA rotation whose last stage fails on `host`. A kill could come too late.
 fn stop_last_stage_at(lab: &Lab, host: &str) {
-    let wait = "    - name: Wait until the node is ready\n";
+    let reload = "      node_disruption: {kind: reload, apply: rotate-on-node.yml}\n";
     let stop =
         format!("    - fail: {{msg: stopped}}\n      when: inventory_hostname == '{host}'\n");
     let playbook = include_str!("../../playbooks/certificate-rotate-ca-drop.yml");
     let overrides = Path::new(lab.inventory_path()).with_file_name("playbooks");
     std::fs::create_dir(&overrides).unwrap();
     let path = overrides.join("certificate-rotate-ca-drop.yml");
-    std::fs::write(path, playbook.replace(wait, &(stop + wait))).unwrap();
+    std::fs::write(path, playbook.replace(reload, &[reload, &stop].concat())).unwrap();
     let output = lab.operate(&["certificate", "rotate-ca"]);
     assert!(!output.status.success(), "{}", shown(&output));
     std::fs::remove_dir_all(overrides).unwrap();

@@ -64,7 +64,7 @@ fn effect(run: &Run<'_>, step: &TaskStep, job: &Job) -> Option<(usize, Effect)> 
     job.changes().find_map(of_change).or_else(|| {
         let state = job.items.first()?.stage.input()?.args.get("state").and_then(|it| it.as_str());
         match (step.task.module.name, state) {
-            // A play declares with this that a command will restart Kubernetes.
+            // An override declares with this that a command will restart Kubernetes.
             ("member", Some("api_spare")) => Some((job.owner, Effect::Restarts)),
             ("ready", _) | ("kube_maintenance", Some("finished")) => {
                 Some((job.owner, Effect::Awaits))

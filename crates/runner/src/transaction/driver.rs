@@ -62,6 +62,8 @@ impl Driver<'_, '_, '_> {
     async fn require_spare_capacity(&mut self) -> Result<(), Failure> {
         let is_k3s_server = |node: &Node| node.interrupts_server() && node.is_k3s;
         self.attempt(is_k3s_server, steps::wait_for_reencryption(), Setback::NotRestarted).await?;
+        let reloads_server = |node: &Node| node.interrupts_server() && node.kind == Kind::Reload;
+        self.attempt(reloads_server, steps::require_spare_api(), Setback::NotRestarted).await?;
         self.attempt(Node::needs_spare, steps::require_spare(self.kind), Setback::NotRestarted)
             .await
     }
@@ -76,11 +78,11 @@ impl Driver<'_, '_, '_> {
 
     async fn run_hook_and_drain(&mut self) -> Result<(), Failure> {
         for node in self.nodes.iter_mut().filter(|node| node.is_on_track() && node.interrupts()) {
-            node.is_out_of_service = true;
+            node.is_out_of_service = node.kind != Kind::Reload;
             judge::store_baseline(self.stage.run, node.index, node.request.drain).await?;
         }
         for drains in [false, true] {
-            let selects = |node: &Node| node.interrupts() && node.request.drain == drains;
+            let selects = |node: &Node| node.is_out_of_service && node.request.drain == drains;
             let vars = json!({ "maintenance_drains": drains });
             self.attempt_file(selects, "maintenance-start.yml", vars, Setback::NotRestarted)
                 .await?;
@@ -107,7 +109,12 @@ impl Driver<'_, '_, '_> {
             Kind::Offline => {
                 self.attempt(Node::restarts, steps::stop(), Setback::NotRestarted).await?;
             }
-            Kind::Settings | Kind::Restart | Kind::Reboot | Kind::Repair | Kind::Rollback => {}
+            Kind::Settings
+            | Kind::Restart
+            | Kind::Reboot
+            | Kind::Reload
+            | Kind::Repair
+            | Kind::Rollback => {}
         }
         match self.nodes.iter().find_map(|node| node.request.apply.clone()) {
             Some(file) => {

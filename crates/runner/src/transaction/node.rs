@@ -23,6 +23,8 @@ pub(super) enum Kind {
     Reboot,
     /// The tasks apply while the node is stopped.
     Offline,
+    /// The tasks make the running node restart its Kubernetes components. Its store and pods keep running.
+    Reload,
     /// A broken node restarts. The playbook waits for it, and a later play judges its files.
     Repair,
     /// A node whose repair has failed returns to its previous files.
@@ -138,7 +140,12 @@ impl Node {
     /// Returns whether the driver waits until the other servers can do without this one. For new
     /// settings alone, the plan and the restart itself refuse instead of waiting.
     pub(super) fn needs_spare(&self) -> bool {
-        self.interrupts_server() && (self.kind != Kind::Settings || self.request.drain)
+        self.interrupts_server()
+            && match self.kind {
+                Kind::Settings => self.request.drain,
+                Kind::Release | Kind::Restart | Kind::Reboot | Kind::Offline => true,
+                Kind::Reload | Kind::Repair | Kind::Rollback => false,
+            }
     }
 
     /// Returns whether a repair or a killed run has already restarted the node with its new files.
@@ -155,7 +162,7 @@ impl Node {
         match self.kind {
             Kind::Settings => self.interrupts(),
             Kind::Release | Kind::Restart | Kind::Reboot | Kind::Offline => self.is_node(),
-            Kind::Repair | Kind::Rollback => false,
+            Kind::Reload | Kind::Repair | Kind::Rollback => false,
         }
     }
 

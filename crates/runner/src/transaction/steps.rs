@@ -40,6 +40,14 @@ pub(super) fn require_spare(kind: Kind) -> Json {
     }])
 }
 
+pub(super) fn require_spare_api() -> Json {
+    json!([{
+        "name": "Check that another API server works",
+        "member": { "state": "api_spare" },
+        "when": "k3sup_node.has_api",
+    }])
+}
+
 pub(super) fn transfer_leadership() -> Json {
     json!([{ "name": "Transfer leadership", "member": { "state": "follower", "node": HOST } }])
 }
@@ -65,7 +73,9 @@ pub(super) fn restart(kind: Kind) -> Json {
         Kind::Repair => restart("'start_cluster' if role == 'server' else 'join_agent'"),
         Kind::Release => restart("'upgrade'"),
         Kind::Restart => restart("'start'"),
-        Kind::Offline => start(),
+        // The start may have to convert the datastore.
+        Kind::Offline => service("Start the service", "started", "'start_cluster'"),
+        Kind::Reload => json!([]),
         Kind::Rollback => service("Restart with the previous files", "restarted", "'rollback'"),
         // A lab host shares the operating system of the control node.
         Kind::Reboot => json!([
@@ -90,7 +100,9 @@ pub(super) fn wait_until_ready(kind: Kind) -> Json {
         Kind::Release => ("{{ k3sup_timeout('upgrade') }}", true),
         Kind::Rollback => ("{{ k3sup_timeout('rollback') }}", true),
         Kind::Reboot => ("{{ 300 }}", false),
-        Kind::Restart | Kind::Offline | Kind::Repair => ("{{ k3sup_timeout('ready') }}", false),
+        Kind::Restart | Kind::Offline | Kind::Reload | Kind::Repair => {
+            ("{{ k3sup_timeout('ready') }}", false)
+        }
     };
     let node = if kind == Kind::Rollback { "rolled-back node" } else { "node" };
     json!([{

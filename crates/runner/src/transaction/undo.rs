@@ -124,6 +124,7 @@ impl Driver<'_, '_, '_> {
                 "the change was not applied",
             ),
             Kind::Reboot => (Vec::new(), "the host was not rebooted"),
+            Kind::Reload => (Vec::new(), "its node was not stopped"),
             Kind::Settings | Kind::Restart | Kind::Repair | Kind::Rollback => {
                 (Vec::new(), "its node was not restarted")
             }
