@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -29,6 +30,12 @@ pub trait Connector: Send + Sync {
         host: &'a FleetHost,
         become_user: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Box<dyn Session>, RemoteError>>;
+
+    /// Lets `duration` pass on the hosts. Simulated hosts may need less real time for that.
+    #[doc(hidden)]
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
 }
 
 /// The options of a run.

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures::future::LocalBoxFuture;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use crate::context::RunContext;
@@ -15,6 +16,12 @@ pub trait WaitContext {
 
     /// Returns whether the user has asked the command to stop.
     fn should_stop(&self) -> bool;
+
+    /// Lets `duration` pass on the hosts.
+    #[doc(hidden)]
+    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
 }
 
 impl WaitContext for RunContext<'_> {
@@ -25,6 +32,10 @@ impl WaitContext for RunContext<'_> {
     fn should_stop(&self) -> bool {
         self.is_interrupted()
     }
+
+    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()> {
+        self.connector.sleep(duration)
+    }
 }
 
 /// One wait for a condition that its caller polls.
@@ -33,7 +44,7 @@ pub struct Waiter {
     timeout: Duration,
     interval: Duration,
     started_at: Instant,
-    /// The pauses that were counted but not made. In-memory hosts need no time to change.
+    /// The time that has passed on the hosts beyond the real time.
     skipped: Duration,
     progress: WaitProgress,
 }
@@ -65,10 +76,10 @@ impl Waiter {
             return Ok(false);
         }
         self.progress.report(context, &self.subject, reason);
-        if cfg!(test) {
-            self.skipped += delay;
-        } else {
-            pause(context, delay).await;
+        let paused_at = Instant::now();
+        tokio::select! {
+            () = context.sleep(delay) => self.skipped += delay.saturating_sub(paused_at.elapsed()),
+            () = pause(context, Duration::MAX) => {}
         }
         if context.should_stop() {
             let message = format!("interrupted while waiting for {}", self.subject);

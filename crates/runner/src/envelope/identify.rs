@@ -14,13 +14,13 @@ use super::identity::{
 use super::observation::{Depth, Observation, observe};
 use super::spec::{IdentityPolicy, Resume};
 use super::{Envelope, Participation, unfinished};
-use crate::execution::wait::pause;
 use crate::phases::has_phase;
+use crate::waiter::Waiter;
 use crate::{Phase, Run};
 
 /// A built-in agent stays ready for 20 seconds after the loss of its servers.
-const AGENT_SAMPLES: u32 = 12;
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
+const AGENT_TIMEOUT: Duration = Duration::from_secs(24);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Refuses a playbook whose hosts are not what the inventory says, and reports lesser differences.
 pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
@@ -169,12 +169,11 @@ fn check_other_members(
 /// Identifies the hosts for the owner of `envelope`, and names the unfinished operations.
 pub(super) async fn admit(run: &mut Run<'_>, envelope: &Envelope) -> Result<Vec<Verdict>, Failure> {
     let mut observation = Observation::of(run);
-    for _ in 0..AGENT_SAMPLES {
-        let may_change = |verdict: &Verdict| verdict.kind == VerdictKind::OtherServers;
-        if !compare(&observation.evidence(run)).verdicts.iter().any(may_change) {
-            break;
-        }
-        pause(&*run.context, SAMPLE_INTERVAL).await;
+    let mut waiter = Waiter::new("the agents", AGENT_TIMEOUT, SAMPLE_INTERVAL);
+    let may_change = |verdict: &Verdict| verdict.kind == VerdictKind::OtherServers;
+    while compare(&observation.evidence(run)).verdicts.iter().any(may_change)
+        && waiter.retry(&*run.context, "they are ready, although no server has a node").await?
+    {
         observe(run, Depth::Nodes).await;
         observation = Observation::of(run);
     }

@@ -488,6 +488,10 @@ fn unreachable_error(what: &str) -> RemoteError {
 }
 
 impl Connector for FakeConnector {
+    fn sleep(&self, _: std::time::Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     fn connect<'a>(
         &'a self,
         host: &'a FleetHost,
