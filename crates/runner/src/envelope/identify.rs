@@ -1,4 +1,4 @@
-//! The first step of an envelope: applies a command's policy to the verdicts on its hosts.
+//! The first step of an envelope: applies a command's policy to the discrepancies on its hosts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::quorum::quorum;
 
 use super::identity::{
-    ClusterIdentity, Comparison, Evidence, HostEvidence, Verdict, VerdictKind, compare,
+    ClusterIdentity, Comparison, Discrepancy, DiscrepancyKind, Evidence, HostEvidence, compare,
 };
 use super::observation::{Depth, Observation, observe};
 use super::spec::{IdentityPolicy, Resume};
@@ -24,21 +24,23 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Refuses a playbook whose hosts are not what the inventory says, and reports lesser differences.
 pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
-    let verdicts = if let Some(Participation::Owner(envelope, _)) = run.context.participation {
+    let discrepancies = if let Some(Participation::Owner(envelope, _)) = run.context.participation {
         admit(run, envelope).await?
     } else {
-        let verdicts = compare(&Observation::of(run).evidence(run)).verdicts;
-        refuse(run, verdicts.iter().filter(|verdict| stops_playbook(run, verdict)))?;
-        verdicts
+        let discrepancies = compare(&Observation::of(run).evidence(run)).discrepancies;
+        refuse(run, discrepancies.iter().filter(|discrepancy| stops_playbook(run, discrepancy)))?;
+        discrepancies
     };
     // A step works on an edited inventory, and on hosts that are between two states.
     let is_whole_command = run.context.participation.is_none_or(|it| match it {
         Participation::Owner(envelope, _) => envelope.spec.identity == IdentityPolicy::Exact,
         Participation::Step(envelope) => !envelope.spec.settings.compares(),
     });
-    for Verdict { kind, message, procedure, .. } in verdicts.iter().filter(|_| is_whole_command) {
+    for Discrepancy { kind, message, procedure, .. } in
+        discrepancies.iter().filter(|_| is_whole_command)
+    {
         let text = format!("{message}; {procedure}");
-        if *kind == VerdictKind::MissingServer {
+        if *kind == DiscrepancyKind::MissingServer {
             run.report_findings(&[SafetyFinding::new(SafetyRule::UnknownMember, text)], false);
         } else if !kind.is_conflict() && has_phase(run, Phase::CheckBootstrap) {
             run.context.warn(text);
@@ -47,26 +49,30 @@ pub(crate) async fn identify(run: &mut Run<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether `verdict` stops a run that owns no envelope.
-fn stops_playbook(run: &Run<'_>, verdict: &Verdict) -> bool {
+/// Returns whether `discrepancy` stops a run that owns no envelope.
+fn stops_playbook(run: &Run<'_>, discrepancy: &Discrepancy) -> bool {
     let Some(participation) = run.context.participation else {
         let changes_nodes =
             has_phase(run, Phase::CheckBootstrap) || !run.context.library.is_user_playbook();
-        return changes_nodes && verdict.kind.is_conflict();
+        return changes_nodes && discrepancy.kind.is_conflict();
     };
     // The supervisor has judged all hosts but those that it could not reach.
     let state = participation.envelope().state.lock();
-    match (verdict.kind, &verdict.host) {
-        (VerdictKind::OtherCluster, Some(host)) => !state.observed.records.contains_key(host),
-        (VerdictKind::RenamedCluster, _) => state.observed.installed.is_empty(),
+    match (discrepancy.kind, &discrepancy.host) {
+        (DiscrepancyKind::OtherCluster, Some(host)) => !state.observed.records.contains_key(host),
+        (DiscrepancyKind::RenamedCluster, _) => state.observed.installed.is_empty(),
         _ => false,
     }
 }
 
-fn refuse<'v>(run: &Run<'_>, verdicts: impl Iterator<Item = &'v Verdict>) -> Result<(), Failure> {
+fn refuse<'v>(
+    run: &Run<'_>,
+    discrepancies: impl Iterator<Item = &'v Discrepancy>,
+) -> Result<(), Failure> {
     let mask = |text| run.context.masker.mask(text);
-    let (messages, mut hints): (Vec<_>, Vec<_>) =
-        verdicts.map(|verdict| (mask(&verdict.message), mask(&verdict.procedure))).unzip();
+    let (messages, mut hints): (Vec<_>, Vec<_>) = discrepancies
+        .map(|discrepancy| (mask(&discrepancy.message), mask(&discrepancy.procedure)))
+        .unzip();
     if messages.is_empty() {
         return Ok(());
     }
@@ -92,25 +98,29 @@ pub(super) fn judge(
     let mut nodes =
         run.fleet.hosts.iter().filter(|it| matches!(it.role, Some(Role::Server | Role::Agent)));
     let is_whole = nodes.all(|node| run.limit.contains(&node.name));
-    let is_stranger = |verdict: &Verdict| {
-        let host = evidence.hosts.iter().find(|it| Some(&it.node.host) == verdict.host.as_ref());
-        host.is_some_and(|host| match verdict.kind {
+    let is_stranger = |discrepancy: &Discrepancy| {
+        let host =
+            evidence.hosts.iter().find(|it| Some(&it.node.host) == discrepancy.host.as_ref());
+        host.is_some_and(|host| match discrepancy.kind {
             _ if policy != IdentityPolicy::Erases => false,
-            VerdictKind::Clone | VerdictKind::RunsElsewhere => !is_whole,
+            DiscrepancyKind::Clone | DiscrepancyKind::RunsElsewhere => !is_whole,
             kind => kind.is_foreign() && from == Some(evidence.cluster_name_of(host)),
         })
     };
-    let strangers = comparison.verdicts.iter().filter(|verdict| is_stranger(verdict));
+    let strangers = comparison.discrepancies.iter().filter(|discrepancy| is_stranger(discrepancy));
     let mut strangers: BTreeSet<String> = strangers.filter_map(|it| it.host.clone()).collect();
     if !run.limit.is_subset(&strangers) {
         strangers.clear();
     }
-    let is_accepted = |verdict: &Verdict| match verdict.kind {
-        VerdictKind::RenamedCluster => from == recorded_name,
-        VerdictKind::RunsElsewhere if verdict.host == envelope.subject => true,
-        kind => policy.tolerates(kind, is_whole) || (is_whole && is_stranger(verdict)),
+    let is_accepted = |discrepancy: &Discrepancy| match discrepancy.kind {
+        DiscrepancyKind::RenamedCluster => from == recorded_name,
+        DiscrepancyKind::RunsElsewhere if discrepancy.host == envelope.subject => true,
+        kind => policy.tolerates(kind, is_whole) || (is_whole && is_stranger(discrepancy)),
     };
-    refuse(run, comparison.verdicts.iter().filter(|it| strangers.is_empty() && !is_accepted(it)))?;
+    refuse(
+        run,
+        comparison.discrepancies.iter().filter(|it| strangers.is_empty() && !is_accepted(it)),
+    )?;
     if policy == IdentityPolicy::Erases && (is_whole || !strangers.is_empty()) {
         check_other_members(run, &evidence, &comparison)?;
     }
@@ -143,10 +153,10 @@ fn check_other_members(
     comparison: &Comparison,
 ) -> Result<(), Failure> {
     let is_erased = |host: &&HostEvidence<'_>| {
-        let is_clone = |it: &Verdict| {
-            it.kind == VerdictKind::Clone && it.host.as_ref() == Some(&host.node.host)
+        let is_clone = |it: &Discrepancy| {
+            it.kind == DiscrepancyKind::Clone && it.host.as_ref() == Some(&host.node.host)
         };
-        run.limit.contains(&host.node.host) && !comparison.verdicts.iter().any(is_clone)
+        run.limit.contains(&host.node.host) && !comparison.discrepancies.iter().any(is_clone)
     };
     for view in evidence.hosts.iter().filter(is_erased).filter_map(|host| host.view) {
         let (outside, voters) = evidence.voters_outside(view);
@@ -167,11 +177,14 @@ fn check_other_members(
 }
 
 /// Identifies the hosts for the owner of `envelope`, and names the unfinished operations.
-pub(super) async fn admit(run: &mut Run<'_>, envelope: &Envelope) -> Result<Vec<Verdict>, Failure> {
+pub(super) async fn admit(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+) -> Result<Vec<Discrepancy>, Failure> {
     let mut observation = Observation::of(run);
     let mut waiter = Waiter::new("the agents", AGENT_TIMEOUT, SAMPLE_INTERVAL);
-    let may_change = |verdict: &Verdict| verdict.kind == VerdictKind::OtherServers;
-    while compare(&observation.evidence(run)).verdicts.iter().any(may_change)
+    let may_change = |discrepancy: &Discrepancy| discrepancy.kind == DiscrepancyKind::OtherServers;
+    while compare(&observation.evidence(run)).discrepancies.iter().any(may_change)
         && waiter.retry(&*run.context, "they are ready, although no server has a node").await?
     {
         observe(run, Depth::Nodes).await;
@@ -203,7 +216,7 @@ pub(super) async fn admit(run: &mut Run<'_>, envelope: &Envelope) -> Result<Vec<
     state.unfinished = others.map(ToString::to_string).collect();
     (state.history, state.strangers) = (history, strangers);
     state.digest_key = digest_key.unwrap_or_default();
-    Ok(comparison.verdicts)
+    Ok(comparison.discrepancies)
 }
 
 fn identity_to_record(
@@ -215,8 +228,8 @@ fn identity_to_record(
         return None;
     }
     let name = run.fleet.cluster_name.clone();
-    let has = |kind| comparison.verdicts.iter().any(|verdict| verdict.kind == kind);
-    let is_renamed = has(VerdictKind::RenamedCluster);
+    let has = |kind| comparison.discrepancies.iter().any(|discrepancy| discrepancy.kind == kind);
+    let is_renamed = has(DiscrepancyKind::RenamedCluster);
     match &envelope.from_cluster {
         Some(from) if is_renamed => {
             run.context.warn(format!("cluster {from} is renamed to {name}"));
@@ -231,7 +244,7 @@ fn identity_to_record(
             let renames = cluster.renames.saturating_add(is_renamed.into());
             Some(ClusterIdentity { name, renames, ..cluster })
         }
-        None if has(VerdictKind::MissingServer) => {
+        None if has(DiscrepancyKind::MissingServer) => {
             run.context
                 .warn("the cluster's name is not recorded until the inventory has all its servers");
             None

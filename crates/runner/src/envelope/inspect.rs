@@ -5,7 +5,7 @@ use k3sup_rs_cluster::checks::Finding;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::history::OperationRecord;
-use super::identity::{Verdict, VerdictKind, compare};
+use super::identity::{Discrepancy, DiscrepancyKind, compare};
 use super::observation::{Depth, Observation, observe};
 use super::unfinished::{self, Unfinished};
 use crate::hosts::host::HostRun;
@@ -42,8 +42,8 @@ pub fn read_records(job: Job<'_>) -> LocalBoxFuture<'_, Result<ClusterRecords, F
         let (comparison, (history, _)) =
             (compare(&observation.evidence(&run)), observation.history());
         let is_about_cluster =
-            |it: &&Verdict| it.kind.is_foreign() || it.kind == VerdictKind::RenamedCluster;
-        let conflicts = comparison.verdicts.iter().filter(is_about_cluster);
+            |it: &&Discrepancy| it.kind.is_foreign() || it.kind == DiscrepancyKind::RenamedCluster;
+        let conflicts = comparison.discrepancies.iter().filter(is_about_cluster);
         let conflicts = conflicts.map(|it| run.context.masker.mask(&it.message));
         let unfinished = unfinished::find(&run, &history).into_iter().map(|it| it.to_string());
         let running = history.operations.iter().find(|it| unfinished::may_be_running(&run, it));
@@ -60,18 +60,18 @@ pub fn read_records(job: Job<'_>) -> LocalBoxFuture<'_, Result<ClusterRecords, F
 pub(crate) fn findings(run: &Run<'_>, purpose: SurveyPurpose) -> Vec<Finding> {
     let observation = Observation::of(run);
     let is_doctor = purpose == SurveyPurpose::Doctor;
-    let mut verdicts = compare(&observation.evidence(run)).verdicts;
+    let mut discrepancies = compare(&observation.evidence(run)).discrepancies;
     // Other checks report an empty host. `replace` checks a new one while the old one runs.
-    verdicts.retain(|verdict| match verdict.kind {
-        VerdictKind::Reinstalled => false,
-        VerdictKind::RunsElsewhere | VerdictKind::OtherServers => is_doctor,
+    discrepancies.retain(|discrepancy| match discrepancy.kind {
+        DiscrepancyKind::Reinstalled => false,
+        DiscrepancyKind::RunsElsewhere | DiscrepancyKind::OtherServers => is_doctor,
         _ => true,
     });
     let mut unfinished = unfinished::find(run, &observation.history().0);
     unfinished.retain(|it| it.spec.resume != super::spec::Resume::Fence);
-    verdicts
+    discrepancies
         .iter()
-        .map(Verdict::finding)
+        .map(Discrepancy::finding)
         .chain(unfinished.into_iter().map(Unfinished::finding))
         .collect()
 }

@@ -3,7 +3,7 @@
 //! No field has a default, and a step that a command omits needs a reason. The table in
 //! `docs/reference/safeguards.md` and the tests of identity are generated from these specifications.
 
-use super::identity::VerdictKind;
+use super::identity::DiscrepancyKind;
 use crate::{Phase, RestartKind};
 
 /// The policy of one command for each step of its envelope.
@@ -51,14 +51,14 @@ pub(crate) enum IdentityPolicy {
 
 impl IdentityPolicy {
     /// Returns whether the command runs despite `kind`. `is_whole` says that it targets all nodes.
-    pub(crate) fn tolerates(self, kind: VerdictKind, is_whole: bool) -> bool {
-        use VerdictKind::{ChangedRole, Clone, OtherMembers, RenamedHost, WrongMachine};
+    pub(crate) fn tolerates(self, kind: DiscrepancyKind, is_whole: bool) -> bool {
+        use DiscrepancyKind::{ChangedRole, Clone, OtherMembers, RenamedHost, WrongMachine};
         !kind.is_conflict()
             || match self {
                 Self::Exact => false,
                 Self::SameCluster => {
                     matches!(kind, RenamedHost | WrongMachine | Clone | ChangedRole)
-                        || kind == VerdictKind::RunsElsewhere
+                        || kind == DiscrepancyKind::RunsElsewhere
                 }
                 Self::NewMembers => kind == RenamedHost,
                 Self::Erases => is_whole && matches!(kind, RenamedHost | WrongMachine | Clone),

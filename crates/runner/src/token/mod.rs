@@ -21,7 +21,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 use serde_json::json;
-use survey::{ServerTokens, Verdict, differs, tokens_of};
+use survey::{ServerReply, ServerTokens, differs, tokens_of};
 pub use survey::{TokenState, TokenSurvey};
 
 use crate::cluster::ClusterState;
@@ -135,7 +135,7 @@ pub(crate) async fn choose_token(run: &mut Run<'_>, is_used: bool) -> Result<(),
         let password = run.cluster.secret().clone();
         run.context.options.past_fence
             && !stale_token_files(run).is_empty()
-            && ask_server(run, &[password]).await != Verdict::AllRejected
+            && ask_server(run, &[password]).await != ServerReply::AllRejected
     };
     if is_confirmed {
         let files = Var::Plain(json!(stale_token_files(run)));
@@ -257,10 +257,10 @@ async fn survey_tokens(run: &mut Run<'_>, known: &[Secret]) -> TokenSurvey {
         && !known.is_empty()
         && servers.iter().any(|server| server.stored.is_some());
     let is_readable = servers.iter().any(|server| server.is_inspected);
-    let verdict = if is_readable && !is_unanimous {
+    let reply = if is_readable && !is_unanimous {
         ask_server(run, &passwords).await
     } else {
-        Verdict::Unavailable
+        ServerReply::Unavailable
     };
     let has_external_datastore = run.cluster.has_external_datastore;
     let is_silent = |it: &&HostRun| it.is_server() && run.cluster.view(it).is_none();
@@ -271,7 +271,7 @@ async fn survey_tokens(run: &mut Run<'_>, known: &[Secret]) -> TokenSurvey {
         silent,
         targets_only_silent,
         has_external_datastore,
-        ..TokenSurvey::new(&servers, verdict)
+        ..TokenSurvey::new(&servers, reply)
     }
 }
 
@@ -332,18 +332,18 @@ fn token_path<'r>(run: &'r Run<'_>, host: &HostRun) -> Option<&'r str> {
 }
 
 /// Asks a running server which of `passwords` is the cluster's.
-async fn ask_server(run: &mut Run<'_>, passwords: &[Secret]) -> Verdict {
+async fn ask_server(run: &mut Run<'_>, passwords: &[Secret]) -> ServerReply {
     let Some(name) = best_informed_server(run).map(|host| host.name().to_owned()) else {
-        return Verdict::Unavailable;
+        return ServerReply::Unavailable;
     };
     for password in passwords.iter().take(ATTEMPTS_MAX) {
         match accepts(run, &name, password).await {
-            Some(true) => return Verdict::Accepted(password.clone()),
+            Some(true) => return ServerReply::Accepted(password.clone()),
             Some(false) => {}
-            None => return Verdict::Unavailable,
+            None => return ServerReply::Unavailable,
         }
     }
-    Verdict::AllRejected
+    ServerReply::AllRejected
 }
 
 async fn accepts(run: &mut Run<'_>, server: &str, password: &Secret) -> Option<bool> {

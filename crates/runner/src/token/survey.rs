@@ -55,7 +55,7 @@ pub(super) struct ServerTokens {
 
 /// The response of a running server that was asked which token it accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum ServerReply {
     Accepted(Secret),
     AllRejected,
     Unavailable,
@@ -81,16 +81,16 @@ fn names(servers: &[ServerTokens], filter: impl Fn(&ServerTokens) -> bool) -> Ve
     servers.iter().filter(|server| filter(server)).map(|server| server.name.clone()).collect()
 }
 
-fn conclude(servers: &[ServerTokens], verdict: Verdict) -> TokenState {
+fn conclude(servers: &[ServerTokens], reply: ServerReply) -> TokenState {
     let members = names(servers, |server| server.is_member).join(", ");
     let uninspected = names(servers, |server| !server.is_inspected).join(", ");
     let mut stored = servers.iter().filter(|it| it.is_member).flat_map(|it| &it.stored);
-    match (verdict, stored.next()) {
-        (Verdict::Accepted(password), first) => {
+    match (reply, stored.next()) {
+        (ServerReply::Accepted(password), first) => {
             let ca_hash = first.and_then(|token| token.ca_hash.clone());
             TokenState::Known(Token { ca_hash, user: "server".to_owned(), password })
         }
-        (Verdict::AllRejected, _) => TokenState::Rejected,
+        (ServerReply::AllRejected, _) => TokenState::Rejected,
         (_, Some(first)) if stored.all(|token| token.password == first.password) => {
             TokenState::Known(first.clone())
         }
@@ -110,8 +110,8 @@ fn conclude(servers: &[ServerTokens], verdict: Verdict) -> TokenState {
 }
 
 impl TokenSurvey {
-    pub(super) fn new(servers: &[ServerTokens], verdict: Verdict) -> Self {
-        let state = conclude(servers, verdict);
+    pub(super) fn new(servers: &[ServerTokens], reply: ServerReply) -> Self {
+        let state = conclude(servers, reply);
         let mut survey = Self { state, on_servers: tokens_of(servers), ..Self::default() };
         if let TokenState::Known(Token { password, .. }) = &survey.state {
             survey.outdated = names(servers, |it| {
@@ -172,7 +172,7 @@ mod tests {
 
     fn from_files(servers: &[&ServerTokens]) -> String {
         let servers: Vec<_> = servers.iter().copied().cloned().collect();
-        match conclude(&servers, Verdict::Unavailable) {
+        match conclude(&servers, ServerReply::Unavailable) {
             TokenState::Known(token) => token.password.expose().to_owned(),
             TokenState::Unknown(reason) => reason,
             other => format!("{other:?}"),
@@ -196,17 +196,17 @@ mod tests {
     fn the_accepted_token_overrules_a_majority_of_files() {
         let servers =
             [member("s1", "old", "old"), member("s2", "old", "new"), member("s3", "new", "new")];
-        let survey = TokenSurvey::new(&servers, Verdict::Accepted(Secret::new("new")));
+        let survey = TokenSurvey::new(&servers, ServerReply::Accepted(Secret::new("new")));
         assert_eq!(survey.token().unwrap().password.expose(), "new");
         assert_eq!(survey.outdated, ["s1", "s2"]);
         assert_eq!(survey.misconfigured, ["s1"]);
-        assert_eq!(conclude(&servers[..1], Verdict::AllRejected), TokenState::Rejected);
+        assert_eq!(conclude(&servers[..1], ServerReply::AllRejected), TokenState::Rejected);
     }
 
     #[test]
     fn a_configured_token_must_match_in_password_and_ca() {
         let full = |digit: &str| format!("K10{}::server:a:b", digit.repeat(64));
-        let survey = TokenSurvey::new(&[member("s1", &full("1"), "")], Verdict::Unavailable);
+        let survey = TokenSurvey::new(&[member("s1", &full("1"), "")], ServerReply::Unavailable);
         let matches = |text: &str| survey.check_configured(&Secret::new(text)).is_ok();
         assert!(matches(&full("1")) && matches("a:b"));
         assert!(!matches(&full("2")) && !matches("b"));

@@ -347,7 +347,7 @@ async fn compare(
         }
         let (health, now) = (observe(run).await, waiter.elapsed());
         harms.extend(cases.iter().flat_map(|it| it.policy.harms(&it.record, &health)));
-        // The applications get no more connections than the verdict needs.
+        // The applications get no more connections than the decision needs.
         if harms.is_empty() && now >= settling_time {
             for Case { record, policy, index } in &cases {
                 let expected = ports_of(&record.node, &health);

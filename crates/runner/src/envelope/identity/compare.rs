@@ -1,4 +1,4 @@
-//! Reaches the verdicts: first about each host's cluster, then about its node.
+//! Reaches the discrepancies: first about each host's cluster, then about its node.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,23 +10,25 @@ use k3sup_rs_cluster::split_brain::best_view;
 use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use k3sup_rs_core::quorum::quorum;
 
-use super::{ClusterIdentity, Comparison, Evidence, HostEvidence, Verdict, VerdictKind};
+use super::{ClusterIdentity, Comparison, Discrepancy, DiscrepancyKind, Evidence, HostEvidence};
 
-/// Returns at most one verdict for each host, followed by those about the cluster.
+/// Returns at most one discrepancy for each host, followed by those about the cluster.
 pub(in crate::envelope) fn compare(evidence: &Evidence<'_>) -> Comparison {
     let clusters = evidence.recorded_clusters();
     let is_named = |it: &&ClusterIdentity| evidence.cluster_name.is_none_or(|name| it.name == name);
     let named = clusters.iter().copied().find(is_named);
     if let ([only], None, Some(name)) = (clusters.as_slice(), named, evidence.cluster_name) {
-        let verdicts = evidence.judge(Some(only));
+        let discrepancies = evidence.judge(Some(only));
         let has_server = evidence.servers().any(|host| host.record.is_some());
-        let differs = |it: &Verdict| it.kind.is_conflict() || it.kind == VerdictKind::MissingServer;
-        if has_server && !verdicts.iter().any(differs) {
-            let verdicts = [vec![Verdict::renamed_cluster(&only.name, name)], verdicts].concat();
-            return Comparison { cluster: Some((*only).clone()), verdicts };
+        let differs =
+            |it: &Discrepancy| it.kind.is_conflict() || it.kind == DiscrepancyKind::MissingServer;
+        if has_server && !discrepancies.iter().any(differs) {
+            let discrepancies =
+                [vec![Discrepancy::renamed_cluster(&only.name, name)], discrepancies].concat();
+            return Comparison { cluster: Some((*only).clone()), discrepancies };
         }
     }
-    Comparison { cluster: named.cloned(), verdicts: evidence.judge(named) }
+    Comparison { cluster: named.cloned(), discrepancies: evidence.judge(named) }
 }
 
 /// The cluster's entry for a node.
@@ -92,12 +94,12 @@ impl<'a> Evidence<'a> {
         clusters.into_iter().map(|(cluster, _)| cluster).collect()
     }
 
-    /// Returns the verdicts on the assumption that the inventory describes `cluster`.
-    fn judge(&self, cluster: Option<&ClusterIdentity>) -> Vec<Verdict> {
-        let (mut verdicts, mut own) = (Vec::new(), Vec::new());
+    /// Returns the discrepancies on the assumption that the inventory describes `cluster`.
+    fn judge(&self, cluster: Option<&ClusterIdentity>) -> Vec<Discrepancy> {
+        let (mut discrepancies, mut own) = (Vec::new(), Vec::new());
         for host in &self.hosts {
-            match self.cluster_verdict(host, cluster) {
-                Some(verdict) => verdicts.push(verdict),
+            match self.cluster_discrepancy(host, cluster) {
+                Some(discrepancy) => discrepancies.push(discrepancy),
                 None => own.push(host),
             }
         }
@@ -109,31 +111,31 @@ impl<'a> Evidence<'a> {
         }
         for host in &own {
             let holders = holders.get(self.actual_node(host)).map_or(&[][..], Vec::as_slice);
-            verdicts.extend(self.node_verdict(host, holders, view));
+            discrepancies.extend(self.node_discrepancy(host, holders, view));
         }
-        if let Some(view) = view.filter(|_| !verdicts.iter().any(|it| it.kind.is_conflict())) {
-            verdicts.extend(self.missing_hosts(view));
+        if let Some(view) = view.filter(|_| !discrepancies.iter().any(|it| it.kind.is_conflict())) {
+            discrepancies.extend(self.missing_hosts(view));
         }
-        verdicts
+        discrepancies
     }
 
-    fn cluster_verdict(
+    fn cluster_discrepancy(
         &self,
         host: &HostEvidence<'_>,
         cluster: Option<&ClusterIdentity>,
-    ) -> Option<Verdict> {
+    ) -> Option<Discrepancy> {
         let name = &host.node.host;
         let foreign = |kind, reason: &str| {
-            Some(Verdict::foreign(kind, name, self.cluster_name_of(host), reason))
+            Some(Discrepancy::foreign(kind, name, self.cluster_name_of(host), reason))
         };
         if let Some(record) = host.record.filter(|_| !self.belongs_to(host, cluster)) {
             let ClusterIdentity { id, name, .. } = &record.cluster;
             let (node, id) = (&record.node, id.get(..8).unwrap_or(id));
             let reason = format!("it is {node} of cluster {name} (ID {id})");
-            return foreign(VerdictKind::OtherCluster, &reason);
+            return foreign(DiscrepancyKind::OtherCluster, &reason);
         }
         if let Some(record) = host.other_distribution.filter(|_| host.is_empty()) {
-            return Some(Verdict::other_distribution(name, &record.cluster.name));
+            return Some(Discrepancy::other_distribution(name, &record.cluster.name));
         }
         let view = host.view?;
         let (outside, voters) = self.voters_outside(view);
@@ -144,14 +146,14 @@ impl<'a> Evidence<'a> {
         if outside.len() >= quorum(voters) && !self.servers().all(is_listed) {
             let outside = outside.join(", ");
             let reason = format!("most of its servers are not in the inventory: {outside}");
-            return foreign(VerdictKind::OtherMembers, &reason);
+            return foreign(DiscrepancyKind::OtherMembers, &reason);
         }
         let has_no_server = self.servers().next().is_some()
             && self.servers().all(HostEvidence::is_empty)
             && !self.unobserved.iter().any(|it| it.is_server);
         if view.ready && has_no_server && host.role == Role::Agent {
             let reason = "it has a working server, and the inventory's servers are empty";
-            return foreign(VerdictKind::OtherServers, reason);
+            return foreign(DiscrepancyKind::OtherServers, reason);
         }
         None
     }
@@ -222,15 +224,16 @@ impl<'a> Evidence<'a> {
     }
 
     /// `holders` are all hosts that have, or are to get, the same node as `host`.
-    fn node_verdict(
+    fn node_discrepancy(
         &self,
         host: &HostEvidence<'_>,
         holders: &[&HostEvidence<'_>],
         view: Option<&ClusterView>,
-    ) -> Option<Verdict> {
+    ) -> Option<Discrepancy> {
         let (name, wanted, actual) = (&host.node.host, &host.node.node, self.actual_node(host));
         let changed_role = host.installed_role.filter(|role| *role != host.role);
-        let changed_role = changed_role.map(|role| Verdict::changed_role(name, role, host.role));
+        let changed_role =
+            changed_role.map(|role| Discrepancy::changed_role(name, role, host.role));
         // A load balancer may share the machine of a node, under another name.
         if host.role == Role::LoadBalancer {
             return changed_role.filter(|_| host.record.is_some_and(|it| it.node == *name));
@@ -239,8 +242,8 @@ impl<'a> Evidence<'a> {
         let elsewhere = listed.and_then(|listed| host.other_address(listed));
         if host.is_empty() {
             return match elsewhere {
-                Some(address) => Some(Verdict::runs_elsewhere(name, address)),
-                None => listed.map(|_| Verdict::reinstalled(name, host.role)),
+                Some(address) => Some(Discrepancy::runs_elsewhere(name, address)),
+                None => listed.map(|_| Discrepancy::reinstalled(name, host.role)),
             };
         }
         let claim = |holder: &HostEvidence<'_>| {
@@ -254,7 +257,7 @@ impl<'a> Evidence<'a> {
                 && claim(other) > claim(host)
         };
         if holders.iter().any(is_original) {
-            return Some(Verdict::clone_of(name, actual));
+            return Some(Discrepancy::clone_of(name, actual));
         }
         if actual == wanted {
             // A lab host can still listen on the loopback address that it had.
@@ -263,34 +266,38 @@ impl<'a> Evidence<'a> {
                     && host.node.ready.is_none()
                     && !address.is_loopback()
             };
-            let copy = elsewhere.filter(is_copy).map(|it| Verdict::runs_elsewhere(name, it));
+            let copy = elsewhere.filter(is_copy).map(|it| Discrepancy::runs_elsewhere(name, it));
             return changed_role.or(copy);
         }
         let is_observed = self.hosts.iter().any(|other| other.node.node == actual);
         Some(if elsewhere.is_some() && !is_observed {
-            Verdict::clone_of(name, actual)
+            Discrepancy::clone_of(name, actual)
         } else if is_observed || self.is_unobserved(actual, None) {
-            Verdict::wrong_machine(name, actual)
+            Discrepancy::wrong_machine(name, actual)
         } else {
             let is_only_server = host.role == Role::Server
                 && self.servers().count() == 1
                 && !self.unobserved.iter().any(|it| it.is_server);
-            Verdict::renamed_host(name, actual, is_only_server)
+            Discrepancy::renamed_host(name, actual, is_only_server)
         })
     }
 
-    fn missing_hosts(&self, view: &ClusterView) -> Vec<Verdict> {
+    fn missing_hosts(&self, view: &ClusterView) -> Vec<Discrepancy> {
         let is_known = |node: &str, address| {
             self.hosts.iter().any(|host| host.node.node == node)
                 || self.is_unobserved(node, address)
         };
-        let mut verdicts = Vec::new();
+        let mut discrepancies = Vec::new();
         for member in view.members.iter().filter(|member| !member.name.is_empty()) {
             let (name, node) = (&member.name, node_of(&member.name));
             let is_held = self.hosts.iter().any(|host| host.node.member.as_ref() == Some(name));
             if !is_held && !is_known(node, member_address(member)) {
                 let subject = format!("the store member {name}");
-                verdicts.push(Verdict::missing(VerdictKind::MissingServer, &subject, node));
+                discrepancies.push(Discrepancy::missing(
+                    DiscrepancyKind::MissingServer,
+                    &subject,
+                    node,
+                ));
             }
         }
         for node in &view.nodes {
@@ -298,9 +305,13 @@ impl<'a> Evidence<'a> {
             let is_member = view.members.iter().any(|member| node_of(&member.name) == name);
             if !is_member && !is_known(name, first_address(&node.internal_ip)) {
                 let subject = format!("the node {name}");
-                verdicts.push(Verdict::missing(VerdictKind::MissingNode, &subject, name));
+                discrepancies.push(Discrepancy::missing(
+                    DiscrepancyKind::MissingNode,
+                    &subject,
+                    name,
+                ));
             }
         }
-        verdicts
+        discrepancies
     }
 }

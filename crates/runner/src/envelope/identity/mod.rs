@@ -4,14 +4,14 @@
 //! they outrank the record, so the comparison also works on hosts that have none.
 
 mod compare;
-mod verdict;
+mod discrepancy;
 
 pub(super) use compare::compare;
+pub(crate) use discrepancy::{Discrepancy, DiscrepancyKind};
 use k3sup_rs_cluster::addresses::NodeAddresses;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::view::ClusterView;
 use serde::{Deserialize, Serialize};
-pub(crate) use verdict::{Verdict, VerdictKind};
 
 /// A cluster. Its CA and its store's ID change in rotations and restores, so neither identifies it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,5 +73,5 @@ pub(super) struct Evidence<'a> {
 pub(super) struct Comparison {
     /// The cluster that the hosts record, under its recorded name.
     pub(super) cluster: Option<ClusterIdentity>,
-    pub(super) verdicts: Vec<Verdict>,
+    pub(super) discrepancies: Vec<Discrepancy>,
 }

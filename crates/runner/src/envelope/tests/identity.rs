@@ -1,6 +1,6 @@
-//! Every command with every verdict on identity, and the procedures of the verdicts.
+//! Every command with every discrepancy on identity, and the procedures of the discrepancies.
 
-use super::super::identity::VerdictKind::{self, *};
+use super::super::identity::DiscrepancyKind::{self, *};
 use super::super::spec::IdentityPolicy;
 use super::*;
 
@@ -28,7 +28,7 @@ impl Project {
 }
 
 /// Brings about `kind`. Returns a part of its message, and the next kind, so that none is forgotten.
-fn arrange(project: &Project, kind: VerdictKind) -> (&'static str, Option<VerdictKind>) {
+fn arrange(project: &Project, kind: DiscrepancyKind) -> (&'static str, Option<DiscrepancyKind>) {
     let edit = |from, to| project.edit(INVENTORY, from, to);
     match kind {
         OtherCluster => {
@@ -96,7 +96,7 @@ fn arrange(project: &Project, kind: VerdictKind) -> (&'static str, Option<Verdic
 }
 
 /// Returns whether a command must refuse the situation of `kind`.
-fn is_refused(policy: IdentityPolicy, kind: VerdictKind) -> bool {
+fn is_refused(policy: IdentityPolicy, kind: DiscrepancyKind) -> bool {
     match (kind, policy) {
         (MissingServer, IdentityPolicy::Erases | IdentityPolicy::NewMembers)
         | (OtherDistribution, _) => true,
@@ -110,10 +110,10 @@ fn is_refused(policy: IdentityPolicy, kind: VerdictKind) -> bool {
     }
 }
 
-fn check_all_commands(project: &mut Project, kind: VerdictKind, expected: &str) {
+fn check_all_commands(project: &mut Project, kind: DiscrepancyKind, expected: &str) {
     let changes = project.world().changes;
     let mut specs = OperationSpec::ALL.to_vec();
-    // Records influence the verdict, but not what a command does about it.
+    // Records influence the discrepancy, but not what a command does about it.
     if project.record("a1", "identity").is_none() {
         specs.sort_by_key(|spec| spec.identity as u8);
         specs.dedup_by_key(|spec| spec.identity);
@@ -140,7 +140,7 @@ fn check_all_commands(project: &mut Project, kind: VerdictKind, expected: &str) 
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn every_command_applies_its_policy_to_every_verdict_with_and_without_records() {
+fn every_command_applies_its_policy_to_every_discrepancy_with_and_without_records() {
     for distribution in DISTRIBUTIONS {
         let cluster = Project::running(distribution, &HOSTS, "");
         let mut next = Some(OtherCluster);

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_cluster::layout::Role;
 
-/// The situation that a [`Verdict`] names.
+/// The situation that a [`Discrepancy`] names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum VerdictKind {
+pub(crate) enum DiscrepancyKind {
     /// The host records another cluster.
     OtherCluster,
     /// The host is a member of a store whose majority runs outside the inventory.
@@ -36,8 +36,8 @@ pub(crate) enum VerdictKind {
     MissingNode,
 }
 
-impl VerdictKind {
-    /// Returns whether the inventory contradicts a host. The other verdicts stop no command.
+impl DiscrepancyKind {
+    /// Returns whether the inventory contradicts a host. The other discrepancies stop no command.
     pub(crate) fn is_conflict(self) -> bool {
         !matches!(self, Self::Reinstalled | Self::MissingServer | Self::MissingNode)
     }
@@ -50,9 +50,9 @@ impl VerdictKind {
 
 /// One difference between the hosts and the inventory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Verdict {
-    pub(crate) kind: VerdictKind,
-    /// The name in the inventory; `None` if the verdict is not about one of its hosts.
+pub(crate) struct Discrepancy {
+    pub(crate) kind: DiscrepancyKind,
+    /// The name in the inventory; `None` if the discrepancy is not about one of its hosts.
     pub(crate) host: Option<String>,
     pub(crate) message: String,
     pub(crate) procedure: String,
@@ -67,13 +67,13 @@ fn role_names(role: Role) -> (&'static str, &'static str) {
     }
 }
 
-impl Verdict {
-    fn on(kind: VerdictKind, host: &str, message: String, procedure: String) -> Self {
+impl Discrepancy {
+    fn on(kind: DiscrepancyKind, host: &str, message: String, procedure: String) -> Self {
         Self { kind, host: Some(host.to_owned()), message, procedure }
     }
 
     /// `cluster` is the name that `--from-cluster` needs.
-    pub(super) fn foreign(kind: VerdictKind, host: &str, cluster: &str, reason: &str) -> Self {
+    pub(super) fn foreign(kind: DiscrepancyKind, host: &str, cluster: &str, reason: &str) -> Self {
         let procedure = format!(
             "correct the addresses in the inventory. To move {host} here, first run `k3sup-rs \
              remove` with its own cluster's inventory; only if that cluster no longer exists, erase \
@@ -84,7 +84,7 @@ impl Verdict {
 
     pub(super) fn other_distribution(host: &str, cluster: &str) -> Self {
         Self::on(
-            VerdictKind::OtherDistribution,
+            DiscrepancyKind::OtherDistribution,
             host,
             format!("{host} is a node of cluster {cluster}, which has the other `distribution`"),
             "set `distribution` as it was, and check that no file of variables is missing; a \
@@ -95,7 +95,7 @@ impl Verdict {
 
     pub(super) fn renamed_cluster(recorded: &str, name: &str) -> Self {
         Self {
-            kind: VerdictKind::RenamedCluster,
+            kind: DiscrepancyKind::RenamedCluster,
             host: None,
             message: format!(
                 "these hosts are cluster {recorded}, but the inventory's cluster is {name}"
@@ -110,7 +110,7 @@ impl Verdict {
 
     pub(super) fn wrong_machine(host: &str, node: &str) -> Self {
         Self::on(
-            VerdictKind::WrongMachine,
+            DiscrepancyKind::WrongMachine,
             host,
             format!("the machine that the inventory calls {host} has the node {node:?}"),
             format!(
@@ -122,7 +122,7 @@ impl Verdict {
 
     pub(super) fn clone_of(host: &str, node: &str) -> Self {
         Self::on(
-            VerdictKind::Clone,
+            DiscrepancyKind::Clone,
             host,
             format!("{host} is a clone: it has the data of {node}, which is on another machine"),
             format!(
@@ -134,7 +134,7 @@ impl Verdict {
 
     pub(super) fn runs_elsewhere(host: &str, address: IpAddr) -> Self {
         Self::on(
-            VerdictKind::RunsElsewhere,
+            DiscrepancyKind::RunsElsewhere,
             host,
             format!("{host} is running at {address}, but the inventory names another machine"),
             format!(
@@ -152,7 +152,7 @@ impl Verdict {
             format!("run `k3sup-rs remove {node}`, change the name, and run `k3sup-rs up`")
         };
         Self::on(
-            VerdictKind::RenamedHost,
+            DiscrepancyKind::RenamedHost,
             host,
             format!("{host} was renamed in the inventory: its node is {node}"),
             format!(
@@ -165,7 +165,7 @@ impl Verdict {
     pub(super) fn changed_role(host: &str, installed: Role, wanted: Role) -> Self {
         let ((is, old_group), (would_be, new_group)) = (role_names(installed), role_names(wanted));
         Self::on(
-            VerdictKind::ChangedRole,
+            DiscrepancyKind::ChangedRole,
             host,
             format!("the role of {host} has changed: it is {is}, but {would_be} in the inventory"),
             format!(
@@ -183,11 +183,11 @@ impl Verdict {
             _ => format!("if `k3sup-rs up` cannot join it, run `k3sup-rs replace {host}`"),
         };
         let message = format!("{host} was reinstalled: the cluster lists it, but it has no node");
-        Self::on(VerdictKind::Reinstalled, host, message, procedure)
+        Self::on(DiscrepancyKind::Reinstalled, host, message, procedure)
     }
 
     /// `subject` is the node or its member.
-    pub(super) fn missing(kind: VerdictKind, subject: &str, node: &str) -> Self {
+    pub(super) fn missing(kind: DiscrepancyKind, subject: &str, node: &str) -> Self {
         Self {
             kind,
             host: None,
@@ -199,7 +199,7 @@ impl Verdict {
         }
     }
 
-    /// Returns the verdict as a finding of `doctor`.
+    /// Returns the discrepancy as a finding of `doctor`.
     pub(crate) fn finding(&self) -> Finding {
         let (check, severity, value) = match self.kind {
             kind if kind.is_conflict() => (Check::Identity, Severity::Bad, "conflict"),
