@@ -84,6 +84,11 @@ pub(super) async fn start(
     if !envelope.is_recorded(run) {
         return Ok(());
     }
+    if is_serving && envelope.spec.identity != IdentityPolicy::Erases {
+        let edits_objects = !envelope.state.lock().plan.objects.is_empty();
+        let workloads = crate::transaction::baseline(run, edits_objects).await?;
+        envelope.state.lock().workloads = workloads;
+    }
     observe(run, Depth::Files).await;
     let observation = Observation::of(run);
     let needs_snapshot = {
@@ -106,10 +111,6 @@ pub(super) async fn start(
         snapshot.save().await;
     }
     write(run, changes(run, envelope, &observation, false)).await;
-    if is_serving && envelope.spec.identity != IdentityPolicy::Erases {
-        let workloads = crate::transaction::baseline(run).await;
-        envelope.state.lock().workloads = workloads;
-    }
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use k3sup_rs_cluster::health::WorkloadState;
 use k3sup_rs_cluster::protocol::{
-    ApiAction, ApiAnswer, ApiQuery, Change, ChangeResult, KubernetesApi, Read, ReadResult,
+    ApiAction, ApiAnswer, ApiError, ApiQuery, Change, ChangeResult, KubernetesApi, Read, ReadResult,
 };
 
 use crate::Run;
@@ -33,7 +33,7 @@ pub(super) fn servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
     servers
 }
 
-pub(crate) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer, String> {
+pub(crate) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer, ApiError> {
     let mut reason = NO_SERVER.to_owned();
     for (index, api) in servers(run) {
         let Some(host) = run.hosts.get_mut(index) else { continue };
@@ -44,10 +44,10 @@ pub(crate) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer,
             _ => {}
         }
     }
-    Err(reason)
+    Err(ApiError::other(reason))
 }
 
-pub(super) async fn perform(run: &mut Run<'_>, action: ApiAction) -> Result<ApiAnswer, String> {
+pub(super) async fn perform(run: &mut Run<'_>, action: ApiAction) -> Result<ApiAnswer, ApiError> {
     perform_on(run, None, action).await
 }
 
@@ -56,9 +56,11 @@ pub(super) async fn perform_on(
     run: &mut Run<'_>,
     only: Option<usize>,
     action: ApiAction,
-) -> Result<ApiAnswer, String> {
+) -> Result<ApiAnswer, ApiError> {
     let mut reason = NO_SERVER.to_owned();
-    for (index, api) in servers(run).into_iter().filter(|it| only.is_none_or(|only| it.0 == only)) {
+    for (index, api) in
+        servers(run).into_iter().filter(|(index, _)| only.is_none_or(|it| it == *index))
+    {
         let Some(host) = run.hosts.get_mut(index) else { continue };
         let (user, changes) =
             (host.writing_user(), vec![Change::Kubernetes { api, action: action.clone() }]);
@@ -68,17 +70,23 @@ pub(super) async fn perform_on(
         match results.pop() {
             Some(Ok(ChangeResult::Kubernetes(answer))) => return Ok(answer),
             Some(Ok(_)) => return Ok(ApiAnswer::Done),
-            Some(Err(error)) if run.context.is_interrupted() => return Err(error.message),
+            Some(Err(error)) if run.context.is_interrupted() => {
+                return Err(ApiError::other(error.message));
+            }
             Some(Err(error)) => reason = error.message,
             None => {}
         }
     }
-    Err(reason)
+    Err(ApiError::other(reason))
 }
 
-pub(super) async fn workloads(run: &mut Run<'_>) -> Result<Vec<WorkloadState>, String> {
+pub(super) async fn workloads(run: &mut Run<'_>) -> Result<Vec<WorkloadState>, ApiError> {
     match ask(run, ApiQuery::Workloads).await? {
         ApiAnswer::Workloads(workloads) => Ok(workloads),
-        _ => Err("the host sent an unexpected reply".to_owned()),
+        _ => Err(unexpected_reply()),
     }
+}
+
+pub(crate) fn unexpected_reply() -> ApiError {
+    ApiError::other("the host sent an unexpected reply")
 }

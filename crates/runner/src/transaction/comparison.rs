@@ -1,12 +1,14 @@
-//! Compares all applications at the end of a command with those at its start. This undoes nothing.
+//! Compares all applications at the end of a command with those at its start, by the same [`Verification`]
+//! as a node. This undoes nothing.
 
 use std::time::Duration;
 
 use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
+use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::judge::{POLL_INTERVAL, probes_pods};
-use super::planner::{REFUSAL_TIME, lacks_pods};
+use super::judge::{BASELINE_TIMEOUT, POLL_INTERVAL, probes_pods};
+use super::planner::{Harm, REFUSAL_TIME, Step, Verification, lacks_pods};
 use super::{api, keeps_changes, ports};
 use crate::Run;
 use crate::event::Event;
@@ -15,7 +17,7 @@ use crate::waiter::Waiter;
 /// The time that an application gets to have a ready pod again.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time in which controllers act on an edited object.
+/// The unbroken healthy period after an edit or a loss. Controllers act on an edited object in that time.
 const SETTLING_TIME: Duration = Duration::from_secs(4);
 
 /// What has become worse.
@@ -61,6 +63,13 @@ impl Losses {
         }
         losses
     }
+
+    /// Returns those that are worth waiting for. One that ends the command gets the full time.
+    fn harms(&self, is_strict: bool) -> Vec<Harm> {
+        let harm = |patience| move |message: &String| Harm { message: message.clone(), patience };
+        let failed = self.failed.iter().map(harm(if is_strict { TIMEOUT } else { REFUSAL_TIME }));
+        self.starting.iter().map(harm(TIMEOUT)).chain(failed).collect()
+    }
 }
 
 /// Returns a new workload beside `service`, if both have pods and no ready one. It has no earlier
@@ -80,18 +89,36 @@ fn unready_successor<'a>(
 
 /// Returns the server from which the ports of Services are tested.
 fn client(run: &Run<'_>) -> Option<usize> {
-    api::servers(run).into_iter().map(|it| it.0).find(|index| probes_pods(run, *index))
+    api::servers(run).into_iter().map(|(index, _)| index).find(|index| probes_pods(run, *index))
 }
 
 /// Returns the workloads, and the Services with those of their ports that are open.
-pub(crate) async fn baseline(run: &mut Run<'_>) -> Vec<WorkloadState> {
-    let mut workloads = api::workloads(run).await.unwrap_or_else(|reason| {
-        // Otherwise the command may be the repair of the API.
-        if run.cluster.has_working_api() {
-            run.context.warn(format!("the applications will not be compared at the end: {reason}"));
+///
+/// # Errors
+/// Refuses a run that `edits_objects` if the API works but does not list the workloads.
+pub(crate) async fn baseline(
+    run: &mut Run<'_>,
+    edits_objects: bool,
+) -> Result<Vec<WorkloadState>, Failure> {
+    let mut waiter = Waiter::new("the applications", BASELINE_TIMEOUT, POLL_INTERVAL);
+    let mut workloads = loop {
+        let error = match api::workloads(run).await {
+            Ok(workloads) => break workloads,
+            // The command may be the repair of the API.
+            Err(_) if !run.cluster.has_working_api() => return Ok(Vec::new()),
+            Err(error) => error,
+        };
+        if !edits_objects || keeps_changes(run) {
+            run.context.warn(format!("the applications will not be compared at the end: {error}"));
+            return Ok(Vec::new());
         }
-        Vec::new()
-    });
+        if !waiter.retry(&*run.context, &error.message).await? {
+            let message = format!("it is unknown which applications serve: {error}");
+            return Err(Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
+                .hint("nothing was changed; run the command again once `k3sup-rs doctor` checks the workloads")
+                .hint("to apply the objects without that check, add --keep-changes"));
+        }
+    };
     let open = match client(run) {
         Some(index) => ports::open(run, index, ports::of(&workloads, None)).await,
         None => ports::Ports::new(),
@@ -99,7 +126,7 @@ pub(crate) async fn baseline(run: &mut Run<'_>) -> Vec<WorkloadState> {
     for workload in &mut workloads {
         workload.ports.retain(|address, _| open.contains_key(address));
     }
-    workloads
+    Ok(workloads)
 }
 
 /// Like [`compare`], for a command that has failed. It looks once, so that the error is not delayed.
@@ -122,10 +149,36 @@ fn warn(run: &Run<'_>, losses: &[String]) {
     }
 }
 
+/// Observes the workloads until they have had an unbroken healthy period or their harm is final, and
+/// returns the last observation.
+async fn settle(
+    run: &mut Run<'_>,
+    before: &[WorkloadState],
+    is_strict: bool,
+) -> Result<Result<Vec<WorkloadState>, ApiError>, Failure> {
+    let mut waiter = Waiter::new("the applications", Duration::MAX, POLL_INTERVAL);
+    let mut verification = None;
+    loop {
+        let after = api::workloads(run).await;
+        let (harms, has_edits) = match after.as_ref().map(|it| Losses::between(before, it)) {
+            Ok(losses) => (losses.harms(is_strict), losses.has_edits),
+            Err(error) => (vec![Harm { message: error.to_string(), patience: TIMEOUT }], false),
+        };
+        let settling_time = SETTLING_TIME * u32::from(has_edits || !harms.is_empty());
+        let verification =
+            verification.get_or_insert_with(|| Verification::new(settling_time, TIMEOUT));
+        if verification.next(&harms, waiter.elapsed()) != Step::Wait {
+            return Ok(after);
+        }
+        let reason = harms.first().map_or("a rollout may begin", |harm| &harm.message);
+        waiter.retry(&*run.context, reason).await?;
+    }
+}
+
 /// Names what served `before` and does not serve now.
 ///
 /// # Errors
-/// With `is_strict`, fails if a workload has lost all its ready pods for a known cause.
+/// With `is_strict`, fails if a workload has lost all its ready pods for a known cause, or if that is unknown.
 pub(crate) async fn compare(
     run: &mut Run<'_>,
     before: &[WorkloadState],
@@ -135,31 +188,28 @@ pub(crate) async fn compare(
         return Ok(());
     }
     run.context.emit(&Event::Task { name: "Check the applications".to_owned(), handler: false });
-    let mut waiter = Waiter::new("the applications", TIMEOUT, POLL_INTERVAL);
-    let (Losses { mut failed, starting, mut others, .. }, after) = loop {
-        let (losses, after) = match api::workloads(run).await {
-            Ok(after) => (Losses::between(before, &after), after),
-            Err(reason) if waiter.retry(&*run.context, &reason).await? => continue,
-            Err(reason) => {
-                run.context.warn(format!("the applications were not checked: {reason}"));
-                return Ok(());
-            }
-        };
-        let failed = losses.failed.first().filter(|_| is_strict || waiter.elapsed() < REFUSAL_TIME);
-        let settling =
-            (losses.has_edits && waiter.elapsed() < SETTLING_TIME).then_some("a rollout begins");
-        match losses.starting.first().or(failed).map(String::as_str).or(settling) {
-            Some(reason) if waiter.retry(&*run.context, reason).await? => {}
-            _ => break (losses, after),
+    let is_strict = is_strict && !keeps_changes(run);
+    let after = match settle(run, before, is_strict).await? {
+        Ok(after) => after,
+        Err(error) if is_strict => {
+            let message = format!(
+                "everything was applied, but it is unknown whether the applications serve: {error}"
+            );
+            return Err(Failure::new(ExitCode::HostFailed, run.context.masker.mask(&message))
+                .hint("run `k3sup-rs doctor` for the cause"));
+        }
+        Err(error) => {
+            run.context.warn(format!("the applications were not checked: {error}"));
+            return Ok(());
         }
     };
+    let Losses { mut failed, starting, mut others, .. } = Losses::between(before, &after);
     if let Some(index) = client(run) {
         others.extend(
             ports::closed(run, index, &ports::of(before, None), ports::of(&after, None)).await,
         );
     }
-    let fatal =
-        if is_strict && !keeps_changes(run) { std::mem::take(&mut failed) } else { Vec::new() };
+    let fatal = if is_strict { std::mem::take(&mut failed) } else { Vec::new() };
     warn(run, &[failed, starting, others].concat());
     if fatal.is_empty() {
         return Ok(());

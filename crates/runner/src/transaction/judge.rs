@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_cluster::health::{ClusterHealth, HealthScope};
-use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, Change, FileContent, PodProbe};
+use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError, Change, FileContent, PodProbe};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 
@@ -30,7 +30,7 @@ const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The time in which the workloads must become readable before a node is changed.
-const BASELINE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const BASELINE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The proof that nodes work as before, or that the user accepts their harm. A commit needs it.
 #[derive(Debug, Default)]
@@ -54,6 +54,12 @@ pub(super) struct Rejection {
 impl From<String> for Rejection {
     fn from(message: String) -> Self {
         Self { message }
+    }
+}
+
+impl From<ApiError> for Rejection {
+    fn from(error: ApiError) -> Self {
+        error.message.into()
     }
 }
 
@@ -165,7 +171,8 @@ async fn probe(run: &mut Run<'_>, node: &str, timeout: Duration) -> PodProbe {
     let (nodes, timeout_ms) = (vec![node.to_owned()], timeout.as_secs() * 1000);
     match api::perform(run, ApiAction::ProbePods { nodes, timeout_ms }).await {
         Ok(ApiAnswer::PodProbes(mut probes)) if !probes.is_empty() => probes.remove(0).1,
-        other => PodProbe::Failed(other.err().unwrap_or_default()),
+        Ok(_) => PodProbe::Failed(api::unexpected_reply().message),
+        Err(error) => PodProbe::Failed(error.message),
     }
 }
 
@@ -411,7 +418,7 @@ async fn evict(
     loop {
         let all = match api::workloads(run).await {
             Ok(all) => all,
-            Err(reason) if waiter.retry(&*run.context, &reason).await? => continue,
+            Err(error) if waiter.retry(&*run.context, &error.message).await? => continue,
             Err(reason) => return Ok(Err(reason.into())),
         };
         let remaining =

@@ -9,13 +9,16 @@ use super::judge::{self, Rejection, Subject, Verified};
 use super::{KEEP_HINT, api, keeps_changes};
 use crate::Run;
 
-async fn effects(run: &mut Run<'_>, desired: &[NodeMetadata]) -> Result<Vec<NodeEffect>, String> {
-    match api::ask(run, ApiQuery::NodeEffects(desired.to_vec())).await {
-        Ok(ApiAnswer::NodeEffects(effects)) => Ok(effects),
-        other => {
-            Err(format!("their effect on pods is unknown: {}", other.err().unwrap_or_default()))
-        }
-    }
+async fn effects(
+    run: &mut Run<'_>,
+    desired: &[NodeMetadata],
+) -> Result<Vec<NodeEffect>, Rejection> {
+    let error = match api::ask(run, ApiQuery::NodeEffects(desired.to_vec())).await {
+        Ok(ApiAnswer::NodeEffects(effects)) => return Ok(effects),
+        Ok(_) => api::unexpected_reply(),
+        Err(error) => error,
+    };
+    Err(format!("their effect on pods is unknown: {error}").into())
 }
 
 /// Refuses labels and taints that end pods which no node could run afterwards. Pods that would
@@ -107,7 +110,7 @@ async fn apply_next(
 ) -> Result<Result<Verified, Rejection>, Failure> {
     let mut effects = match effects(run, pending).await {
         Ok(effects) => effects,
-        Err(reason) => return Ok(Err(reason.into())),
+        Err(rejection) => return Ok(Err(rejection)),
     };
     effects.sort_by_key(|it| !it.evicted.is_empty());
     effects.truncate(effects.iter().filter(|it| it.evicted.is_empty()).count().max(1));

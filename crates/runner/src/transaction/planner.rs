@@ -24,7 +24,7 @@ const FAULT_TIME: Duration = Duration::from_secs(60);
 pub(super) struct Harm {
     pub(super) message: String,
     /// The time for which it may last.
-    patience: Duration,
+    pub(super) patience: Duration,
 }
 
 /// The terms on which one node is judged.
@@ -144,7 +144,8 @@ pub(super) fn displaced<'a>(
 pub(super) fn restarted_pods(record: &Record, now: &ClusterHealth) -> Option<Harm> {
     let is_restarted = |before: &&WorkloadState| {
         let after = now.workloads.iter().flatten().filter(|it| it.uid == before.uid);
-        let mut pods = after.flat_map(|it| &it.addresses).filter(|it| it.1.0 == record.node);
+        let mut pods =
+            after.flat_map(|it| &it.addresses).filter(|(_, (node, _))| *node == record.node);
         !before.has_crashed
             && pods.any(|(uid, place)| before.addresses.get(uid).is_some_and(|old| old != place))
     };

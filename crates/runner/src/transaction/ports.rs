@@ -23,7 +23,7 @@ pub(super) fn of(workloads: &[WorkloadState], node: Option<(&str, IpAddr)>) -> P
         let has_pod = node.is_some_and(|(name, _)| service.ready_on.iter().any(|it| it == name));
         for address in service.ports.keys().chain(service.local_ports.iter().filter(|_| has_pod)) {
             let ip = if address.ip().is_unspecified() {
-                node.map(|it| it.1)
+                node.map(|(_, address)| address)
             } else {
                 Some(address.ip())
             };
@@ -39,8 +39,7 @@ pub(super) async fn open(run: &mut Run<'_>, index: usize, ports: Ports) -> Ports
     ports
         .into_iter()
         .zip(results)
-        .filter(|it| it.1 == HealthProbeResult::Passed)
-        .map(|it| it.0)
+        .filter_map(|(port, result)| (result == HealthProbeResult::Passed).then_some(port))
         .collect()
 }
 

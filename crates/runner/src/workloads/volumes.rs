@@ -257,7 +257,10 @@ async fn list_volumes(run: &mut Run<'_>) -> Result<Vec<Volume>, String> {
 }
 
 async fn list(run: &mut Run<'_>, resource: &str) -> Result<Vec<Json>, String> {
-    match api::ask(run, ApiQuery::Get(format!("/api/v1/{resource}"))).await? {
+    match api::ask(run, ApiQuery::Get(format!("/api/v1/{resource}")))
+        .await
+        .map_err(|error| error.message)?
+    {
         ApiAnswer::Response(response) => {
             let body = response.map_err(|error| error.message)?;
             let list: Json = serde_json::from_str(&body.0).map_err(|error| error.to_string())?;
