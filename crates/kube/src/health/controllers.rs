@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use k3sup_rs_cluster::protocol::ApiError;
-use serde_json::Value as Json;
 
-use super::{age, text};
 use crate::Client;
+use crate::objects::{Lease, age};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 
@@ -24,16 +23,19 @@ pub(super) async fn idle(client: &Client) -> Result<Vec<String>, ApiError> {
 
 async fn check(client: &Client, name: &str) -> Result<Option<String>, ApiError> {
     let path = format!("{LEASES}/{name}");
-    let Some(lease) = client.find::<Json>(&path).await? else { return Ok(None) };
-    let seconds = lease.pointer("/spec/leaseDurationSeconds").and_then(Json::as_u64);
-    let duration = Duration::from_secs(seconds.unwrap_or_default());
-    if age(text(&lease, "/spec/renewTime")) < duration.saturating_add(TAKEOVER_TIME) {
+    let Some(lease) = client.find::<Lease>(&path).await? else { return Ok(None) };
+    let duration = Duration::from_secs(lease.spec.lease_duration_seconds);
+    if age(lease.spec.renew_time.as_deref()) < duration.saturating_add(TAKEOVER_TIME) {
         return Ok(None);
     }
     // The leader's clock may just be behind this host's.
     for _ in 0..RENEWAL_TIME_S / 2 {
         tokio::time::sleep(Duration::from_secs(2)).await;
-        if client.find::<Json>(&path).await?.as_ref() != Some(&lease) {
+        if client
+            .find::<Lease>(&path)
+            .await?
+            .is_none_or(|it| it.metadata.resource_version != lease.metadata.resource_version)
+        {
             return Ok(None);
         }
     }

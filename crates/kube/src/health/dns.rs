@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::health::{DnsPod, DnsState};
 use k3sup_rs_cluster::protocol::ApiError;
-use serde_json::Value as Json;
 
-use super::{address, age, array, named, selected_pods, text};
+use super::named;
 use crate::Client;
-use crate::objects::Pod;
+use crate::objects::{Controller, Object, Pod, Service, TargetPort, Unread};
 use crate::outages::DNS_SERVICE;
 
 const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/kube-system/deployments/coredns";
@@ -24,30 +23,34 @@ const SERVICE_AGE_MIN: Duration = Duration::from_secs(3);
 
 pub(super) async fn read(
     client: &Client,
-    services: &[Json],
+    services: &[Service],
     pods: &[Pod],
 ) -> Result<DnsState, ApiError> {
-    let (deployment, addon) =
-        futures::try_join!(client.find::<Json>(DEPLOYMENT), client.find::<Json>(ADDON))?;
+    let (deployment, addon) = futures::try_join!(
+        client.find::<Controller>(DEPLOYMENT),
+        client.find::<Object<Option<Unread>, Unread>>(ADDON)
+    )?;
     let mut dns = DnsState::default();
-    dns.is_addon = addon.is_some_and(|addon| addon.get("spec").is_some());
-    dns.replicas =
-        deployment.and_then(|it| it.pointer("/spec/replicas")?.as_u64()?.try_into().ok());
+    dns.is_addon = addon.is_some_and(|addon| addon.spec.is_some());
+    dns.replicas = deployment.and_then(|it| it.spec.replicas?.try_into().ok());
     dns.newest_service = newest_service(services);
     let Some(service) = named(services, DNS_SERVICE) else { return Ok(dns) };
-    let default_port = Json::from(PORT);
-    dns.service = address(text(service, "/spec/clusterIP"), &default_port);
-    let port = array(service, "/spec/ports").iter().find(|it| text(it, "/protocol") == "UDP");
-    let port = port.and_then(|it| it.get("targetPort")).unwrap_or(&default_port);
+    dns.service = service.address(PORT);
+    let port = service.spec.ports.iter().find(|it| it.protocol == "UDP");
+    let port = match port.and_then(|it| it.target_port.as_ref()) {
+        Some(TargetPort::Number(number)) => Some(*number),
+        Some(TargetPort::Name(_)) => None,
+        None => Some(PORT),
+    };
     let describe = |pod: &Pod| {
         let mut state = DnsPod::default();
         state.name.clone_from(&pod.metadata.name);
         state.node.clone_from(&pod.spec.node_name);
-        state.address = address(&pod.status.pod_ip, port);
+        state.address = pod.status.pod_ip.parse::<IpAddr>().ok().zip(port).map(Into::into);
         state.problem = (!pod.is_ready()).then(|| problem(pod).to_owned());
         state
     };
-    dns.pods = selected_pods(service, pods).into_iter().flatten().map(describe).collect();
+    dns.pods = service.pods(pods).into_iter().flatten().map(describe).collect();
     Ok(dns)
 }
 
@@ -57,13 +60,13 @@ fn problem(pod: &Pod) -> &str {
     reason.unwrap_or("it has not passed its readiness probe")
 }
 
-fn newest_service(services: &[Json]) -> Option<(String, IpAddr)> {
+fn newest_service(services: &[Service]) -> Option<(String, IpAddr)> {
     let candidates = services.iter().filter_map(|service| {
-        let address: IpAddr = text(service, "/spec/clusterIP").parse().ok()?;
-        let age = age(text(service, "/metadata/creationTimestamp"));
+        let address: IpAddr = service.spec.cluster_ip.parse().ok()?;
+        let age = service.metadata.age();
         (age >= SERVICE_AGE_MIN).then_some((age, service, address))
     });
     let (_, service, address) = candidates.min_by_key(|(age, ..)| *age)?;
-    let (name, namespace) = (text(service, "/metadata/name"), text(service, "/metadata/namespace"));
+    let (name, namespace) = (&service.metadata.name, &service.metadata.namespace);
     Some((format!("{name}.{namespace}"), address))
 }

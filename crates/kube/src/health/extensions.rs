@@ -7,9 +7,9 @@ use k3sup_rs_cluster::health::ObjectFault;
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
-use super::{age, array, list, named, selected_pods, text};
+use super::{list, named};
 use crate::Client;
-use crate::objects::Pod;
+use crate::objects::{ApiService, Pod, Service, Webhook, WebhookConfiguration, age};
 
 /// The timeout of a dry run, which exceeds a webhook's default timeout of ten seconds.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(12);
@@ -20,18 +20,21 @@ const START_TIME: Duration = Duration::from_secs(300);
 /// Returns the fail-closed webhooks that have no pod, or that fail in a dry run.
 pub(super) async fn dead_webhooks(
     client: &Client,
-    services: &[Json],
+    services: &[Service],
     pods: &[Pod],
 ) -> Result<Vec<ObjectFault>, ApiError> {
     let mut webhooks = Vec::new();
     for kind in ["mutatingwebhookconfiguration", "validatingwebhookconfiguration"] {
-        for object in
-            list(client, &format!("/apis/admissionregistration.k8s.io/v1/{kind}s")).await?
+        for object in list::<WebhookConfiguration>(
+            client,
+            &format!("/apis/admissionregistration.k8s.io/v1/{kind}s"),
+        )
+        .await?
         {
-            let configuration = format!("{kind}/{}", text(&object, "/metadata/name"));
-            let closed = array(&object, "/webhooks").iter().filter(|it| is_fail_closed(it));
+            let configuration = format!("{kind}/{}", object.metadata.name);
+            let closed = object.webhooks.iter().filter(|it| it.is_fail_closed());
             webhooks.extend(closed.map(|webhook| {
-                let name = text(webhook, "/name").to_owned();
+                let name = webhook.name.clone();
                 (configuration.clone(), name, missing_backend(webhook, services, pods))
             }));
         }
@@ -54,20 +57,12 @@ pub(super) async fn dead_webhooks(
     }
 }
 
-fn is_fail_closed(webhook: &Json) -> bool {
-    text(webhook, "/failurePolicy") != "Ignore" && !array(webhook, "/rules").is_empty()
-}
-
-fn service_name(reference: &Json) -> String {
-    format!("{}/{}", text(reference, "/namespace"), text(reference, "/name"))
-}
-
-fn missing_backend(webhook: &Json, services: &[Json], pods: &[Pod]) -> Option<String> {
-    let name = service_name(webhook.pointer("/clientConfig/service")?);
+fn missing_backend(webhook: &Webhook, services: &[Service], pods: &[Pod]) -> Option<String> {
+    let name = webhook.client_config.service.as_ref()?.qualified_name();
     let Some(service) = named(services, &name) else {
         return Some(format!("its Service {name} does not exist"));
     };
-    let is_served = selected_pods(service, pods)?.into_iter().any(Pod::is_ready);
+    let is_served = service.pods(pods)?.into_iter().any(Pod::is_ready);
     (!is_served).then(|| format!("its Service {name} has no ready pod"))
 }
 
@@ -103,41 +98,40 @@ async fn dry_run(client: &Client, api: &str, resource: &str, object: Json) -> Op
 
 pub(super) async fn unavailable_apis(
     client: &Client,
-    services: &[Json],
+    services: &[Service],
     pods: &[Pod],
 ) -> Result<Vec<ObjectFault>, ApiError> {
-    let apis = list(client, "/apis/apiregistration.k8s.io/v1/apiservices").await?;
+    let apis = list::<ApiService>(client, "/apis/apiregistration.k8s.io/v1/apiservices").await?;
     Ok(apis.iter().filter_map(|api| unavailable_api(api, services, pods)).collect())
 }
 
-fn unavailable_api(api: &Json, services: &[Json], pods: &[Pod]) -> Option<ObjectFault> {
-    let is_failure =
-        |it: &&Json| text(it, "/type") == "Available" && text(it, "/status") == "False";
-    let condition = array(api, "/status/conditions").iter().find(is_failure)?;
-    let service = named(services, &service_name(api.pointer("/spec/service")?));
-    let has_pods = service.and_then(|it| selected_pods(it, pods)).is_some_and(|it| !it.is_empty());
+fn unavailable_api(api: &ApiService, services: &[Service], pods: &[Pod]) -> Option<ObjectFault> {
+    let condition = api.failure()?;
+    let service = named(services, &api.spec.service.as_ref()?.qualified_name());
+    let has_pods = service.and_then(|it| it.pods(pods)).is_some_and(|it| !it.is_empty());
     Some(ObjectFault::ApiService {
-        name: text(api, "/metadata/name").to_owned(),
-        reason: text(condition, "/message").to_owned(),
-        is_starting: has_pods && age(text(condition, "/lastTransitionTime")) < START_TIME,
+        name: api.metadata.name.clone(),
+        reason: condition.message.clone(),
+        is_starting: has_pods && age(condition.last_transition_time.as_deref()) < START_TIME,
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::samples::pod;
+    use crate::objects::samples::{parse, pod};
 
     #[test]
     fn a_webhook_needs_its_service_and_a_ready_pod() {
         let name = json!({ "namespace": "shop", "name": "hook" });
-        let webhook = json!({ "clientConfig": { "service": name } });
-        let services = [json!({ "metadata": name, "spec": { "selector": { "app": "hook" } } })];
+        let webhook = parse(json!({ "clientConfig": { "service": name } }));
+        let services =
+            [parse(json!({ "metadata": name, "spec": { "selector": { "app": "hook" } } }))];
         let reason = |services, name| missing_backend(&webhook, services, &[pod(name, "a", None)]);
         assert_eq!(reason(&services, "hook-1"), None);
         assert_eq!(reason(&services, "web-1").unwrap(), "its Service shop/hook has no ready pod");
         assert_eq!(reason(&[], "hook-1").unwrap(), "its Service shop/hook does not exist");
-        let without_selector = [json!({ "metadata": name })];
+        let without_selector = [parse(json!({ "metadata": name }))];
         assert_eq!(missing_backend(&webhook, &without_selector, &[]), None);
     }
 }

@@ -10,16 +10,13 @@ mod pods;
 mod probes;
 mod unimplemented;
 
-use std::net::SocketAddr;
-use std::time::Duration;
-
 use k3sup_rs_cluster::health::{Aspect, ClusterObjects};
 use k3sup_rs_cluster::protocol::ApiError;
 pub(crate) use probes::run_probes;
-use serde_json::Value as Json;
+use serde::de::DeserializeOwned;
 
 use crate::Client;
-use crate::objects::{Node, Pod};
+use crate::objects::{Endpoints, NetworkPolicy, Node, Pod, Service};
 
 /// Reads the Nodes, and whether the controllers are active.
 pub(crate) async fn read_nodes(client: &Client) -> Result<ClusterObjects, ApiError> {
@@ -36,9 +33,9 @@ pub(crate) async fn read_all(client: &Client) -> Result<ClusterObjects, ApiError
     let workloads = async {
         futures::try_join!(
             client.list::<Pod>("/api/v1/pods"),
-            list(client, "/api/v1/services"),
-            list(client, "/apis/networking.k8s.io/v1/networkpolicies"),
-            client.find::<Json>("/api/v1/namespaces/default/endpoints/kubernetes"),
+            list::<Service>(client, "/api/v1/services"),
+            list::<NetworkPolicy>(client, "/apis/networking.k8s.io/v1/networkpolicies"),
+            client.find::<Endpoints>("/api/v1/namespaces/default/endpoints/kubernetes"),
         )
     };
     let (objects, workloads) = futures::join!(read_nodes(client), workloads);
@@ -56,14 +53,11 @@ pub(crate) async fn read_all(client: &Client) -> Result<ClusterObjects, ApiError
     objects.workloads = record(&mut objects, Aspect::Workloads, workloads);
     pods.retain(|pod| !pod.has_finished() && pod.metadata.deletion_timestamp.is_none());
     objects.api_service = named(&services, "default/kubernetes")
-        .and_then(|it| address(text(it, "/spec/clusterIP"), it.pointer("/spec/ports/0/port")?));
-    for subset in endpoints.iter().flat_map(|it| array(it, "/subsets")) {
-        let endpoint = |it| address(text(it, "/ip"), subset.pointer("/ports/0/port")?);
-        objects.api_endpoints.extend(array(subset, "/addresses").iter().filter_map(endpoint));
-    }
+        .and_then(|it| it.address(it.spec.ports.first()?.port));
+    objects.api_endpoints = endpoints.iter().flat_map(Endpoints::addresses).collect();
     objects.pod_addresses = pods::sample_addresses(&pods, &policies);
     objects.host_ports = pods::host_ports(&pods, &objects.nodes);
-    objects.network_policies = policies.iter().map(qualified_name).collect();
+    objects.network_policies = policies.iter().map(|it| it.metadata.qualified_name()).collect();
     objects.has_policy_controller = pods.iter().any(unimplemented::is_policy_controller);
     objects.faults = unimplemented::load_balancers(&services);
     let (dns, starts, webhooks, apis, claims) = futures::join!(
@@ -96,45 +90,16 @@ fn record<T>(
 }
 
 /// Lists a collection. An API that is switched off has no objects.
-pub(crate) async fn list(client: &Client, path: &str) -> Result<Vec<Json>, ApiError> {
+pub(crate) async fn list<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+) -> Result<Vec<T>, ApiError> {
     match client.list(path).await {
         Err(error) if error.is("NotFound") => Ok(Vec::new()),
         other => other,
     }
 }
 
-pub(crate) fn text<'a>(object: &'a Json, path: &str) -> &'a str {
-    object.pointer(path).and_then(Json::as_str).unwrap_or_default()
-}
-
-pub(crate) fn array<'a>(object: &'a Json, path: &str) -> &'a [Json] {
-    object.pointer(path).and_then(Json::as_array).map(Vec::as_slice).unwrap_or_default()
-}
-
-pub(crate) fn qualified_name(object: &Json) -> String {
-    format!("{}/{}", text(object, "/metadata/namespace"), text(object, "/metadata/name"))
-}
-
-fn named<'a>(objects: &'a [Json], name: &str) -> Option<&'a Json> {
-    objects.iter().find(|object| qualified_name(object) == name)
-}
-
-pub(crate) fn address(ip: &str, port: &Json) -> Option<SocketAddr> {
-    Some(SocketAddr::new(ip.parse().ok()?, port.as_u64()?.try_into().ok()?))
-}
-
-/// Returns the time since `timestamp` by this host's clock, or zero if it is invalid or ahead.
-pub(crate) fn age(timestamp: &str) -> Duration {
-    humantime::parse_rfc3339(timestamp).ok().and_then(|it| it.elapsed().ok()).unwrap_or_default()
-}
-
-/// Returns the pods of `service`, or `None` if it has no selector.
-pub(crate) fn selected_pods<'a>(service: &Json, pods: &'a [Pod]) -> Option<Vec<&'a Pod>> {
-    let selector = service.pointer("/spec/selector")?.as_object()?;
-    let is_selected = |pod: &&Pod| {
-        let labels = &pod.metadata.labels;
-        pod.metadata.namespace == text(service, "/metadata/namespace")
-            && selector.iter().all(|(key, value)| labels.get(key).is_some_and(|it| value == it))
-    };
-    Some(pods.iter().filter(is_selected).collect())
+fn named<'a>(services: &'a [Service], name: &str) -> Option<&'a Service> {
+    services.iter().find(|service| service.metadata.qualified_name() == name)
 }

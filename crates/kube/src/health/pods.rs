@@ -7,11 +7,10 @@ use std::net::IpAddr;
 
 use k3sup_rs_cluster::health::{HostPort, NodeState, ObjectFault, StartFailureCause};
 use k3sup_rs_cluster::protocol::ApiError;
-use serde_json::Value as Json;
 
-use super::{list, text};
+use super::list;
 use crate::Client;
-use crate::objects::{ContainerStatus, Pod};
+use crate::objects::{ContainerStatus, Event, NetworkPolicy, Pod};
 
 /// The number of pods per node whose addresses are probed.
 const SAMPLE_SIZE: usize = 3;
@@ -39,9 +38,12 @@ const OWN_FAULTS: [&str; 8] = [
 ];
 
 /// Returns the addresses of a few ready pods per node that no network policy can isolate.
-pub(super) fn sample_addresses(pods: &[Pod], policies: &[Json]) -> BTreeMap<String, Vec<IpAddr>> {
+pub(super) fn sample_addresses(
+    pods: &[Pod],
+    policies: &[NetworkPolicy],
+) -> BTreeMap<String, Vec<IpAddr>> {
     let isolated: BTreeSet<&str> =
-        policies.iter().map(|policy| text(policy, "/metadata/namespace")).collect();
+        policies.iter().map(|policy| policy.metadata.namespace.as_str()).collect();
     let mut addresses: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
     for pod in pods.iter().filter(|pod| pod.is_ready() && !pod.spec.host_network) {
         // Another runtime may keep the network of its pods in a virtual machine.
@@ -85,7 +87,7 @@ pub(super) async fn start_failures(
     if pods.iter().any(may_lack_sandbox) {
         for reason in FAILURE_EVENTS.into_iter().chain(PROGRESS_EVENTS) {
             let path = format!("/api/v1/events?fieldSelector=reason%3D{reason}");
-            events.extend(list(client, &path).await?);
+            events.extend(list::<Event>(client, &path).await?);
         }
     }
     Ok(pods.iter().filter_map(|pod| start_failure(pod, &events)).collect())
@@ -98,7 +100,7 @@ fn may_lack_sandbox(pod: &Pod) -> bool {
     !pod.spec.node_name.is_empty() && !pod.is_ready() && !pod.containers().any(shows_sandbox)
 }
 
-fn start_failure(pod: &Pod, events: &[Json]) -> Option<ObjectFault> {
+fn start_failure(pod: &Pod, events: &[Event]) -> Option<ObjectFault> {
     // Such a pod asks for a runtime or a network that a healthy node need not have.
     if pod.spec.runtime_class_name.is_some()
         || pod.metadata.annotations.contains_key("k8s.v1.cni.cncf.io/networks")
@@ -115,14 +117,14 @@ fn start_failure(pod: &Pod, events: &[Json]) -> Option<ObjectFault> {
     })
 }
 
-fn sandbox_failure<'a>(pod: &Pod, events: &'a [Json]) -> Option<(StartFailureCause, &'a str)> {
+fn sandbox_failure<'a>(pod: &Pod, events: &'a [Event]) -> Option<(StartFailureCause, &'a str)> {
     if !may_lack_sandbox(pod) {
         return None;
     }
-    let own = events.iter().filter(|event| text(event, "/involvedObject/uid") == pod.metadata.uid);
-    let latest = own.max_by_key(|event| text(event, "/lastTimestamp"))?;
-    let message = text(latest, "/message");
-    let is_failure = FAILURE_EVENTS.contains(&text(latest, "/reason"));
+    let own = events.iter().filter(|event| event.involved_object.uid == pod.metadata.uid);
+    let latest = own.max_by_key(|event| &event.last_timestamp)?;
+    let message = latest.message.as_str();
+    let is_failure = FAILURE_EVENTS.contains(&latest.reason.as_str());
     is_failure.then(|| (node_cause(message).unwrap_or(StartFailureCause::Runtime), message))
 }
 
@@ -165,7 +167,7 @@ fn node_cause(message: &str) -> Option<StartFailureCause> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value as Json, json};
 
     use super::*;
     use crate::objects::samples::{parse, pod};
@@ -179,7 +181,7 @@ mod tests {
         let events = events.iter().enumerate().map(|(time, (reason, message))| {
             json!({ "involvedObject": { "uid": "1" }, "lastTimestamp": time.to_string(), "reason": reason, "message": message })
         });
-        match start_failure(&pod, &events.collect::<Vec<_>>())? {
+        match start_failure(&pod, &events.map(parse).collect::<Vec<_>>())? {
             ObjectFault::PodStart { cause, .. } => Some(cause),
             other => panic!("{other:?}"),
         }
@@ -228,6 +230,6 @@ mod tests {
         "10.42.0.2".clone_into(&mut pods[0].status.pod_ip);
         assert_eq!(sample_addresses(&pods, &[])["a"], [IpAddr::from([10, 42, 0, 2])]);
         let policy = json!({ "metadata": { "namespace": "shop" } });
-        assert!(sample_addresses(&pods, &[policy]).is_empty());
+        assert!(sample_addresses(&pods, &[parse(policy)]).is_empty());
     }
 }

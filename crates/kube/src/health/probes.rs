@@ -10,11 +10,11 @@ use k3sup_rs_cluster::health::HealthProbeResult::{
     Failed, Inconclusive, NoRoute, Passed, PolicyRoute, WrongAnswer,
 };
 use k3sup_rs_cluster::health::{HealthProbe, HealthProbeResult};
-use serde_json::Value as Json;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{pod_socket, text};
+use super::pod_socket;
+use crate::objects::KubeletSettings;
 use crate::{Client, escape};
 
 /// The time after which a probe has failed.
@@ -119,9 +119,9 @@ async fn kubelet_dns(
     api: IpAddr,
 ) -> Option<HealthProbeResult> {
     let path = format!("/api/v1/nodes/{}/proxy/configz", escape(node));
-    let config: Json = timeout(TIMEOUT, client.get(&path)).await.ok()?.ok()?;
-    let server: IpAddr = text(&config, "/kubeletconfig/clusterDNS/0").parse().ok()?;
-    let own_domain = text(&config, "/kubeletconfig/clusterDomain");
+    let config: KubeletSettings = timeout(TIMEOUT, client.get(&path)).await.ok()?.ok()?;
+    let server: IpAddr = config.kubeletconfig.cluster_dns.first()?.parse().ok()?;
+    let own_domain = config.kubeletconfig.cluster_domain.as_str();
     if (server, own_domain) == (service, domain) {
         return Some(Passed);
     }

@@ -11,7 +11,6 @@ use serde_json::{Value as Json, json};
 
 use super::recovery::Workload;
 use crate::client::POLL_INTERVAL;
-use crate::health::{array, text};
 use crate::{Client, escape};
 
 /// The time that a webhook gets to come back, for example after the drain of another node.
@@ -89,6 +88,14 @@ fn is_lasting(error: &ApiError) -> bool {
     let has = |part: &str| error.message.contains(part);
     let may_differ = ["exceeded quota", "denied the request", "denied request", "cannot create"];
     has("failed calling webhook") || (error.is("Forbidden") && !may_differ.into_iter().any(has))
+}
+
+fn text<'a>(object: &'a Json, path: &str) -> &'a str {
+    object.pointer(path).and_then(Json::as_str).unwrap_or_default()
+}
+
+fn array<'a>(object: &'a Json, path: &str) -> &'a [Json] {
+    object.pointer(path).and_then(Json::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -4,22 +4,18 @@ pub(crate) mod placement;
 mod problems;
 
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use k3sup_rs_cluster::health::{NodeState, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::ApiError;
-use serde_json::Value as Json;
 
 use crate::Client;
-use crate::health::{address, array, list, qualified_name, selected_pods, text};
-use crate::objects::{Node, Pod};
+use crate::health::list;
+use crate::objects::{Controller, Event, Metadata, Node, Pod, Service};
 
-/// The kinds whose objects are listed, with the field that has the desired number of pods. Other
-/// controllers, such as a database's operator, are known only from their pods.
-const CONTROLLERS: [(&str, &str); 3] = [
-    ("Deployment", "/spec/replicas"),
-    ("StatefulSet", "/spec/replicas"),
-    ("DaemonSet", "/status/desiredNumberScheduled"),
-];
+/// The kinds whose objects are listed. Other controllers, such as a database's operator, are known only
+/// from their pods.
+const CONTROLLERS: [&str; 3] = ["Deployment", "StatefulSet", "DaemonSet"];
 
 const WARNINGS: &str = "/api/v1/events?fieldSelector=type%3DWarning";
 
@@ -38,7 +34,7 @@ pub(crate) async fn read(client: &Client) -> Result<Vec<WorkloadState>, ApiError
     let (nodes, pods, services) = futures::try_join!(
         client.list::<Node>("/api/v1/nodes"),
         client.list::<Pod>("/api/v1/pods"),
-        list(client, "/api/v1/services"),
+        list::<Service>(client, "/api/v1/services"),
     )?;
     read_with(client, &nodes.iter().map(Node::state).collect::<Vec<_>>(), &pods, &services).await
 }
@@ -48,12 +44,13 @@ pub(crate) async fn read_with(
     client: &Client,
     nodes: &[NodeState],
     pods: &[Pod],
-    services: &[Json],
+    services: &[Service],
 ) -> Result<Vec<WorkloadState>, ApiError> {
     let mut controllers = Vec::new();
-    for (kind, desired) in CONTROLLERS {
-        let objects = list(client, &format!("/apis/apps/v1/{}s", kind.to_lowercase())).await?;
-        controllers.extend(objects.iter().map(|object| without_pods(kind, object, desired)));
+    for kind in CONTROLLERS {
+        let objects =
+            list::<Controller>(client, &format!("/apis/apps/v1/{}s", kind.to_lowercase())).await?;
+        controllers.extend(objects.iter().map(|object| without_pods(kind, object)));
     }
     let needs_events = pods.iter().any(|pod| !pod.is_ready() && !pod.has_finished());
     let events = if needs_events { list(client, WARNINGS).await? } else { Vec::new() };
@@ -63,19 +60,20 @@ pub(crate) async fn read_with(
     Ok(all)
 }
 
-/// Returns the state that `object` is in if it has no pods.
-fn without_pods(kind: &str, object: &Json, desired: &str) -> WorkloadState {
-    let number = |path: &str| object.pointer(path).and_then(Json::as_u64).unwrap_or(0);
-    let mut conditions = array(object, "/status/conditions").iter();
-    let failure = conditions.find(|it| text(it, "/type") == "ReplicaFailure");
+/// Returns a state that only says which object it is about.
+fn identified(kind: &str, metadata: &Metadata) -> WorkloadState {
     let mut state = WorkloadState::default();
-    state.name = format!("{kind} {}", qualified_name(object));
-    text(object, "/metadata/uid").clone_into(&mut state.uid);
-    state.generation = number("/metadata/generation");
-    if object.pointer("/metadata/deletionTimestamp").is_none() {
-        state.desired = usize::try_from(number(desired)).unwrap_or(0);
-    }
-    let reason = failure.map(|it| text(it, "/message"));
+    state.name = format!("{kind} {}", metadata.qualified_name());
+    state.uid.clone_from(&metadata.uid);
+    state.generation = metadata.generation;
+    state
+}
+
+/// Returns the state that `controller` is in if it has no pods.
+fn without_pods(kind: &str, controller: &Controller) -> WorkloadState {
+    let mut state = identified(kind, &controller.metadata);
+    state.desired = controller.desired();
+    let reason = controller.replica_failure();
     let reason = reason.or((kind == "DaemonSet" && state.desired == 0).then_some("no node fits"));
     state.problem = reason.map(|reason| (WorkloadCause::Cluster, reason.to_owned()));
     state
@@ -85,7 +83,7 @@ fn with_pods(
     controllers: Vec<WorkloadState>,
     pods: &[Pod],
     nodes: &[NodeState],
-    events: &[Json],
+    events: &[Event],
 ) -> Vec<WorkloadState> {
     let mut all: BTreeMap<_, _> = controllers.into_iter().map(|it| (it.name.clone(), it)).collect();
     for pod in pods.iter().filter(|pod| !pod.has_finished()) {
@@ -109,22 +107,22 @@ fn with_pods(
     all.into_values().collect()
 }
 
-fn service_state(service: &Json, pods: &[Pod]) -> Option<WorkloadState> {
-    let mut pods = selected_pods(service, pods)?;
+fn service_state(service: &Service, pods: &[Pod]) -> Option<WorkloadState> {
+    let mut pods = service.pods(pods)?;
     pods.retain(|pod| !pod.has_finished() && pod.metadata.deletion_timestamp.is_none());
-    let mut state = without_pods("Service", service, "");
+    let mut state = identified("Service", &service.metadata);
     state.desired = pods.len();
     state
         .ready_on
         .extend(pods.iter().filter(|it| it.is_ready()).map(|it| it.spec.node_name.clone()));
-    for port in array(service, "/spec/ports").iter().filter(|it| text(it, "/protocol") == "TCP") {
-        let target = port.get("targetPort").map(Json::to_string).unwrap_or_default();
-        for (ip, field, policy) in [
-            (text(service, "/spec/clusterIP"), "port", "/spec/internalTrafficPolicy"),
-            ("0.0.0.0", "nodePort", "/spec/externalTrafficPolicy"),
+    for port in service.spec.ports.iter().filter(|it| it.protocol == "TCP") {
+        let target = port.target_port.as_ref().map(ToString::to_string).unwrap_or_default();
+        let on_nodes = port.node_port.map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
+        for (address, policy) in [
+            (service.address(port.port), &service.spec.internal_traffic_policy),
+            (on_nodes, &service.spec.external_traffic_policy),
         ] {
-            let address = port.get(field).and_then(|it| address(ip, it));
-            if text(service, policy) == "Local" {
+            if policy == "Local" {
                 state.local_ports.extend(address);
             } else {
                 state.ports.extend(address.map(|it| (it, target.clone())));
@@ -139,7 +137,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::objects::samples::pod;
+    use crate::objects::samples::{parse, pod};
 
     #[test]
     fn the_pods_of_all_revisions_count_for_their_deployment() {
@@ -156,8 +154,7 @@ mod tests {
             "metadata": { "namespace": "shop", "name": "web", "generation": 1 },
             "spec": { "replicas": 3 },
         });
-        let all =
-            with_pods(vec![without_pods("Deployment", &web, "/spec/replicas")], &pods, &[], &[]);
+        let all = with_pods(vec![without_pods("Deployment", &parse(web))], &pods, &[], &[]);
         assert_eq!(
             all.iter().map(ToString::to_string).collect::<Vec<_>>(),
             ["Cluster shop/db has 1 of 1 pods ready", "Deployment shop/web has 2 of 3 pods ready"]

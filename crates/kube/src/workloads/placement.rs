@@ -7,8 +7,8 @@ use serde::Deserialize as _;
 use serde_json::Value as Json;
 
 use super::name_of;
-use crate::health::{list, text};
-use crate::objects::{Affinity, Node, PersistentVolume, Pod, Taint, Toleration, has_labels};
+use crate::health::list;
+use crate::objects::{Controller, Node, PersistentVolume, Pod, Taint, Toleration, has_labels};
 use crate::{Client, node_metadata};
 
 /// Returns the effect on each node whose labels or taints differ from those `desired`.
@@ -19,7 +19,7 @@ pub(crate) async fn effects(
     let (nodes, mut pods, daemons, volumes) = futures::try_join!(
         client.list::<Json>("/api/v1/nodes"),
         client.list::<Pod>("/api/v1/pods"),
-        list(client, "/apis/apps/v1/daemonsets"),
+        list::<Controller>(client, "/apis/apps/v1/daemonsets"),
         client.list::<PersistentVolume>("/api/v1/persistentvolumes"),
     )?;
     restore_affinities(&mut pods, &daemons);
@@ -27,13 +27,12 @@ pub(crate) async fn effects(
 }
 
 /// Gives the pods of `daemons` the affinity of their templates. Their own names only their node.
-fn restore_affinities(pods: &mut [Pod], daemons: &[Json]) {
+fn restore_affinities(pods: &mut [Pod], daemons: &[Controller]) {
     for pod in pods.iter_mut().filter(|pod| pod.belongs_to_node()) {
         let owner = pod.metadata.controller().map(|it| it.uid.as_str());
-        let daemon = daemons.iter().find(|it| Some(text(it, "/metadata/uid")) == owner);
-        let affinity = daemon.and_then(|it| it.pointer("/spec/template/spec/affinity"));
+        let daemon = daemons.iter().find(|it| Some(it.metadata.uid.as_str()) == owner);
         pod.spec.affinity =
-            affinity.and_then(|it| Affinity::deserialize(it).ok()).unwrap_or_default();
+            daemon.map(|it| it.spec.template.spec.affinity.clone()).unwrap_or_default();
     }
 }
 
@@ -159,7 +158,7 @@ mod tests {
         let mut pods = [pod("log-1", "a", Some("DaemonSet"))];
         restore_affinities(
             &mut pods,
-            &[json!({ "metadata": { "uid": "log" }, "spec": { "template": template } })],
+            &[parse(json!({ "metadata": { "uid": "log" }, "spec": { "template": template } }))],
         );
         let desired = ["a", "b"]
             .map(|name| parse(json!({ "name": name, "labels": { "quiet": "1" }, "taints": [] })));

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::health::WorkloadCause::{Application, Cluster, Starting};
 use k3sup_rs_cluster::health::{NodeState, WorkloadCause};
-use serde_json::Value as Json;
 
-use crate::health::{age, text};
-use crate::objects::Pod;
+use crate::objects::{Event, Pod, age};
 
 /// A kubelet also forgets a container's crashes once it has run for ten minutes.
 const CRASH_MEMORY: Duration = Duration::from_secs(600);
@@ -28,11 +26,11 @@ pub(super) fn has_crashed(pod: &Pod) -> bool {
     let mut exits = pod.containers().filter_map(|container| container.last_state.stopped());
     exits.any(|exit| {
         exit.reason != "Unknown"
-            && exit.finished_at.as_ref().is_some_and(|it| age(it) < CRASH_MEMORY)
+            && exit.finished_at.as_ref().is_some_and(|it| age(Some(it)) < CRASH_MEMORY)
     })
 }
 
-pub(super) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Json]) -> (WorkloadCause, String) {
+pub(super) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Event]) -> (WorkloadCause, String) {
     let node = &pod.spec.node_name;
     if let Some(message) = pod.scheduling_problem() {
         let reason = message.split(" preemption: ").next().unwrap_or(message);
@@ -51,29 +49,27 @@ pub(super) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Json]) -> (Workl
         return (Application, describe(&state.reason, &state.message));
     }
     if pod.status.phase != "Pending" {
-        let message =
-            latest_event(pod, events, &["Unhealthy"]).map_or("", |it| text(it, "/message"));
+        let message = latest_event(pod, events, &["Unhealthy"]).map_or("", |it| &it.message);
         return (Starting, describe("a pod has not passed its readiness probe", message));
     }
     setup_failure(pod, events).unwrap_or_else(|| (Starting, "a pod is starting".to_owned()))
 }
 
-fn setup_failure(pod: &Pod, events: &[Json]) -> Option<(WorkloadCause, String)> {
-    let is_overdue = age(pod.metadata.creation_timestamp.as_ref()?) > SETUP_TIME;
+fn setup_failure(pod: &Pod, events: &[Event]) -> Option<(WorkloadCause, String)> {
+    let is_overdue = pod.metadata.age() > SETUP_TIME;
     let latest = latest_event(pod, events, &SETUP_FAILURES);
     let latest = latest.filter(|_| is_overdue && !pod.has_sandbox())?;
-    let message = text(latest, "/message");
+    let message = &latest.message;
     let lacks_own_object = [": configmap ", ": secret "].iter().any(|it| message.contains(it));
     let cause = if lacks_own_object { Application } else { Cluster };
-    Some((cause, describe(text(latest, "/reason"), message)))
+    Some((cause, describe(&latest.reason, message)))
 }
 
-fn latest_event<'a>(pod: &Pod, events: &'a [Json], reasons: &[&str]) -> Option<&'a Json> {
+fn latest_event<'a>(pod: &Pod, events: &'a [Event], reasons: &[&str]) -> Option<&'a Event> {
     let matching = events.iter().filter(|event| {
-        text(event, "/involvedObject/uid") == pod.metadata.uid
-            && reasons.contains(&text(event, "/reason"))
+        event.involved_object.uid == pod.metadata.uid && reasons.contains(&event.reason.as_str())
     });
-    matching.max_by_key(|event| text(event, "/lastTimestamp"))
+    matching.max_by_key(|event| &event.last_timestamp)
 }
 
 fn describe(reason: &str, message: &str) -> String {
@@ -100,9 +96,9 @@ mod tests {
                 "metadata": { "uid": "1", "creationTimestamp": "2020-01-01T00:00:00Z" },
                 "status": { "phase": "Pending", "containerStatuses": containers },
             }));
-            let events = [
+            let events = [parse(
                 json!({ "involvedObject": { "uid": "1" }, "reason": "FailedMount", "message": message }),
-            ];
+            )];
             assert_eq!(explain(&pod, &[], &events).0, expected, "{state} {message}");
             "10.42.0.2".clone_into(&mut pod.status.pod_ip);
             assert_ne!(explain(&pod, &[], &events).0, Cluster, "the event is outdated");

@@ -1,9 +1,20 @@
 //! The fields of Kubernetes objects that k3sup-rs reads. All others are ignored.
 
+mod controllers;
+mod extensions;
+mod services;
+mod storage;
+
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use k3sup_rs_cluster::health::NodeState;
 use serde::Deserialize;
+
+pub(crate) use self::controllers::{Controller, Event, Lease};
+pub(crate) use self::extensions::{ApiService, Webhook, WebhookConfiguration};
+pub(crate) use self::services::{Endpoints, Service, TargetPort};
+pub(crate) use self::storage::{Claim, PersistentVolume, StorageClass};
 
 /// The labels or annotations of an object.
 pub type Labels = BTreeMap<String, String>;
@@ -23,13 +34,18 @@ pub struct Object<Spec: Default, Status: Default> {
 /// A Node.
 pub type Node = Object<NodeSpec, NodeStatus>;
 pub(crate) type Pod = Object<PodSpec, PodStatus>;
-pub(crate) type Service = Object<ServiceSpec, Unread>;
 pub(crate) type DisruptionBudget = Object<BudgetSpec, BudgetStatus>;
-pub(crate) type PersistentVolume = Object<VolumeSpec, Unread>;
+pub(crate) type NetworkPolicy = Object<Unread, Unread>;
 
 /// A part of an object that is not read.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct Unread {}
+
+/// Returns the time since `timestamp` by this host's clock, or zero if it is missing, invalid or ahead.
+pub(crate) fn age(timestamp: Option<&str>) -> Duration {
+    let time = timestamp.and_then(|it| humantime::parse_rfc3339(it).ok());
+    time.and_then(|it| it.elapsed().ok()).unwrap_or_default()
+}
 
 /// The metadata of an object.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -41,6 +57,7 @@ pub struct Metadata {
     pub resource_version: String,
     pub(crate) namespace: String,
     pub(crate) uid: String,
+    pub(crate) generation: u64,
     pub(crate) labels: Labels,
     pub(crate) annotations: Labels,
     pub(crate) owner_references: Vec<OwnerReference>,
@@ -52,6 +69,11 @@ impl Metadata {
     /// Returns `namespace/name`.
     pub(crate) fn qualified_name(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Returns the time since the object's creation.
+    pub(crate) fn age(&self) -> Duration {
+        age(self.creation_timestamp.as_deref())
     }
 
     /// Returns the owner that manages the object.
@@ -71,13 +93,14 @@ pub(crate) struct OwnerReference {
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub(crate) struct Condition {
     #[serde(rename = "type")]
     kind: String,
     status: String,
     reason: String,
     pub(crate) message: String,
+    pub(crate) last_transition_time: Option<String>,
 }
 
 fn condition<'a>(conditions: &'a [Condition], kind: &str) -> Option<&'a Condition> {
@@ -125,6 +148,20 @@ struct NodeAddress {
     #[serde(rename = "type")]
     kind: String,
     address: String,
+}
+
+/// A kubelet's response to `/configz`.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct KubeletSettings {
+    pub(crate) kubeletconfig: KubeletConfiguration,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct KubeletConfiguration {
+    #[serde(rename = "clusterDNS")]
+    pub(crate) cluster_dns: Vec<String>,
+    pub(crate) cluster_domain: String,
 }
 
 impl Node {
@@ -297,12 +334,6 @@ impl Pod {
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct ServiceSpec {
-    pub(crate) selector: Labels,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
 pub(crate) struct BudgetSpec {
     pub(crate) selector: Option<Selector>,
 }
@@ -322,13 +353,6 @@ impl DisruptionBudget {
         self.metadata.namespace == pod.metadata.namespace
             && selector.is_some_and(|selector| selector.matches(&pod.metadata.labels))
     }
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(crate) struct VolumeSpec {
-    pub(crate) claim_ref: Option<Metadata>,
-    pub(crate) node_affinity: NodeAffinity,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -1,0 +1,119 @@
+//! Services and their endpoints.
+
+use std::fmt;
+use std::net::SocketAddr;
+
+use serde::Deserialize;
+
+use super::{Labels, Object, Pod, Unread, has_labels};
+
+pub(crate) type Service = Object<ServiceSpec, ServiceStatus>;
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ServiceSpec {
+    #[serde(rename = "type")]
+    kind: String,
+    pub(crate) selector: Labels,
+    #[serde(rename = "clusterIP")]
+    pub(crate) cluster_ip: String,
+    #[serde(rename = "externalIPs")]
+    external_ips: Vec<String>,
+    pub(crate) ports: Vec<ServicePort>,
+    pub(crate) internal_traffic_policy: String,
+    pub(crate) external_traffic_policy: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ServicePort {
+    pub(crate) protocol: String,
+    pub(crate) port: u16,
+    pub(crate) node_port: Option<u16>,
+    pub(crate) target_port: Option<TargetPort>,
+}
+
+/// The port of a pod.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum TargetPort {
+    Number(u16),
+    Name(String),
+}
+
+/// Writes it as JSON, which is the form in stored records.
+impl fmt::Display for TargetPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Number(number) => write!(f, "{number}"),
+            Self::Name(name) => write!(f, "\"{name}\""),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ServiceStatus {
+    load_balancer: LoadBalancerStatus,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct LoadBalancerStatus {
+    ingress: Vec<Unread>,
+}
+
+impl Service {
+    /// Returns those of `pods` that it selects, or `None` if it has no selector.
+    pub(crate) fn pods<'a>(&self, pods: &'a [Pod]) -> Option<Vec<&'a Pod>> {
+        let selector = Some(&self.spec.selector).filter(|it| !it.is_empty())?;
+        let is_selected = |pod: &&Pod| {
+            pod.metadata.namespace == self.metadata.namespace
+                && has_labels(&pod.metadata.labels, selector)
+        };
+        Some(pods.iter().filter(is_selected).collect())
+    }
+
+    /// Returns its address for `port`, unless it is headless.
+    pub(crate) fn address(&self, port: u16) -> Option<SocketAddr> {
+        Some(SocketAddr::new(self.spec.cluster_ip.parse().ok()?, port))
+    }
+
+    /// Returns whether it asks for an external address, and has none.
+    pub(crate) fn awaits_load_balancer(&self) -> bool {
+        self.spec.kind == "LoadBalancer"
+            && self.status.load_balancer.ingress.is_empty()
+            && self.spec.external_ips.is_empty()
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Endpoints {
+    subsets: Vec<EndpointSubset>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct EndpointSubset {
+    addresses: Vec<EndpointAddress>,
+    ports: Vec<ServicePort>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct EndpointAddress {
+    ip: String,
+}
+
+impl Endpoints {
+    /// Returns the ready endpoints, each with its first port.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.subsets.iter().flat_map(|subset| {
+            let endpoint = |it: &EndpointAddress| {
+                Some(SocketAddr::new(it.ip.parse().ok()?, subset.ports.first()?.port))
+            };
+            subset.addresses.iter().filter_map(endpoint)
+        })
+    }
+}

@@ -1,0 +1,36 @@
+//! Volumes, their claims and their classes.
+
+use serde::Deserialize;
+
+use super::{Metadata, NodeAffinity, Object};
+
+pub(crate) type PersistentVolume = Object<VolumeSpec, VolumeStatus>;
+pub(crate) type Claim = Object<ClaimSpec, VolumeStatus>;
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct VolumeSpec {
+    pub(crate) claim_ref: Option<Metadata>,
+    pub(crate) node_affinity: NodeAffinity,
+    pub(crate) storage_class_name: String,
+}
+
+/// The status of a volume or of a claim.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct VolumeStatus {
+    pub(crate) phase: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ClaimSpec {
+    pub(crate) storage_class_name: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct StorageClass {
+    pub(crate) metadata: Metadata,
+    pub(crate) volume_binding_mode: String,
+}
