@@ -6,6 +6,12 @@
     path: "{{ layout.data_dir }}/server/cred/encryption-config.json"
     get_checksum: false
   register: keys
+# If only the keys are missing, K3s gets them from its datastore at its next start.
+- name: Look for the state of the encryption
+  stat:
+    path: "{{ layout.data_dir }}/server/cred/encryption-state.json"
+    get_checksum: false
+  register: key_state
 - name: Refuse to enable encryption on one server
   fail:
     msg: >-
@@ -13,9 +19,9 @@
       Enable it on all servers with: k3sup-rs secrets-encrypt enable
   when:
     - k3s_config['secrets-encryption'] | default(false) | bool
-    - k3sup_bootstrap.action in ['none', 'start'] and not keys.stat.exists
+    - k3sup_bootstrap.action in ['none', 'start'] and not keys.stat.exists and not key_state.stat.exists
 - name: Keep the setting while Secrets are encrypted
-  when: keys.stat.exists and not k3s_config | k3sup.encrypts_secrets(k3s_settings | default({})) and not run.past_fence
+  when: (keys.stat.exists or key_state.stat.exists) and not k3s_config | k3sup.encrypts_secrets(k3s_settings | default({})) and not run.past_fence
   block:
     # The first provider is the one that encrypts. `k3s secrets-encrypt disable` puts `identity` there.
     - name: Check whether this run would turn the encryption off
