@@ -66,6 +66,10 @@ pub const KUBERNETES: &[Fault] = &[
     .latent(),
     Fault::new("dns-scaled-to-zero", Cluster, "dns", |testbed, _| {
         testbed.kubectl("scale -n kube-system deployment/coredns --replicas=0");
+    })
+    // `up` repairs only the built-in node's DNS.
+    .by_hand("kubectl -n kube-system scale", |testbed, _| {
+        testbed.kubectl("scale -n kube-system deployment/coredns --replicas=2");
     }),
     Fault::new("dns-service-deleted", Cluster, "dns", |testbed, _| {
         testbed.kubectl("delete -n kube-system service/kube-dns --ignore-not-found");
