@@ -311,7 +311,11 @@ impl Drop for Fleet {
                 "the machines stay up for {seconds} s: {}",
                 self.network.dir.path().display()
             );
-            std::thread::sleep(std::time::Duration::from_secs(seconds));
+            let end = std::time::Instant::now() + std::time::Duration::from_secs(seconds);
+            while std::time::Instant::now() < end {
+                self.finish_reboots(|_| true);
+                std::thread::sleep(std::time::Duration::from_millis(500));
+            }
         }
     }
 }
