@@ -75,8 +75,11 @@ fn manual_real_k3s_judges_edits_by_the_application() {
     let mut cluster = Cluster { fleet: fleet(&HOSTS[..3]) };
     write_manifest(&cluster, "web.json", &application("web", WEB, 3));
     cluster.fleet.common += "    manifests: [manifests]\n";
-    // The first two are for the built-in node, and K3s chooses the cgroup driver itself.
-    harm::judge_edits(&mut cluster, &["kubernetes_images", "service_environment", "cgroupDriver"]);
+    // The first two are for the built-in node, and K3s chooses the cgroup driver itself. It reaches its
+    // kubelets through a tunnel, and this cluster has no DNS that could be harmed.
+    let skipped =
+        ["kubernetes_images", "service_environment", "cgroupDriver", "[address=", "cluster-d"];
+    harm::judge_edits(&mut cluster, &skipped);
 }
 
 fn write_manifest(cluster: &Cluster, name: &str, object: &Json) {

@@ -136,7 +136,6 @@ pub fn doctor_names_a_workload_without_a_node(cluster: &mut Cluster) {
     );
 }
 
-/// `K3SUP_TEST_EDITS` selects the edits that contain one of its comma-separated words.
 #[test]
 #[ignore = "needs Kubernetes and root: run `cargo xtask test --soak`"]
 fn soak_edits_are_judged_by_the_application() {
@@ -148,6 +147,12 @@ fn soak_edits_are_judged_by_the_application() {
         .current_dir(cluster.file(""))
         .status();
     assert!(status.unwrap().success());
+    judge_edits(&mut cluster, &[]);
+}
+
+/// Creates three servers with the application, and applies each edit that contains none of the words in
+/// `skipped`. `K3SUP_TEST_EDITS` selects the edits that contain one of its comma-separated words.
+pub fn judge_edits(cluster: &mut Cluster, skipped: &[&str]) {
     cluster.ok("up", &[]);
     cluster.wait_for_replicas("web", "3");
     cluster.kubectl(&format!("create deployment crashing --image={IMAGE} -- /busybox sleep 5"));
@@ -158,10 +163,13 @@ fn soak_edits_are_judged_by_the_application() {
     let edits = HARMFUL.map(|it| (it, false)).into_iter().chain(HARMLESS.map(|it| (it, true)));
     let mut misjudged = Vec::new();
     let filter = std::env::var("K3SUP_TEST_EDITS").unwrap_or_default();
-    let is_selected = |edit: &str| filter.split(',').any(|word| edit.contains(word));
+    let is_selected = |edit: &str| {
+        filter.split(',').any(|word| edit.contains(word))
+            && !skipped.iter().any(|word| edit.contains(word))
+    };
     for (edit, is_harmless) in edits.filter(|it| is_selected(it.0)) {
         eprintln!("edit: {edit}");
-        let (code, output) = up_with(&mut cluster, edit, &[]);
+        let (code, output) = up_with(cluster, edit, &[]);
         assert!(!output.contains(".tar does not exist"), "{output}");
         misjudged.extend(((code == Some(0)) != is_harmless).then_some(edit));
         assert_eq!(cluster.kubectl(containers), before, "{edit}");

@@ -173,7 +173,10 @@ fn a_blocked_drain_is_predicted_and_undone(cluster: &mut Cluster) {
     let reboot = ["--all", "--yes", "--limit", "server3"];
     for mode in ["--check", "--yes"] {
         let (code, output) = cluster.run("reboot", &["--all", mode]);
-        assert!(output.contains("default/strict can never") && output.contains("default/lone"), "{output}");
+        assert!(
+            output.contains("default/strict can never") && output.contains("default/lone"),
+            "{output}"
+        );
         assert_eq!(code, Some(6));
         assert!(mode == "--check" || !output.contains("Reboot the host"), "{output}");
     }
@@ -181,7 +184,10 @@ fn a_blocked_drain_is_predicted_and_undone(cluster: &mut Cluster) {
     // The drain waits for a budget that its owner may lift.
     let uid = cluster.kubectl("get pod lone -o jsonpath={.metadata.uid}");
     let owner = json!({ "apiVersion": "v1", "kind": "Pod", "name": "lone", "uid": uid });
-    cluster.kubectl(&format!("patch pdb strict -p '{}'", json!({ "metadata": { "ownerReferences": [owner] } })));
+    cluster.kubectl(&format!(
+        "patch pdb strict -p '{}'",
+        json!({ "metadata": { "ownerReferences": [owner] } })
+    ));
     let blocked = ["--drain-force", "--drain-timeout", "3s", "--drain-selector", "run=lone"];
     let (code, output) = cluster.run("reboot", &[&reboot[..], &blocked].concat());
     assert!(code != Some(0) && output.contains("the host was not rebooted"), "{output}");
