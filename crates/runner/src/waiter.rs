@@ -71,7 +71,17 @@ impl Waiter {
         context: &impl WaitContext,
         reason: &str,
     ) -> Result<bool, Failure> {
-        let delay = self.interval.min(self.timeout.saturating_sub(self.elapsed()));
+        self.retry_within(context, reason, self.interval).await
+    }
+
+    /// Like [`Self::retry`], with a pause of at most `limit`.
+    pub(crate) async fn retry_within(
+        &mut self,
+        context: &impl WaitContext,
+        reason: &str,
+        limit: Duration,
+    ) -> Result<bool, Failure> {
+        let delay = self.interval.min(limit).min(self.timeout.saturating_sub(self.elapsed()));
         if delay.is_zero() {
             return Ok(false);
         }

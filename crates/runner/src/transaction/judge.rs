@@ -10,7 +10,7 @@ use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError, Change, FileCon
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 
-use super::planner::{self, Policy, RECOVERY_TIME, Step, Verification};
+use super::planner::{self, Harm, Policy, RECOVERY_TIME, Step, Verification};
 use super::ports::{self, Ports};
 use super::record::{self, Record};
 use super::{Transaction, api, keeps_changes, tokens};
@@ -28,6 +28,10 @@ const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The time that the first test pod gets. Later ones get more, in case the host is only slow.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The time that the tests of pods and Deployments usually take. They fill the end of the healthy period,
+/// by when another server has also taken over the controllers of a restarted one.
+const PROBING_TIME: Duration = Duration::from_secs(3);
 
 /// The time in which the workloads must become readable before a node is changed.
 pub(super) const BASELINE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -293,6 +297,27 @@ struct Case {
     policy: Policy,
 }
 
+impl Case {
+    fn has_probes(&self) -> bool {
+        self.record.starts_pods || self.record.replaces_pods
+    }
+
+    /// Runs the tests that have yet to pass, and returns the harm that they show.
+    async fn probe(&mut self, run: &mut Run<'_>, elapsed: Duration) -> Vec<Harm> {
+        let (Self { record, policy, .. }, mut harms) = (self, Vec::new());
+        if record.starts_pods {
+            let result = probe(run, &record.node, PROBE_TIMEOUT + elapsed / 4).await;
+            record.starts_pods = result != PodProbe::Started;
+            harms.extend(policy.probe_harm(&record.node, &result));
+        }
+        if record.replaces_pods {
+            record.replaces_pods = !replaces_pods(run).await;
+            harms.extend(record.replaces_pods.then(|| policy.deployment_harm()));
+        }
+        harms
+    }
+}
+
 /// Observes the cluster until `hosts` have had an unbroken healthy period, or their harm is final.
 async fn compare(
     run: &mut Run<'_>,
@@ -338,19 +363,12 @@ async fn compare(
             }
         }
         // While requests of pods fail, the slow probes must not delay the rollback.
-        let has_time = harms.is_empty();
-        for Case { record, policy, .. } in
-            cases.iter_mut().filter(|it| has_time && it.record.starts_pods)
+        if harms.is_empty()
+            && verification.remaining(waiter.elapsed()).is_none_or(|it| it <= PROBING_TIME)
         {
-            let result = probe(run, &record.node, PROBE_TIMEOUT + waiter.elapsed() / 4).await;
-            record.starts_pods = result != PodProbe::Started;
-            harms.extend(policy.probe_harm(&record.node, &result));
-        }
-        for Case { record, policy, .. } in
-            cases.iter_mut().filter(|it| has_time && it.record.replaces_pods)
-        {
-            record.replaces_pods = !replaces_pods(run).await;
-            harms.extend(record.replaces_pods.then(|| policy.deployment_harm()));
+            for case in &mut cases {
+                harms.extend(case.probe(run, waiter.elapsed()).await);
+            }
         }
         let (health, now) = (observe(run).await, waiter.elapsed());
         harms.extend(cases.iter().flat_map(|it| it.policy.harms(&it.record, &health)));
@@ -370,8 +388,13 @@ async fn compare(
         let messages: BTreeSet<&str> = harms.iter().map(|it| it.message.as_str()).collect();
         let message = run.context.masker.mask(&Vec::from_iter(messages).join("; "));
         let reason = if harms.is_empty() { "its pods may still end" } else { &message };
-        if verification.next(&harms, now) == Step::Wait {
-            waiter.retry(&*run.context, reason).await?;
+        let has_probes = cases.iter().any(Case::has_probes);
+        let step = verification.next(&harms, now);
+        if step == Step::Wait || (step == Step::Accept && has_probes) {
+            let reserve = PROBING_TIME * u32::from(has_probes);
+            let remaining = verification.remaining(waiter.elapsed());
+            let limit = remaining.map_or(POLL_INTERVAL, |it| it.saturating_sub(reserve));
+            waiter.retry_within(&*run.context, reason, limit).await?;
             continue;
         }
         if subject == Subject::Settings {

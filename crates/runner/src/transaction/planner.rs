@@ -210,6 +210,12 @@ impl Verification {
         Self { settling_time, deadline, healthy_since: None, harmed_since: BTreeMap::new() }
     }
 
+    /// Returns the rest of the healthy period, or `None` if the last observation has found harm.
+    pub(super) fn remaining(&self, now: Duration) -> Option<Duration> {
+        let end = self.healthy_since.unwrap_or(now) + self.settling_time;
+        self.harmed_since.is_empty().then(|| end.saturating_sub(now))
+    }
+
     pub(super) fn next(&mut self, harms: &[Harm], now: Duration) -> Step {
         let since = |it: &Harm| (it.patience, *self.harmed_since.get(&it.patience).unwrap_or(&now));
         self.harmed_since = harms.iter().map(since).collect();
