@@ -59,7 +59,8 @@ impl Tool {
             let (time, gap) = virtual_ip::longest_gap(&cluster.fleet.network, restart);
             figures.push(("Rolling `restart`, s", time));
             figures.push(("Longest gap of `api_vip` during it, s", gap));
-            cluster.fleet.common += "    manifests: [objects.yaml]\n";
+            figures.extend(rollouts_under_requests(&mut cluster));
+            cluster.fleet.common = cluster.fleet.common.replace("[web.yaml]", "[objects.yaml]");
             cluster.fleet.ok("up", &[]);
             wait_for_controllers(&cluster);
             let time = unchanged_up(&cluster);
@@ -81,6 +82,27 @@ impl Tool {
         eprintln!("{self:?}: {figures:.2?}");
         figures
     }
+}
+
+/// Deploys an application, and measures rollouts during which none of its requests may fail.
+fn rollouts_under_requests(cluster: &mut Cluster) -> Figures {
+    cluster.fleet.common += "    manifests: [web.yaml]\n";
+    cluster.fleet.ok("up", &[]);
+    cluster.wait_for_replicas("web", "3");
+    cluster.start_clients();
+    let restart = seconds(|| cluster.fleet.ok("restart", &["--yes"]));
+    cluster.fleet.common += "    tls_san: [harmless.example]\n";
+    let setting = seconds(|| {
+        let output = cluster.fleet.ok("up", &[]);
+        assert_eq!(output.matches("Restart the service").count(), 3, "{output}");
+    });
+    cluster.assert_no_call_failed("the rollouts");
+    cluster.stop_clients();
+    cluster.kubectl("delete -f web.yaml");
+    vec![
+        ("Rolling `restart` with an application, s", restart),
+        ("A harmless setting with it, s", setting),
+    ]
 }
 
 pub(crate) fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
