@@ -7,7 +7,7 @@ use crate::pods::IMAGE;
 use crate::support::kubernetes::VERSION;
 
 /// Each edit is a variable, or entries of `config` in braces.
-const HARMFUL: [&str; 16] = [
+const HARMFUL: [&str; 17] = [
     "node_taints: ['CriticalAddonsOnly=true:NoExecute']",
     "dedicated_control_plane: true",
     "{kubelet-arg: [max-pods=1]}",
@@ -24,9 +24,10 @@ const HARMFUL: [&str; 16] = [
     "{kube-controller-manager-arg: [controllers=bootstrapsigner]}",
     "{kube-apiserver-arg: [api-audiences=vault]}",
     "{kube-apiserver-arg: ['service-account-issuer=https://issuer.test']}",
+    "{kube-apiserver-arg: [api-audiences=vault], https-listen-port: 7443}",
 ];
 
-const HARMLESS: [&str; 12] = [
+const HARMLESS: [&str; 13] = [
     "node_labels: {zone: shed}",
     "node_labels: {zone: attic, disk: ssd}",
     "node_taints: ['slow:PreferNoSchedule']",
@@ -37,6 +38,7 @@ const HARMLESS: [&str; 12] = [
     "{kube-apiserver-arg: [event-ttl=2h]}",
     "{kube-controller-manager-arg: [terminated-pod-gc-threshold=100]}",
     "{tls-san: [api.example.test]}",
+    "{https-listen-port: 7443}",
     "snapshot: {retention: 9}",
     "service_environment: {GOGC: '90'}",
 ];

@@ -5,7 +5,7 @@
 //! loopback health port with the secret from its data directory.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::view::{ClusterView, DiskView};
@@ -109,7 +109,7 @@ async fn fetch_view(
 /// `None` if nothing responds.
 pub async fn metrics(data_dir: &Path, authority: &str) -> Result<Option<String>, ClientError> {
     let Some(client) = LocalNodeClient::open(data_dir, authority)? else { return Ok(None) };
-    let response = match client.request("GET", "/metrics", &[]).await {
+    let response = match client.request_at(authority, "GET", "/metrics", &[]).await {
         Err(HttpError::Connect(_)) => return Ok(None),
         other => other.map_err(|source| client.http_error(source))?,
     };
@@ -286,6 +286,17 @@ struct LocalNodeClient {
     connector: Connector,
     supervisor: String,
     bearer: Option<Secret>,
+    data_dir: PathBuf,
+}
+
+/// Returns `supervisor` with the port on which the server has last started Kubernetes, if that is another.
+fn at_running_port(data_dir: &Path, supervisor: &str) -> Option<String> {
+    let text = std::fs::read(data_dir.join("kubernetes/admin.kubeconfig")).ok()?;
+    let kubeconfig: serde_json::Value = serde_json::from_slice(&text).ok()?;
+    let (_, running) =
+        kubeconfig.pointer("/clusters/0/cluster/server")?.as_str()?.rsplit_once(':')?;
+    let (address, requested) = supervisor.rsplit_once(':')?;
+    (running != requested).then(|| format!("{address}:{running}"))
 }
 
 impl LocalNodeClient {
@@ -304,31 +315,51 @@ impl LocalNodeClient {
         let data = DataDir::new(data_dir);
         let tree = data.tree();
         let (certificate, key) = tree.admin_paths();
-        let supervisor = supervisor.to_owned();
+        let (supervisor, data_dir) = (supervisor.to_owned(), data_dir.to_owned());
         if let Some(certificate) = files::read_private(&certificate)?
             && let Some(key) = files::read_private(&key)?
             && let Some(ca) = read_trusted_cas(&tree)?
         {
             let pair = KeyPairPem { certificate, key: Secret::new(key) };
             let connector = Connector::tls(tls::client(&ca, Some(&pair), &[])?, timeout);
-            return Ok(Some(Self { connector, supervisor, bearer: None }));
+            return Ok(Some(Self { connector, supervisor, bearer: None, data_dir }));
         }
         let token = files::read_private(&data.agent().join(LOCAL_TOKEN_FILE))?;
         Ok(token.map(|token| Self {
             connector: Connector::plain(timeout),
             supervisor,
             bearer: Some(Secret::new(token.trim())),
+            data_dir,
         }))
     }
 
+    /// Sends a request to the supervisor. The caller's port is the inventory's, which a working server
+    /// has only after its next restart, or no longer after a rollback. It must not pass for broken.
     async fn request(
         &self,
         method: &str,
         path: &str,
         body: &[u8],
     ) -> Result<SupervisorResponse, HttpError> {
+        let response = self.request_at(&self.supervisor, method, path, body).await;
+        if matches!(response, Err(HttpError::Connect(_)))
+            && self.bearer.is_none()
+            && let Some(running) = at_running_port(&self.data_dir, &self.supervisor)
+        {
+            return self.request_at(&running, method, path, body).await;
+        }
+        response
+    }
+
+    async fn request_at(
+        &self,
+        authority: &str,
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> Result<SupervisorResponse, HttpError> {
         let authorization = self.bearer.as_ref().map(super::http::bearer);
-        self.connector.ask(&self.supervisor, method, path, authorization.as_ref(), body).await
+        self.connector.ask(authority, method, path, authorization.as_ref(), body).await
     }
 
     fn check_status(
@@ -353,6 +384,17 @@ impl LocalNodeClient {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_is_also_looked_for_at_the_port_that_it_runs_with() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(at_running_port(dir.path(), "10.0.0.1:7443"), None);
+        std::fs::create_dir(dir.path().join("kubernetes")).unwrap();
+        let kubeconfig = r#"{"clusters": [{"cluster": {"server": "https://127.0.0.1:6443"}}]}"#;
+        std::fs::write(dir.path().join("kubernetes/admin.kubeconfig"), kubeconfig).unwrap();
+        assert_eq!(at_running_port(dir.path(), "[fd00::1]:7443").unwrap(), "[fd00::1]:6443");
+        assert_eq!(at_running_port(dir.path(), "10.0.0.1:6443"), None);
+    }
 
     #[tokio::test]
     async fn only_a_temporary_refusal_is_retried() {
