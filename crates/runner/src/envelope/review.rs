@@ -70,8 +70,12 @@ pub(super) async fn review(
     if !nodes.is_empty() {
         crate::transaction::check_metadata(run, !others.is_empty()).await?;
     }
-    if playbook.is_some() && plan.settings.iter().any(|it| it.name == "config.cluster-domain") {
+    let applies = |name: &str| playbook.is_some() && plan.settings.iter().any(|it| it.name == name);
+    if applies("config.cluster-domain") {
         crate::transaction::check_domain(run).await?;
+    }
+    if applies("config.https-listen-port") {
+        crate::transaction::check_new_port(run)?;
     }
     run.transactions.judges_last = !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
     if playbook.is_some() {

@@ -26,6 +26,7 @@ mod planner;
 mod ports;
 mod record;
 mod rollout;
+mod server_port;
 mod stage;
 mod steps;
 #[cfg(test)]
@@ -46,6 +47,7 @@ use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{ApiAction, Change, NodeMetadata, Read, ReadResult};
 use k3sup_rs_core::error::Failure;
 pub(crate) use rollout::after_play;
+pub(crate) use server_port::check_new_port;
 
 use self::judge::Subject;
 use self::record::Record;

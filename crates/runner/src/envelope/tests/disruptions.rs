@@ -334,3 +334,15 @@ fn a_drain_that_can_never_complete_is_refused_by_the_plan() {
         assert!(project.completes(Command::Upgrade), "{choice}: {:?}", project.screen.warnings);
     }
 }
+
+#[test]
+fn a_new_port_needs_consent_and_then_restarts_the_agents() {
+    let mut project = serving(Distribution::Embedded, &["s1", "s2", "a1"]);
+    project.write(SITE, "config: {https-listen-port: 7443}");
+    project.assert_refused("these agents reach no server until they have restarted: a1");
+    project.keeps_changes = true;
+    project.take_started();
+    project.up().unwrap();
+    assert!(project.take_started().contains("a1"));
+    assert!(project.succeeds() && project.take_started().is_empty());
+}
