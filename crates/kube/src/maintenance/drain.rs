@@ -18,6 +18,15 @@ const CONTROLLER_LEASE: &str =
 /// The time that a new leader of the controller managers gets to start its controllers.
 const CONTROLLER_START_TIME: Duration = Duration::from_secs(10);
 
+/// The workloads whose last ready pod is held back.
+#[derive(Clone, Copy)]
+struct Protection<'a> {
+    workloads: &'a [Workload],
+    /// Whether a slow replacement is waited for. Past half of the time, a short interruption is better
+    /// than giving up. A failing replacement would make that interruption last.
+    is_patient: bool,
+}
+
 /// Evicts the node's pods, and waits until they have stopped.
 pub(super) async fn evict_all(
     client: &Client,
@@ -33,15 +42,15 @@ pub(super) async fn evict_all(
     // A pod that tolerates the cordon may come back, and must not be evicted again.
     let mut targets: Option<BTreeSet<String>> = None;
     loop {
-        // Past half of the time, it is better to interrupt a workload than to give up.
-        let protected = if started_at.elapsed() < timeout / 2 { workloads } else { &[] };
-        let remaining = match evict_once(client, node, options, protected, &mut targets).await {
+        let is_patient = started_at.elapsed() < timeout / 2;
+        let protection = Protection { workloads, is_patient };
+        let remaining = match evict_once(client, node, options, protection, &mut targets).await {
             Ok(remaining) if remaining.is_empty() => break,
             Err(error) if !is_transient(&error) => return Err(error),
             other => other,
         };
         if started_at.elapsed() >= timeout {
-            return Err(timeout_error(client, timeout, &remaining?).await);
+            return Err(timeout_error(client, timeout, &remaining?, workloads).await);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -62,7 +71,7 @@ async fn evict_once(
     client: &Client,
     node: &str,
     options: &DrainOptions,
-    protected: &[Workload],
+    protection: Protection<'_>,
     targets: &mut Option<BTreeSet<String>>,
 ) -> Result<Vec<Pod>, ApiError> {
     let mut pods = movable_pods(client, node, &options.selector).await?;
@@ -80,12 +89,13 @@ async fn evict_once(
             message: format!("no controller would recreate the pod {name}"),
         });
     }
-    let at_risk = protected
+    let at_risk = protection
+        .workloads
         .iter()
         .filter(|workload| workload.ready > 1 && running.iter().any(|pod| workload.owns(pod)));
     let neighbours =
         pods_in(client, at_risk.map(|workload| workload.namespace.as_str()).collect()).await?;
-    for pod in next_evictions(&running, protected, &neighbours) {
+    for pod in next_evictions(&running, protection, &neighbours) {
         try_to_evict(client, pod, options.grace_period).await?;
     }
     Ok(pods)
@@ -95,7 +105,7 @@ async fn evict_once(
 /// turns out to fit on no other node. This protects workloads that have no disruption budget.
 fn next_evictions<'a>(
     running: &[&'a Pod],
-    protected: &[Workload],
+    protection: Protection<'_>,
     neighbours: &[Pod],
 ) -> Vec<&'a Pod> {
     let mut chosen: Vec<&Pod> = Vec::new();
@@ -107,8 +117,9 @@ fn next_evictions<'a>(
                 && workload.ready > 1
                 && workload.count_ready(neighbours).saturating_sub(leaving) <= 1
                 && workload.scheduling_problem(neighbours).is_none()
+                && (protection.is_patient || workload.failure(neighbours).is_some())
         };
-        if !(pod.is_ready() && protected.iter().any(is_last)) {
+        if !(pod.is_ready() && protection.workloads.iter().any(is_last)) {
             chosen.push(pod);
         }
     }
@@ -152,12 +163,21 @@ async fn evict(client: &Client, pod: &Pod, grace_period: Option<u64>) -> Result<
     }
 }
 
-async fn timeout_error(client: &Client, timeout: Duration, remaining: &[Pod]) -> ApiError {
+async fn timeout_error(
+    client: &Client,
+    timeout: Duration,
+    remaining: &[Pod],
+    workloads: &[Workload],
+) -> ApiError {
     let names: Vec<String> = remaining.iter().map(|pod| pod.metadata.qualified_name()).collect();
     let mut parts =
         vec![format!("after {} s, it still runs {}", timeout.as_secs(), names.join(", "))];
     parts
         .extend(blocking_budgets(&disruption_budgets(client).await.unwrap_or_default(), remaining));
+    let namespaces = remaining.iter().map(|pod| pod.metadata.namespace.as_str()).collect();
+    let neighbours = pods_in(client, namespaces).await.unwrap_or_default();
+    let held = workloads.iter().filter(|workload| remaining.iter().any(|pod| workload.owns(pod)));
+    parts.extend(held.filter_map(|workload| workload.failure(&neighbours)));
     ApiError::other(parts.join("; "))
 }
 
@@ -198,10 +218,28 @@ mod tests {
 
     fn evicted(on_node: &[&Pod], all: &[Pod], before: &[Pod]) -> Vec<String> {
         let workload = Workload::of(&before[0], before).unwrap();
-        next_evictions(on_node, &[workload], all)
+        next_evictions(on_node, Protection { workloads: &[workload], is_patient: true }, all)
             .iter()
             .map(|pod| pod.metadata.name.clone())
             .collect()
+    }
+
+    #[test]
+    fn the_last_ready_pod_outlasts_a_failing_replacement_but_not_a_slow_one() {
+        let before = [pod("web-1", "a", Some("ReplicaSet")), pod("web-2", "a", Some("ReplicaSet"))];
+        let workloads = [Workload::of(&before[0], &before).unwrap()];
+        for (reason, expected) in [("ContainerCreating", 1), ("ImagePullBackOff", 0)] {
+            let mut replacement = pod("web-3", "b", Some("ReplicaSet"));
+            let container = json!({ "state": { "waiting": { "reason": reason } } });
+            replacement.status = parse(json!({ "containerStatuses": [container] }));
+            let protection = Protection { workloads: &workloads, is_patient: false };
+            let pods = [before[1].clone(), replacement];
+            assert_eq!(
+                next_evictions(&[&before[1]], protection, &pods).len(),
+                expected,
+                "{reason}"
+            );
+        }
     }
 
     #[test]

@@ -94,6 +94,16 @@ impl Workload {
             || pods.iter().filter(is_local).any(|pod| self.owns(pod) && pod.is_ready())
     }
 
+    /// Describes one of the workload's pods that has crashed or cannot start.
+    pub(super) fn failure(&self, pods: &[Pod]) -> Option<String> {
+        let mut own =
+            pods.iter().filter(|it| self.owns(it) && it.metadata.deletion_timestamp.is_none());
+        own.find_map(|pod| {
+            let (name, node) = (pod.metadata.qualified_name(), &pod.spec.node_name);
+            Some(format!("{name} does not start on {node} ({})", pod.failure()?.reason))
+        })
+    }
+
     /// Returns the scheduler's explanation if one of the workload's pods fits on no node.
     pub(super) fn scheduling_problem<'a>(&self, pods: &'a [Pod]) -> Option<&'a str> {
         pods.iter().filter(|pod| self.owns(pod)).find_map(Pod::scheduling_problem)

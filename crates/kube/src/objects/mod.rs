@@ -302,6 +302,13 @@ impl Pod {
         self.status.init_container_statuses.iter().chain(&self.status.container_statuses)
     }
 
+    /// Returns the state of a container that has crashed or cannot start.
+    pub(crate) fn failure(&self) -> Option<&StateReason> {
+        let ordinary = ["ContainerCreating", "PodInitializing", "Completed", "Unknown"];
+        let mut states = self.containers().filter_map(|container| container.state.stopped());
+        states.find(|it| !ordinary.contains(&it.reason.as_str()))
+    }
+
     /// Returns whether Services send traffic to the pod.
     pub(crate) fn is_ready(&self) -> bool {
         let ready = condition(&self.status.conditions, "Ready");

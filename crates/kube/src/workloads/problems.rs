@@ -43,9 +43,7 @@ pub(super) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Event]) -> (Work
     if pod.metadata.deletion_timestamp.is_some() {
         return (Starting, "a pod is terminating".to_owned());
     }
-    let mut states = pod.containers().filter_map(|container| container.state.stopped());
-    let ordinary = ["ContainerCreating", "PodInitializing", "Completed", "Unknown"];
-    if let Some(state) = states.find(|it| !ordinary.contains(&it.reason.as_str())) {
+    if let Some(state) = pod.failure() {
         return (Application, describe(&state.reason, &state.message));
     }
     if pod.status.phase != "Pending" {
