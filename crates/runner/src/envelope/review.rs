@@ -77,6 +77,14 @@ pub(super) async fn review(
     if applies("config.https-listen-port") {
         crate::transaction::check_new_port(run)?;
     }
+    let backend = plan.settings.iter().find(|it| it.name.ends_with(".flannel-backend"));
+    if let Some(change) = backend.filter(|_| playbook.is_some()) {
+        crate::transaction::check_new_backend(
+            run,
+            change.before.as_deref(),
+            change.after.as_deref(),
+        )?;
+    }
     run.transactions.judges_last = !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
     if playbook.is_some() {
         crate::phases::server_roles::check(run)?;

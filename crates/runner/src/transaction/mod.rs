@@ -14,6 +14,7 @@
 //! A task that notifies `restart the node` declares new settings, so the baseline precedes it.
 
 mod adapter;
+mod agent_settings;
 pub(crate) mod api;
 mod comparison;
 mod domain;
@@ -26,7 +27,6 @@ mod planner;
 mod ports;
 mod record;
 mod rollout;
-mod server_port;
 mod stage;
 mod steps;
 #[cfg(test)]
@@ -37,6 +37,7 @@ mod undo;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+pub(crate) use agent_settings::{check_new_backend, check_new_port};
 pub(crate) use comparison::{baseline, compare, report_losses};
 pub(crate) use domain::check_domain;
 pub(crate) use driver::drive;
@@ -47,7 +48,6 @@ use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{ApiAction, Change, NodeMetadata, Read, ReadResult};
 use k3sup_rs_core::error::Failure;
 pub(crate) use rollout::after_play;
-pub(crate) use server_port::check_new_port;
 
 use self::judge::Subject;
 use self::record::Record;

@@ -346,3 +346,15 @@ fn a_new_port_needs_consent_and_then_restarts_the_agents() {
     assert!(project.take_started().contains("a1"));
     assert!(project.succeeds() && project.take_started().is_empty());
 }
+
+#[test]
+fn a_new_flannel_backend_needs_consent_if_there_are_agents() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2", "a1"]);
+    project.write(SITE, "config: {flannel-backend: vxlan}");
+    project.up().unwrap();
+    project.write(SITE, "config: {flannel-backend: host-gw}");
+    project.assert_refused("keep the `flannel-backend` vxlan until they restart: a1");
+    project.keeps_changes = true;
+    project.up().unwrap();
+    assert!(project.has_warning("restart --limit agents"), "{:?}", project.screen.warnings);
+}
