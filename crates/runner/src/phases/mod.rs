@@ -33,7 +33,8 @@ use self::bootstrap::{check_bootstrap, plan_bootstrap};
 use self::cluster_dns::warn_about_cluster_dns;
 use self::demand::{phases_of_playbook, phases_of_step};
 use self::eviction::check_eviction_thresholds;
-use self::outages::{Requirement, require};
+use self::outages::files::refuse_missing_files;
+use self::outages::{Requirement, RestartKind, require};
 use self::servers::check_fences;
 use self::virtual_ip::check_virtual_ip;
 use crate::Run;
@@ -76,6 +77,8 @@ pub enum Phase {
     RequireAddresses,
     /// Refuses to continue while a node is down.
     RequireAllNodes,
+    /// Refuses to restart working nodes that lack a file with which they start.
+    RequireFiles,
 }
 
 impl Phase {
@@ -193,6 +196,7 @@ async fn run_phase(run: &mut Run<'_>, phase: Phase, playbook: &Playbook) -> Resu
         Phase::RequireServers => require(run, Requirement::ServersForTargets).await?,
         Phase::RequireAddresses => require(run, Requirement::Addresses).await?,
         Phase::RequireAllNodes => require(run, Requirement::AllNodes).await?,
+        Phase::RequireFiles => refuse_missing_files(run, RestartKind::Service, |_| true).await?,
         Phase::Preflight => {
             warn_about_cluster_dns(run);
             check_virtual_ip(run).await?;

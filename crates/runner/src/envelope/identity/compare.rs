@@ -1,4 +1,4 @@
-//! Reaches the discrepancies: first about each host's cluster, then about its node.
+//! Finds the discrepancies: first about each host's cluster, then about its node.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Every command with every discrepancy on identity, and the procedures of the discrepancies.
+//! Every command with every discrepancy between hosts and inventory, and the procedure for each.
 
 use super::super::identity::DiscrepancyKind::{self, *};
 use super::super::spec::IdentityPolicy;
