@@ -14,6 +14,12 @@
   vars:
     snapshot_dir: "{{ config['etcd-snapshot-dir'] }}"
   when: config is defined and config['etcd-snapshot-dir'] | default('') is truthy
+- name: Restrict access to an existing snapshot directory
+  file:
+    path: "{{ config['etcd-snapshot-dir'] }}"
+    state: directory
+    mode: "0700"
+  when: k3sup_snapshot_dir.stat.exists | default(false)
 - name: Create the binary directory
   import_tasks: bin-directory.yml
 - name: Install the binary

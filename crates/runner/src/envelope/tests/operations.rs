@@ -223,6 +223,10 @@ fn the_snapshot_directory_is_not_created_below_a_missing_mount() {
         put(&project, "/proc/mounts", "/dev/sda / ext4\nnas:/share /nas nfs");
         project.up().unwrap();
         assert!(exists(&project) && !project.has_warning("not mounted"));
+        project.world().host("s1").files.get_mut("/nas/k3s").unwrap().mode = 0o755;
+        project.up().unwrap();
+        let is_private = project.world().hosts["s1"].files["/nas/k3s"].mode == 0o700;
+        assert_eq!(is_private, distribution == Distribution::Embedded);
         project.write(SITE, "config: {etcd-snapshot-dir: snapshots}");
         project.up().unwrap();
         assert!(project.has_warning("use an absolute path"), "{:?}", project.screen.warnings);
