@@ -12,6 +12,7 @@ mod deployment_probe;
 pub mod discovery;
 mod health;
 mod instructions;
+mod json;
 mod local;
 mod maintenance;
 pub mod manifests;

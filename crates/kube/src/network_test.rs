@@ -11,6 +11,7 @@ use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_core::address::bracketed;
 use serde_json::{Value as Json, json};
 
+use crate::json::text;
 use crate::client::POLL_INTERVAL;
 use crate::{Client, escape};
 
@@ -216,10 +217,6 @@ fn pod(role: &str, node: &str, image: &str, script: &str, arguments: &[String]) 
             }],
         },
     })
-}
-
-fn text<'a>(object: &'a Json, path: &str) -> &'a str {
-    object.pointer(path).and_then(Json::as_str).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -12,8 +12,10 @@ use futures::StreamExt as _;
 use k3sup_rs_cluster::protocol::{ApiVerb, POD_PROBES_AT_ONCE, PodProbe};
 use serde_json::{Value as Json, json};
 
+use crate::json::text;
 use crate::Client;
 use crate::client::POLL_INTERVAL;
+use crate::watch::Watch;
 
 /// The probe's namespace, which always exists and which admission policies usually exempt.
 const NAMESPACE: &str = "/api/v1/namespaces/kube-system";
@@ -45,10 +47,10 @@ pub async fn sandbox_failures(client: &Client) -> Option<Vec<String>> {
     }
     let events = client.get::<Json>(SANDBOX_EVENTS).await.ok()?;
     let failed_uids: BTreeSet<&str> =
-        items(&events).map(|event| string_at(event, "/involvedObject/uid")).collect();
+        items(&events).map(|event| text(event, "/involvedObject/uid")).collect();
     let stuck =
-        waiting.into_iter().filter(|pod| failed_uids.contains(string_at(pod, "/metadata/uid")));
-    let nodes: BTreeSet<&str> = stuck.map(|pod| string_at(pod, "/spec/nodeName")).collect();
+        waiting.into_iter().filter(|pod| failed_uids.contains(text(pod, "/metadata/uid")));
+    let nodes: BTreeSet<&str> = stuck.map(|pod| text(pod, "/spec/nodeName")).collect();
     Some(nodes.into_iter().map(str::to_owned).collect())
 }
 
@@ -140,7 +142,7 @@ async fn create(
 ) -> Result<String, PodProbe> {
     loop {
         let error = match client.write(ApiVerb::Create, &format!("{NAMESPACE}/pods"), pod).await {
-            Ok(created) => return Ok(string_at(&created, "/metadata/uid").to_owned()),
+            Ok(created) => return Ok(text(&created, "/metadata/uid").to_owned()),
             Err(error) => error,
         };
         // A new cluster admits no pods until its controller manager has created the default service
@@ -171,8 +173,8 @@ async fn wait_for_sandbox(client: &Client, path: &str, uid: &str, deadline: Inst
         match client.get::<Json>(path).await {
             Ok(pod) if has_sandbox(&pod) => return PodProbe::Started,
             // The kubelet did not admit the pod, for example because the node is full.
-            Ok(pod) if string_at(&pod, "/status/phase") == "Failed" => {
-                return PodProbe::Inconclusive(string_at(&pod, "/status/message").to_owned());
+            Ok(pod) if text(&pod, "/status/phase") == "Failed" => {
+                return PodProbe::Inconclusive(text(&pod, "/status/message").to_owned());
             }
             Ok(_) if is_past_deadline => return PodProbe::Failed(last_warning(client, uid).await),
             Err(error) if is_past_deadline || error.is("NotFound") => {
@@ -187,9 +189,9 @@ async fn wait_for_sandbox(client: &Client, path: &str, uid: &str, deadline: Inst
 async fn last_warning(client: &Client, uid: &str) -> String {
     let path = format!("{NAMESPACE}/events?fieldSelector=involvedObject.uid%3D{uid}");
     let events = client.get::<Json>(&path).await.unwrap_or_default();
-    let warnings = items(&events).filter(|event| string_at(event, "/type") == "Warning");
-    match warnings.max_by_key(|event| string_at(event, "/lastTimestamp")) {
-        Some(event) => format!("{}: {}", string_at(event, "/reason"), string_at(event, "/message")),
+    let warnings = items(&events).filter(|event| text(event, "/type") == "Warning");
+    match warnings.max_by_key(|event| text(event, "/lastTimestamp")) {
+        Some(event) => format!("{}: {}", text(event, "/reason"), text(event, "/message")),
         None => {
             "the pod sandbox did not start in time, and the kubelet reports no error".to_owned()
         }
@@ -202,7 +204,7 @@ fn has_sandbox(pod: &Json) -> bool {
     let mut containers = lists.iter().filter_map(|list| pod.pointer(list)?.as_array()).flatten();
     containers.any(|container| {
         container.pointer("/state/running").is_some()
-            || IMAGE_REASONS.contains(&string_at(container, "/state/waiting/reason"))
+            || IMAGE_REASONS.contains(&text(container, "/state/waiting/reason"))
     })
 }
 
@@ -210,6 +212,3 @@ fn items(list: &Json) -> impl Iterator<Item = &Json> {
     list.get("items").and_then(Json::as_array).into_iter().flatten()
 }
 
-fn string_at<'a>(value: &'a Json, path: &str) -> &'a str {
-    value.pointer(path).and_then(Json::as_str).unwrap_or_default()
-}

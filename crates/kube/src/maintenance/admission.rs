@@ -10,6 +10,7 @@ use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
 use super::recovery::Workload;
+use crate::json::{items, text};
 use crate::client::POLL_INTERVAL;
 use crate::{Client, escape};
 
@@ -58,11 +59,11 @@ fn new_pod(controller: &Json) -> Option<Json> {
         return None;
     }
     let template = controller.pointer("/spec/template")?;
-    let claims = array(controller, "/spec/volumeClaimTemplates").iter().map(|claim| {
+    let claims = items(controller, "/spec/volumeClaimTemplates").iter().map(|claim| {
         let name = text(claim, "/metadata/name");
         json!({ "name": name, "persistentVolumeClaim": { "claimName": name } })
     });
-    let volumes = array(template, "/spec/volumes").iter().cloned().chain(claims).collect();
+    let volumes = items(template, "/spec/volumes").iter().cloned().chain(claims).collect();
     let mut spec = template.get("spec")?.as_object()?.clone();
     spec.insert("volumes".to_owned(), volumes);
     let name = text(controller, "/metadata/name");
@@ -88,14 +89,6 @@ fn is_lasting(error: &ApiError) -> bool {
     let has = |part: &str| error.message.contains(part);
     let may_differ = ["exceeded quota", "denied the request", "denied request", "cannot create"];
     has("failed calling webhook") || (error.is("Forbidden") && !may_differ.into_iter().any(has))
-}
-
-fn text<'a>(object: &'a Json, path: &str) -> &'a str {
-    object.pointer(path).and_then(Json::as_str).unwrap_or_default()
-}
-
-fn array<'a>(object: &'a Json, path: &str) -> &'a [Json] {
-    object.pointer(path).and_then(Json::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ pub use self::parsing::{check_unique, parse, parse_as_kubectl, set_default_names
 pub(crate) use self::planning::plan;
 use self::pruning::StaleObject;
 pub use self::releases::{encode_chart_file, release_digest};
+use crate::json::{items, text};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
 
@@ -189,16 +190,6 @@ async fn find(
 ) -> Result<Option<(String, Json)>, ApiError> {
     let Some(path) = discovery.path(name).await? else { return Ok(None) };
     Ok(client.find(&path).await?.map(|object| (path, object)))
-}
-
-/// Returns the text at `pointer`, which is empty if there is none.
-fn text<'a>(object: &'a Json, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Json::as_str).unwrap_or_default()
-}
-
-/// Returns the list at `pointer`, which is empty if there is none.
-fn items<'a>(object: &'a Json, pointer: &str) -> &'a [Json] {
-    object.pointer(pointer).and_then(Json::as_array).map_or(&[], Vec::as_slice)
 }
 
 fn uid(object: &Json) -> String {
