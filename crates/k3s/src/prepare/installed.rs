@@ -51,10 +51,8 @@ pub(super) fn vars(adopted: Option<&K3sInstallation>) -> BTreeMap<String, Var> {
     }
     let has_secret_flag =
         adopted.flags.iter().any(|name| is_secret(name) || name == "datastore-endpoint");
-    let has_agent_token =
-        adopted.setting("agent-token").or(adopted.setting("agent-token-file")).is_some();
     BTreeMap::from([
-        ("k3s_has_agent_token".to_owned(), Var::Plain(has_agent_token.into())),
+        ("k3s_has_agent_token".to_owned(), Var::Plain(adopted.has_agent_token().into())),
         ("k3s_adopted".to_owned(), Var::Plain(true.into())),
         ("k3s_server_url".to_owned(), Var::data(json!(adopted.setting("server")), false)),
         ("k3s_settings".to_owned(), Var::data(json!(settings), has_secret)),

@@ -13,6 +13,7 @@ use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_cluster::decisions::credentials::agents_share_token;
+use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
@@ -240,8 +241,7 @@ fn has_wrong_agent_token(run: &Run<'_>, host: &HostRun, survey: &TokenSurvey) ->
 fn k3s_agents_share_token(run: &Run<'_>) -> bool {
     let servers = run.hosts.iter().filter(|host| host.is_server());
     let installations = servers.filter_map(|host| host.facts()?.k3s.first());
-    let has_agent_token = installations
-        .map(|it| it.setting("agent-token").or(it.setting("agent-token-file")).is_some());
+    let has_agent_token = installations.map(K3sInstallation::has_agent_token);
     agents_share_token(&has_agent_token.collect::<Vec<_>>())
 }
 

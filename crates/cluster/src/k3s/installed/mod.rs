@@ -104,6 +104,12 @@ impl K3sInstallation {
         self.setting(name) == Some("true")
     }
 
+    /// Returns whether the server has a separate token for agents.
+    #[doc(hidden)]
+    pub fn has_agent_token(&self) -> bool {
+        self.setting("agent-token").or(self.setting("agent-token-file")).is_some()
+    }
+
     /// Returns the configured data directory.
     pub fn data_dir(&self) -> Option<&str> {
         self.setting("data-dir")
