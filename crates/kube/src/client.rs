@@ -3,7 +3,9 @@
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use k3sup_rs_cluster::protocol::{API_WAIT_MS, ApiBody, ApiError, ApiRequest, ApiVerb};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -38,6 +40,12 @@ pub trait Transport: Send + Sync {
     ) -> BoxFuture<'_, Result<(ApiBody, Vec<String>), ApiError>> {
         Box::pin(async move { Ok((self.send(request).await?, Vec::new())) })
     }
+
+    /// Opens the watch at `path`, and yields whenever data arrives. Returns `None` if that is not possible.
+    #[doc(hidden)]
+    fn watch<'a>(&'a self, _path: &'a str) -> BoxFuture<'a, Option<BoxStream<'static, ()>>> {
+        Box::pin(async { None })
+    }
 }
 
 /// A client of the Kubernetes API.
@@ -64,6 +72,10 @@ impl Client {
 
     pub(crate) async fn send(&self, request: ApiRequest) -> Result<ApiBody, ApiError> {
         self.0.send(request).await
+    }
+
+    pub(crate) async fn watch(&self, path: &str) -> Option<BoxStream<'static, ()>> {
+        Some(self.0.watch(path).await?.fuse().boxed())
     }
 
     /// Returns the response at `path` as text.

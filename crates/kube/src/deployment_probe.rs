@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
-use crate::client::POLL_INTERVAL;
 use crate::objects::Pod;
+use crate::watch::Watch;
 use crate::{Client, pod_probe};
 
 /// The probe's name as a workload.
@@ -31,10 +31,12 @@ pub(crate) async fn probe(client: &Client, timeout: Duration) -> bool {
 async fn attempt(client: &Client, timeout: Duration) -> Result<bool, ApiError> {
     let deadline = Instant::now() + timeout;
     delete(client).await?;
+    let path = format!("{PODS}?{SELECTOR}");
+    let mut watch = Watch::start(client, &path).await;
     client.write(ApiVerb::Create, &format!("{APPS}/deployments"), &manifest()).await?;
     while Instant::now() < deadline {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let pods = client.list::<Pod>(&format!("{PODS}?{SELECTOR}")).await?;
+        watch.changed().await;
+        let pods = client.list::<Pod>(&path).await?;
         if pods.iter().any(|pod| pod.scheduling_problem().is_some()) {
             return Ok(true);
         }

@@ -10,6 +10,7 @@ use serde_json::Value as Json;
 
 use crate::client::{FAILOVER_TIME, POLL_INTERVAL, retry};
 use crate::objects::Node;
+use crate::watch::{PODS, Watch};
 use crate::{Client, health, maintenance, manifests, node_metadata, pod_probe, workloads};
 
 /// Answers a query.
@@ -46,6 +47,10 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
             ApiAnswer::HealthProbes(health::run_probes(client, probes).await)
         }
         ApiQuery::Workloads => ApiAnswer::Workloads(workloads::read(client).await?),
+        ApiQuery::PodChange { timeout_ms } => {
+            let mut pods = Watch::start(client, PODS).await;
+            ApiAnswer::Flag(pods.changed_within(Duration::from_millis(timeout_ms)).await)
+        }
         ApiQuery::NodeEffects(nodes) => {
             ApiAnswer::NodeEffects(retry(|| workloads::placement::effects(client, &nodes)).await?)
         }

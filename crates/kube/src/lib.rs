@@ -23,6 +23,7 @@ pub mod outages;
 pub mod pod_probe;
 pub mod quantity;
 pub mod removed_apis;
+mod watch;
 mod workloads;
 
 pub use client::{Client, Transport, escape, retry};

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
 use k3sup_rs_cluster::protocol::{ApiBody, ApiError, ApiRequest, ApiVerb, KubernetesApi};
 use k3sup_rs_core::error::chain;
 use k3sup_rs_core::pki::{KeyPairPem, tls};
@@ -91,6 +93,19 @@ impl Transport for LocalTransport {
 
     fn send_with_warnings(&self, request: ApiRequest) -> BoxFuture<'_, Result<Response, ApiError>> {
         Box::pin(async move { self.deliver(&request).await })
+    }
+
+    fn watch<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Option<BoxStream<'static, ()>>> {
+        Box::pin(async move {
+            let DirectConnection { client, url } = self.direct.as_ref()?;
+            let request = client.get(format!("{url}{path}")).send();
+            let response = tokio::time::timeout(READ_TIMEOUT, request).await.ok()?.ok()?;
+            let chunks = stream::unfold(response.error_for_status().ok()?, |mut body| async {
+                body.chunk().await.ok()??;
+                Some(((), body))
+            });
+            Some(chunks.boxed())
+        })
     }
 }
 

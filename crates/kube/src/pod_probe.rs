@@ -168,6 +168,7 @@ async fn create(
 /// Waits for the pod's sandbox. A failure counts only at the deadline, because the kubelet retries,
 /// and on a new node the first attempts fail until the network is set up.
 async fn wait_for_sandbox(client: &Client, path: &str, uid: &str, deadline: Instant) -> PodProbe {
+    let mut pods = Watch::start(client, &format!("{NAMESPACE}/pods")).await;
     loop {
         let is_past_deadline = Instant::now() >= deadline;
         match client.get::<Json>(path).await {
@@ -180,7 +181,7 @@ async fn wait_for_sandbox(client: &Client, path: &str, uid: &str, deadline: Inst
             Err(error) if is_past_deadline || error.is("NotFound") => {
                 return PodProbe::Inconclusive(error.to_string());
             }
-            _ => tokio::time::sleep(POLL_INTERVAL).await,
+            _ => pods.changed().await,
         }
     }
 }

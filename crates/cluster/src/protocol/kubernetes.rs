@@ -122,6 +122,12 @@ pub enum ApiQuery {
     NodeEffects(Vec<NodeMetadata>),
     /// The reasons why a drain could never complete: [`ApiAnswer::DrainObstacles`].
     DrainObstacles(Maintenance),
+    /// Waits for the next change of any pod, and says whether there was one: [`ApiAnswer::Flag`].
+    #[doc(hidden)]
+    PodChange {
+        /// The timeout, in milliseconds.
+        timeout_ms: u64,
+    },
 }
 
 /// A change to the cluster's objects.

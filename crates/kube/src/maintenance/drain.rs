@@ -10,6 +10,7 @@ use super::planning::{blocking_budgets, disruption_budgets, movable_pods, pods_i
 use super::recovery::{self, Workload};
 use crate::client::{FAILOVER_TIME, POLL_INTERVAL, is_transient};
 use crate::objects::Pod;
+use crate::watch::{PODS, Watch};
 use crate::{Client, escape};
 
 const CONTROLLER_LEASE: &str =
@@ -41,6 +42,7 @@ pub(super) async fn evict_all(
     let started_at = Instant::now();
     // A pod that tolerates the cordon may come back, and must not be evicted again.
     let mut targets: Option<BTreeSet<String>> = None;
+    let mut pods = Watch::start(client, PODS).await;
     loop {
         let is_patient = started_at.elapsed() < timeout / 2;
         let protection = Protection { workloads, is_patient };
@@ -52,7 +54,7 @@ pub(super) async fn evict_all(
         if started_at.elapsed() >= timeout {
             return Err(timeout_error(client, timeout, &remaining?, workloads).await);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        pods.changed().await;
     }
     if !options.is_final || options.ready_timeout_ms == 0 {
         return Ok(());

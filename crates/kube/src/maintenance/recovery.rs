@@ -8,9 +8,9 @@ use serde_json::Value as Json;
 
 use super::planning::pods_in;
 use crate::Client;
-use crate::client::POLL_INTERVAL;
 use crate::discovery::{Discovery, ObjectName};
 use crate::objects::Pod;
+use crate::watch::{PODS, Watch};
 
 /// A controller that keeps a number of pods running.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -119,7 +119,7 @@ pub(super) async fn wait(
     skips_unschedulable: bool,
 ) -> Result<(), String> {
     let deadline = Instant::now() + timeout;
-    let mut discovery = Discovery::new(client);
+    let (mut discovery, mut pods) = (Discovery::new(client), Watch::start(client, PODS).await);
     loop {
         let missing = match lacking(client, &mut discovery, workloads, skips_unschedulable).await {
             Ok(lacking) if lacking.is_empty() => return Ok(()),
@@ -129,7 +129,7 @@ pub(super) async fn wait(
         if Instant::now() >= deadline {
             return Err(missing);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        pods.changed().await;
     }
 }
 

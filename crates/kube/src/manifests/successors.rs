@@ -9,9 +9,10 @@ use serde_json::{Value as Json, json};
 
 use super::pruning::{StaleObject, postpone_deletions};
 use super::{Desired, text};
-use crate::client::{POLL_INTERVAL, retry};
+use crate::client::retry;
 use crate::discovery::ObjectName;
 use crate::objects::Pod;
+use crate::watch::{PODS, Watch};
 use crate::{Client, escape, workloads};
 
 /// The time that a successor gets despite a known cause.
@@ -45,7 +46,7 @@ pub(super) async fn wait(
     if pairs.is_empty() {
         return Ok(());
     }
-    let started_at = Instant::now();
+    let (started_at, mut pods) = (Instant::now(), Watch::start(client, PODS).await);
     while let Some(new) = unready(&pairs, &retry(|| workloads::read(client)).await?) {
         let patience = if new.cause() == WorkloadCause::Starting { timeout } else { FAILURE_TIME };
         if started_at.elapsed() >= patience {
@@ -54,7 +55,7 @@ pub(super) async fn wait(
             postpone_deletions(stale, &format!("the new {new}; {advice}"));
             break;
         }
-        tokio::time::sleep(2 * POLL_INTERVAL).await;
+        pods.changed().await;
     }
     Ok(())
 }

@@ -1,13 +1,20 @@
 //! Sends an instruction to the Kubernetes API through the first server that carries it out.
 
+use std::time::{Duration, Instant};
+
 use k3sup_rs_cluster::health::WorkloadState;
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiError, ApiQuery, Change, ChangeResult, KubernetesApi, Read, ReadResult,
 };
+use k3sup_rs_core::error::Failure;
 
 use crate::Run;
 use crate::execution::progress::change_with_progress;
 use crate::hosts::reconnect::ChangeOutcome;
+use crate::waiter::Waiter;
+
+/// The least pause between two observations, however often pods change.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 const NO_SERVER: &str = "no API server responds";
 
@@ -85,6 +92,21 @@ pub(super) async fn workloads(run: &mut Run<'_>) -> Result<Vec<WorkloadState>, A
         ApiAnswer::Workloads(workloads) => Ok(workloads),
         _ => Err(unexpected_reply()),
     }
+}
+
+/// Pauses `waiter` until a pod changes, for at most `limit`. `reason` is the unmet condition.
+pub(crate) async fn await_pod_change(
+    run: &mut Run<'_>,
+    waiter: &mut Waiter,
+    reason: &str,
+    limit: Duration,
+) -> Result<(), Failure> {
+    let (started_at, timeout_ms) = (Instant::now(), limit.as_millis().try_into().unwrap_or(0));
+    let rest = match ask(run, ApiQuery::PodChange { timeout_ms }).await {
+        Ok(ApiAnswer::Flag(true)) => Duration::ZERO,
+        _ => limit.saturating_sub(started_at.elapsed()),
+    };
+    waiter.retry_within(&*run.context, reason, rest.max(PAUSE_MIN)).await.map(drop)
 }
 
 pub(crate) fn unexpected_reply() -> ApiError {

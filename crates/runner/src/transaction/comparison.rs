@@ -171,7 +171,7 @@ async fn settle(
             return Ok(after);
         }
         let reason = harms.first().map_or("a rollout may begin", |harm| &harm.message);
-        waiter.retry(&*run.context, reason).await?;
+        api::await_pod_change(run, &mut waiter, reason, POLL_INTERVAL).await?;
     }
 }
 

@@ -394,7 +394,7 @@ async fn compare(
             let reserve = PROBING_TIME * u32::from(has_probes);
             let remaining = verification.remaining(waiter.elapsed());
             let limit = remaining.map_or(POLL_INTERVAL, |it| it.saturating_sub(reserve));
-            waiter.retry_within(&*run.context, reason, limit).await?;
+            api::await_pod_change(run, &mut waiter, reason, limit.min(POLL_INTERVAL)).await?;
             continue;
         }
         if subject == Subject::Settings {
