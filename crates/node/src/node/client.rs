@@ -289,12 +289,17 @@ struct LocalNodeClient {
     data_dir: PathBuf,
 }
 
-/// Returns `supervisor` with the port on which the server has last started Kubernetes, if that is another.
+/// Returns `supervisor` with the port on which the server has last started, if that is another.
 fn at_running_port(data_dir: &Path, supervisor: &str) -> Option<String> {
-    let text = std::fs::read(data_dir.join("kubernetes/admin.kubeconfig")).ok()?;
-    let kubeconfig: serde_json::Value = serde_json::from_slice(&text).ok()?;
-    let (_, running) =
-        kubeconfig.pointer("/clusters/0/cluster/server")?.as_str()?.rsplit_once(':')?;
+    // Earlier releases left their port only in the administrator's kubeconfig.
+    let in_kubeconfig = || {
+        let text = std::fs::read(data_dir.join("kubernetes/admin.kubeconfig")).ok()?;
+        let kubeconfig: serde_json::Value = serde_json::from_slice(&text).ok()?;
+        let url = kubeconfig.pointer("/clusters/0/cluster/server")?.as_str()?;
+        Some(url.rsplit_once(':')?.1.to_owned())
+    };
+    let running =
+        std::fs::read_to_string(DataDir::new(data_dir).port()).ok().or_else(in_kubeconfig)?;
     let (address, requested) = supervisor.rsplit_once(':')?;
     (running != requested).then(|| format!("{address}:{running}"))
 }
@@ -394,6 +399,9 @@ mod tests {
         std::fs::write(dir.path().join("kubernetes/admin.kubeconfig"), kubeconfig).unwrap();
         assert_eq!(at_running_port(dir.path(), "[fd00::1]:7443").unwrap(), "[fd00::1]:6443");
         assert_eq!(at_running_port(dir.path(), "10.0.0.1:6443"), None);
+        std::fs::create_dir(dir.path().join("server")).unwrap();
+        std::fs::write(dir.path().join("server/port"), "8443").unwrap();
+        assert_eq!(at_running_port(dir.path(), "10.0.0.1:6443").unwrap(), "10.0.0.1:8443");
     }
 
     #[tokio::test]

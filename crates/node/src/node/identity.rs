@@ -117,6 +117,11 @@ impl DataDir {
         self.0.join("server/agent-token")
     }
 
+    /// Returns the path of the port on which the supervisor has last listened: `server/port`.
+    pub(crate) fn port(&self) -> PathBuf {
+        self.0.join("server/port")
+    }
+
     /// Returns the agent's directory: `agent`.
     pub fn agent(&self) -> PathBuf {
         self.0.join("agent")

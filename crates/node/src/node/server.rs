@@ -285,6 +285,11 @@ impl Server {
         let required = keys.store_tls().map_err(|error| startup_failure(&error))?;
 
         let listeners = bind(&supervisor_addresses(config)).await?;
+        // A server must also start on a full disk.
+        let port = config.https_listen_port.to_string();
+        if let Err(error) = files::write_private(&keys.data().port(), port.as_bytes()) {
+            tracing::warn!("cannot record the supervisor's port: {error}");
+        }
         let context = Arc::clone(&self.context);
         self.tasks.spawn(supervisor::serve(listeners, optional, context, self.stop.clone()));
 
