@@ -113,6 +113,10 @@ async fn select_release(
         }
         inventory.set_extra("k3s_binary", path);
         let bytes = std::fs::read(path).map_err(|error| bad_input(format!("{to}: {error}")))?;
+        if !bytes.starts_with(b"\x7fELF") && !bytes.starts_with(b"#!") {
+            return Err(bad_input(format!("{to} is not a program"))
+                .hint("nothing was changed; pass the file `k3s` of a release, or its version"));
+        }
         return Ok(k3sup_rs_core::version::k3s_binary_version(&bytes));
     }
     let minor = to.strip_prefix('v').and_then(|rest| rest.split_once('.'));
