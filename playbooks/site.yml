@@ -21,6 +21,7 @@
 #   k3sup_files     the variable `files`, rendered
 #   k3sup_rollout   the number of agents to restart at once (batch), and the batches of `up` (batches_of_up)
 #   k3sup_ready_servers   the servers that were ready when the run started
+#   k3sup_outdated_agents the agents that must restart to fetch new settings from the servers
 #   k3sup_joining_hosts   in `replace` and `remove`, the only hosts that get a new release
 #
 # With Kubernetes, it also gets these:
@@ -215,6 +216,12 @@
       when: k3sup_repair is defined and k3sup_repaired is not defined and not ansible_check_mode
     - name: Configure the agent
       import_tasks: configure-agent.yml
+    - name: Request a restart for the servers' new settings
+      debug:
+        msg: an agent fetches them only when it starts
+      changed_when: true
+      notify: restart the node
+      when: inventory_hostname in k3sup_outdated_agents | default([])
     - *start_service
     - *restart
     - *commit

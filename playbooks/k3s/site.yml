@@ -260,6 +260,12 @@
       when: k3sup_repair is defined and k3sup_repaired is not defined and not ansible_check_mode
     - name: Install and configure the agent
       import_tasks: k3s/configure-agent.yml
+    - name: Request a restart for the servers' new settings
+      debug:
+        msg: an agent fetches them only when it starts
+      changed_when: true
+      notify: restart the node
+      when: inventory_hostname in k3sup_outdated_agents | default([])
     - name: Update the agent after a restore
       import_tasks: k3s/restore-agent.yml
       when: k3s_after_restore is defined

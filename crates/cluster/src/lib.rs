@@ -38,6 +38,7 @@ pub use k3sup_rs_core::quorum;
 pub mod __private {
     pub use crate::checks::installation::is_shared_credential;
     pub use crate::checks::secrets::check_secrets;
+    pub use crate::k3s::flags::table::AgentSetting;
     pub use crate::protocol::store::StoredSecrets;
     pub use crate::rolling::server_order::ServerCondition;
 

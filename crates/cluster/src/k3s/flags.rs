@@ -4,7 +4,7 @@
 //! changed. An unlisted setting may belong to a newer K3s, so it is not an error: it is checked
 //! against the K3s binary on the host (`playbooks/k3s/check-settings.yml`).
 
-mod table;
+pub(crate) mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -13,6 +13,7 @@
 //! these steps. For `up` that is the run of its only playbook, so they need no round trips of their
 //! own. For other commands it is a [`Supervisor`], whose lock their playbooks borrow.
 
+mod agent_settings;
 mod applied;
 mod forecast;
 mod git;

@@ -15,7 +15,7 @@ use super::observation::{Depth, Observation, observe};
 use super::plan::{ChangePlan, list};
 use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
-use super::{Envelope, project, restarts};
+use super::{Envelope, agent_settings, project, restarts};
 use crate::cluster_variables::complete_cluster_variables;
 use crate::hosts::host::HostRun;
 use crate::operator::owner;
@@ -56,6 +56,8 @@ pub(super) async fn review(
     let difference = Difference::new(&previous, &current);
     plan.settings = difference.settings(run.fleet.distribution);
     add_effects(run, &mut plan).await;
+    let agent_restarts =
+        playbook.map_or(Ok(()), |_| agent_settings::plan_restarts(run, envelope, &mut plan));
     if !plan.is_empty() {
         run.context.sinks.lock().report.plan(&plan);
     }
@@ -70,20 +72,11 @@ pub(super) async fn review(
     if !nodes.is_empty() {
         crate::transaction::check_metadata(run, !others.is_empty()).await?;
     }
-    let applies = |name: &str| playbook.is_some() && plan.settings.iter().any(|it| it.name == name);
-    if applies("config.cluster-domain") {
+    agent_restarts?;
+    if plan.nodes.contains_key("restart")
+        && plan.settings.iter().any(|it| it.name == "config.cluster-domain")
+    {
         crate::transaction::check_domain(run).await?;
-    }
-    if applies("config.https-listen-port") {
-        crate::transaction::check_new_port(run)?;
-    }
-    let backend = plan.settings.iter().find(|it| it.name.ends_with(".flannel-backend"));
-    if let Some(change) = backend.filter(|_| playbook.is_some()) {
-        crate::transaction::check_new_backend(
-            run,
-            change.before.as_deref(),
-            change.after.as_deref(),
-        )?;
     }
     run.transactions.judges_last = !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
     if playbook.is_some() {

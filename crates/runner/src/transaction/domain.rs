@@ -42,5 +42,5 @@ pub(crate) async fn check_domain(run: &mut Run<'_>) -> Result<(), Failure> {
     );
     Err(Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
         .hint("nothing was changed")
-        .hint("to change the domain, add --keep-changes; then run `k3sup-rs restart`, and recreate all pods"))
+        .hint("to change the domain, add --keep-changes; then recreate all pods"))
 }

@@ -14,7 +14,6 @@
 //! A task that notifies `restart the node` declares new settings, so the baseline precedes it.
 
 mod adapter;
-mod agent_settings;
 pub(crate) mod api;
 mod comparison;
 mod domain;
@@ -37,7 +36,6 @@ mod undo;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-pub(crate) use agent_settings::{check_new_backend, check_new_port};
 pub(crate) use comparison::{baseline, compare, report_losses};
 pub(crate) use domain::check_domain;
 pub(crate) use driver::drive;

@@ -3,7 +3,7 @@
 use self::K3sFlagType::{
     Address, Addresses, Duration, Integer, List, Networks, Port, Switch, Text, Words,
 };
-use crate::layout::Role;
+use crate::layout::{Distribution, Role};
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +53,44 @@ pub(super) enum FlagStatus {
     Removed,
 }
 
+/// A setting of the servers that an agent fetches when it starts, and then keeps (k3s
+/// `pkg/agent/config/config.go`, `get`).
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct AgentSetting {
+    /// The only distribution whose agents depend on it, or `None` for both.
+    pub distribution: Option<Distribution>,
+    /// The value that applies while it is not set.
+    pub default: &'static str,
+    /// The value with which the user's own software takes over, so that the user decides when agents restart.
+    pub external: Option<&'static str>,
+    /// What fails until the agents have restarted too.
+    pub interruption: Option<&'static str>,
+}
+
+const FETCHED: AgentSetting =
+    AgentSetting { distribution: None, default: "", external: None, interruption: None };
+const FETCHED_BY_K3S: AgentSetting =
+    AgentSetting { distribution: Some(Distribution::K3s), ..FETCHED };
+const SWITCH_OF_K3S: AgentSetting = AgentSetting { default: "false", ..FETCHED_BY_K3S };
+
+/// K3s's agents learn a new port from the endpoints of the API servers.
+const SERVER_PORT: AgentSetting = AgentSetting {
+    distribution: Some(Distribution::Embedded),
+    default: "6443",
+    interruption: Some(
+        "they reach no server. They may turn NotReady, and their pods then get no requests",
+    ),
+    ..FETCHED
+};
+
+const FLANNEL_BACKEND: AgentSetting = AgentSetting {
+    default: "vxlan",
+    external: Some("none"),
+    interruption: Some("their pods may not reach the pods on the servers"),
+    ..FETCHED_BY_K3S
+};
+
 /// A flag of K3s, which is also a key of its configuration file.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -75,6 +113,9 @@ pub struct K3sFlag {
     /// The environment variable that K3s reads if the flag is not set.
     pub(crate) env: Option<&'static str>,
     pub(crate) is_on_by_default: bool,
+    /// Whether agents must restart for a new value.
+    #[doc(hidden)]
+    pub for_agents: Option<AgentSetting>,
 }
 
 const fn node(name: &'static str, value_type: K3sFlagType) -> K3sFlag {
@@ -88,6 +129,7 @@ const fn node(name: &'static str, value_type: K3sFlagType) -> K3sFlag {
         alias: None,
         env: None,
         is_on_by_default: false,
+        for_agents: None,
     }
 }
 
@@ -106,6 +148,10 @@ impl K3sFlag {
 
     const fn cluster_wide(self) -> Self {
         Self { is_cluster_wide: true, ..self }
+    }
+
+    const fn for_agents(self, setting: AgentSetting) -> Self {
+        Self { for_agents: Some(setting), ..self }
     }
 
     const fn managed(self, hint: &'static str) -> Self {
@@ -170,7 +216,7 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     node("rootless", Switch),
     node("enable-pprof", Switch),
     // Settings of servers.
-    server("https-listen-port", Port).cluster_wide(),
+    server("https-listen-port", Port).cluster_wide().for_agents(SERVER_PORT),
     server("supervisor-port", Port).env("K3S_SUPERVISOR_PORT"),
     server("apiserver-port", Port).env("K3S_APISERVER_PORT"),
     server("apiserver-bind-address", Address).env("K3S_APISERVER_BIND_ADDRESS"),
@@ -180,13 +226,13 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     server("tls-san-security", Switch).on_by_default(),
     server("cluster-cidr", Networks).cluster_wide(),
     server("service-cidr", Networks).cluster_wide(),
-    server("service-node-port-range", Text),
-    server("cluster-dns", Addresses).cluster_wide(),
-    server("cluster-domain", Text).cluster_wide(),
-    server("flannel-backend", Text).cluster_wide(),
-    server("flannel-ipv6-masq", Switch).cluster_wide(),
-    server("flannel-external-ip", Switch).cluster_wide(),
-    server("egress-selector-mode", Text).cluster_wide(),
+    server("service-node-port-range", Text).for_agents(FETCHED_BY_K3S),
+    server("cluster-dns", Addresses).cluster_wide().for_agents(FETCHED),
+    server("cluster-domain", Text).cluster_wide().for_agents(FETCHED),
+    server("flannel-backend", Text).cluster_wide().for_agents(FLANNEL_BACKEND),
+    server("flannel-ipv6-masq", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
+    server("flannel-external-ip", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
+    server("egress-selector-mode", Text).cluster_wide().for_agents(FETCHED_BY_K3S),
     server("servicelb-namespace", Text),
     server("write-kubeconfig-mode", Text).env("K3S_KUBECONFIG_MODE"),
     server("write-kubeconfig-group", Text).env("K3S_KUBECONFIG_GROUP"),
@@ -229,18 +275,20 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     server("disable", Words),
     server("disable-scheduler", Switch).per_node(),
     server("disable-cloud-controller", Switch).cluster_wide(),
-    server("disable-kube-proxy", Switch).cluster_wide(),
-    server("disable-network-policy", Switch).cluster_wide(),
+    server("disable-kube-proxy", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
+    server("disable-network-policy", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
     server("disable-helm-controller", Switch).cluster_wide(),
     server("disable-apiserver", Switch).per_node(),
     server("disable-controller-manager", Switch).per_node(),
     server("disable-etcd", Switch).per_node(),
     server("disable-agent", Switch),
-    server("embedded-registry", Switch).cluster_wide(),
-    server("supervisor-metrics", Switch).cluster_wide(),
+    server("embedded-registry", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
+    server("supervisor-metrics", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
     server("secrets-encryption", Switch).cluster_wide(),
     server("secrets-encryption-provider", Text).cluster_wide(),
-    server("system-default-registry", Text).env("K3S_SYSTEM_DEFAULT_REGISTRY"),
+    server("system-default-registry", Text)
+        .env("K3S_SYSTEM_DEFAULT_REGISTRY")
+        .for_agents(FETCHED_BY_K3S),
     // Settings of agents.
     agent("disable-apiserver-lb", Switch),
     // Flags that `config` must not contain.

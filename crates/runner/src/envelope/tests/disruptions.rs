@@ -339,7 +339,7 @@ fn a_drain_that_can_never_complete_is_refused_by_the_plan() {
 fn a_new_port_needs_consent_and_then_restarts_the_agents() {
     let mut project = serving(Distribution::Embedded, &["s1", "s2", "a1"]);
     project.write(SITE, "config: {https-listen-port: 7443}");
-    project.assert_refused("these agents reach no server until they have restarted: a1");
+    project.assert_refused("until they restart after the servers: a1. Meanwhile, they reach no server");
     project.keeps_changes = true;
     project.take_started();
     project.up().unwrap();
@@ -348,13 +348,27 @@ fn a_new_port_needs_consent_and_then_restarts_the_agents() {
 }
 
 #[test]
-fn a_new_flannel_backend_needs_consent_if_there_are_agents() {
-    let mut project = serving(Distribution::K3s, &["s1", "s2", "a1"]);
-    project.write(SITE, "config: {flannel-backend: vxlan}");
-    project.up().unwrap();
-    project.write(SITE, "config: {flannel-backend: host-gw}");
-    project.assert_refused("keep the `flannel-backend` vxlan until they restart: a1");
-    project.keeps_changes = true;
-    project.up().unwrap();
-    assert!(project.has_warning("restart --limit agents"), "{:?}", project.screen.warnings);
+fn agents_restart_after_the_servers_for_a_setting_that_they_fetch() {
+    let cluster = serving(Distribution::K3s, &["s1", "s2", "a1"]);
+    for (edit, needs_consent, restarts_agent) in [
+        ("config: {flannel-backend: vxlan}", false, false),
+        ("config: {flannel-backend: none}", false, false),
+        ("config: {embedded-registry: true}", false, true),
+        ("config: {flannel-backend: host-gw}", true, true),
+        ("extra_server_args: --flannel-backend=host-gw", true, true),
+    ] {
+        let mut project = cluster.fork();
+        project.write(SITE, edit);
+        if needs_consent {
+            project.assert_refused("keep the old `flannel-backend` until they restart");
+            project.options.tags = vec!["workloads".to_owned()];
+            project.up().unwrap();
+            (project.options.tags, project.keeps_changes) = (Vec::new(), true);
+        }
+        project.take_started();
+        project.up().unwrap();
+        assert_eq!(project.world().started.last().unwrap() == "a1", restarts_agent, "{edit}");
+        assert_eq!(project.screen.plan.last().unwrap().ends_with("a1"), restarts_agent, "{edit}");
+        assert!(!project.up().unwrap().changed, "{edit}");
+    }
 }
