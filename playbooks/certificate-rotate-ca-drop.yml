@@ -16,7 +16,7 @@
   serial: 1
   any_errors_fatal: true
   vars:
-    rotation:
+    k3sup_rotation:
       name: Remove the old CAs
       arguments: [certificate, rotate-ca, --stage, drop]
   tasks:
@@ -27,7 +27,7 @@
   hosts: agents
   any_errors_fatal: true
   vars:
-    rotation:
+    k3sup_rotation:
       name: Register the agent again
       arguments: [certificate, rotate]
   tasks:

@@ -5,7 +5,7 @@
   serial: 1
   any_errors_fatal: true
   vars:
-    rotation:
+    k3sup_rotation:
       name: Sign certificates with the new CAs
       arguments: [certificate, rotate-ca, --stage, sign]
   tasks:
@@ -16,7 +16,7 @@
   hosts: agents
   any_errors_fatal: true
   vars:
-    rotation:
+    k3sup_rotation:
       name: Register the agent again
       arguments: [certificate, rotate]
   tasks:

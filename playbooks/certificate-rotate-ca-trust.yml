@@ -9,7 +9,7 @@
   serial: 1
   any_errors_fatal: true
   vars:
-    rotation:
+    k3sup_rotation:
       name: Trust the new CAs
       arguments: [certificate, rotate-ca, --stage, trust]
   tasks:
@@ -20,7 +20,7 @@
   hosts: agents
   any_errors_fatal: true
   vars:
-    rotation:
+    k3sup_rotation:
       name: Register the agent again
       arguments: [certificate, rotate]
   tasks:

@@ -6,7 +6,7 @@
   serial: 1
   any_errors_fatal: true
   vars: &rotation
-    rotation:
+    k3sup_rotation:
       name: Rotate the certificates
       arguments: [certificate, rotate]
   tasks:
@@ -27,7 +27,7 @@
 - name: Rotate agent certificates
   hosts: agents
   vars:
-    rotation:
+    k3sup_rotation:
       name: Rotate the certificate
       arguments: [certificate, rotate]
   tasks:

@@ -51,11 +51,11 @@
     mode: "0600"
   vars:
     enter: true
-    join_setting: "{{ k3sup_join_file.content | default('') | b64decode | regex_replace('(?m)^#.*', '') | trim }}"
+    k3sup_join_setting: "{{ k3sup_join_file.content | default('') | b64decode | regex_replace('(?m)^#.*', '') | trim }}"
   when: >-
-    not (k3sup_node.ready or k3sup_repaired is defined) or join_setting is not match('server: [^ ]+$')
+    not (k3sup_node.ready or k3sup_repaired is defined) or k3sup_join_setting is not match('server: [^ ]+$')
     or (not k3sup_setting('join_through_loadbalancer') | bool and k3sup_bootstrap.server_url is truthy
-        and join_setting.split(':') | last | regex_search('[0-9]+') != k3sup_bootstrap.server_url.split(':') | last)
+        and k3sup_join_setting.split(':') | last | regex_search('[0-9]+') != k3sup_bootstrap.server_url.split(':') | last)
   notify: restart the node
 - name: Write the service unit
   template:

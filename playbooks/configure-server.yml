@@ -12,7 +12,7 @@
 - name: Create the snapshot directory
   import_tasks: snapshot-directory.yml
   vars:
-    snapshot_dir: "{{ config['etcd-snapshot-dir'] }}"
+    k3sup_snapshot_path: "{{ config['etcd-snapshot-dir'] }}"
   when: config is defined and config['etcd-snapshot-dir'] | default('') is truthy
 - name: Restrict access to an existing snapshot directory
   file:

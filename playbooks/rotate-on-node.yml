@@ -1,5 +1,5 @@
-# Has the running built-in node perform one stage of a rotation. `rotation` has the task's `name` and the command's `arguments`.
+# Has the running built-in node perform one stage of a rotation. `k3sup_rotation` has the task's `name` and the command's `arguments`.
 
-- name: "{{ rotation.name }}"
+- name: "{{ k3sup_rotation.name }}"
   command:
-    argv: "{{ [layout.binary] + rotation.arguments + ['--data-dir', layout.data_dir, '--server', k3sup_node.supervisor] }}"
+    argv: "{{ [layout.binary] + k3sup_rotation.arguments + ['--data-dir', layout.data_dir, '--server', k3sup_node.supervisor] }}"

@@ -9,7 +9,7 @@
   serial: 1
   any_errors_fatal: true
   vars:
-    rotation:
+    k3sup_rotation:
       name: Decrypt with both keys
       arguments: [secrets-encrypt, rotate-keys, --stage, add]
   tasks:
@@ -21,7 +21,7 @@
   serial: 1
   any_errors_fatal: true
   vars:
-    rotation:
+    k3sup_rotation:
       name: Encrypt with the new key
       arguments: [secrets-encrypt, rotate-keys, --stage, switch]
   tasks:
@@ -43,7 +43,7 @@
   serial: 1
   any_errors_fatal: true
   vars:
-    rotation:
+    k3sup_rotation:
       name: Remove the old key
       arguments: [secrets-encrypt, rotate-keys, --stage, drop]
   tasks:

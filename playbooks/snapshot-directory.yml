@@ -1,23 +1,23 @@
-# Creates `snapshot_dir`, because a node creates only its default directory (k3s pkg/etcd/snapshot.go, `snapshotDir`).
+# Creates `k3sup_snapshot_path`, because a node creates only its default directory (k3s pkg/etcd/snapshot.go, `snapshotDir`).
 
 - name: Warn about a relative snapshot directory
   debug:
     msg: >-
-      warning: `etcd-snapshot-dir` is the relative path {{ snapshot_dir }}, which `up` does not create and the snapshot
+      warning: `etcd-snapshot-dir` is the relative path {{ k3sup_snapshot_path }}, which `up` does not create and the snapshot
       commands do not find; use an absolute path
-  when: snapshot_dir is not match('/')
+  when: k3sup_snapshot_path is not match('/')
 - name: Look for the snapshot directory
   stat:
-    path: "{{ snapshot_dir }}"
+    path: "{{ k3sup_snapshot_path }}"
     follow: true
     get_checksum: false
   register: k3sup_snapshot_dir
-  when: snapshot_dir is match('/')
+  when: k3sup_snapshot_path is match('/')
 - name: Provide the snapshot directory
   when: k3sup_snapshot_dir is not skipped and not k3sup_snapshot_dir.stat.exists
   vars:
     tables: "{{ k3sup_mount_tables.results | map(attribute='content', default='') | map('b64decode') | list }}"
-    unmounted: "{{ snapshot_dir | k3sup.missing_mount(tables[0], tables[1]) }}"
+    unmounted: "{{ k3sup_snapshot_path | k3sup.missing_mount(tables[0], tables[1]) }}"
   block:
     # An entry may hold the password of a network share.
     - name: Read the mounts
@@ -30,12 +30,12 @@
     - name: Warn about the disk of the snapshot directory
       debug:
         msg: >-
-          warning: the snapshot directory {{ snapshot_dir }} is not created, because {{ unmounted }} is in /etc/fstab but
+          warning: the snapshot directory {{ k3sup_snapshot_path }} is not created, because {{ unmounted }} is in /etc/fstab but
           not mounted. Snapshots fail until you mount it and run `k3sup-rs up`
       when: unmounted is truthy
     - name: Create the snapshot directory
       file:
-        path: "{{ snapshot_dir }}"
+        path: "{{ k3sup_snapshot_path }}"
         state: directory
         mode: "0700"
       when: unmounted is falsy

@@ -3,7 +3,7 @@
 - name: Create the snapshot directory
   import_tasks: snapshot-directory.yml
   vars:
-    snapshot_dir: "{{ k3s_config['etcd-snapshot-dir'] }}"
+    k3sup_snapshot_path: "{{ k3s_config['etcd-snapshot-dir'] }}"
   when: k3s_config['etcd-snapshot-dir'] | default('') is truthy
 - name: Write the configuration
   import_tasks: k3s/server-config.yml
