@@ -68,13 +68,15 @@ pub(super) fn names_cause(line: &str) -> bool {
     is_fatal(line) || line.contains("critical configuration mismatched")
 }
 
-/// Returns `Some(true)` if a line reports a full store, and `Some(false)` if it reports the repair.
+/// Returns `Some(true)` if a line reports a full store, and `Some(false)` if it outdates such a line.
 fn reports_full_store(line: &str) -> Option<bool> {
     let cleared = ["alarm disarmed", "Alarms disarmed", "NOSPACE disarmed"];
     if cleared.iter().any(|text| line.contains(text)) {
         return Some(false);
     }
-    (line.contains(STORE_FULL) || line.contains("NOSPACE")).then_some(true)
+    let is_full = line.contains(STORE_FULL) || line.contains("NOSPACE");
+    // The built-in node keeps responding with a full store, so its own error has the real cause.
+    (is_full || strip_journal_prefix(line).starts_with("error: ")).then_some(is_full)
 }
 
 /// Returns a line without the journal's prefix, `TIME HOST k3s[PID]: `.
@@ -188,6 +190,7 @@ mod tests {
         let disarmed = "{\"level\":\"warn\",\"msg\":\"alarm disarmed\",\"alarm\":\"NOSPACE\"}";
         assert!(!is_store_full(&journal(&[STARTING, PANIC, STARTING, disarmed])));
         assert!(is_store_full(&journal(&[STARTING, disarmed, PANIC])));
+        assert!(!is_store_full(&journal(&[STORE_FULL, "error: cannot listen on 10.0.0.1:6443"])));
     }
 
     #[test]
