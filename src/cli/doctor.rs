@@ -22,7 +22,8 @@ Runs all `preflight` checks, then checks each node's service and files, the stor
 balancers and Kubernetes. Causes come before their symptoms: follow the first finding's advice,
 and run `doctor` again. Whatever could not be checked is listed at the end.
 
-Exits with 1 if there is a bad finding, and with 0 otherwise, even if there are warnings.")]
+Exits with 1 if there is a bad finding, and with 0 otherwise, even if there are warnings. To hide a
+warning that you accept, add the name of its check to `doctor_acknowledged` in the inventory.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,

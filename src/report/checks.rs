@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 
+use k3sup_rs_cluster::__private::ACKNOWLEDGED;
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_terminal::table::{render, table_of};
 
@@ -171,6 +172,10 @@ pub fn diagnosis(findings: &[Finding], style: Style) -> String {
     let unknown = match count_severity(Severity::Unknown) {
         0 => String::new(),
         unknown_count => format!(", {unknown_count} could not be measured"),
+    };
+    let unknown = match findings.iter().filter(|it| it.message.starts_with(ACKNOWLEDGED)).count() {
+        0 => unknown,
+        acknowledged => format!(", {acknowledged} acknowledged{unknown}"),
     };
     let summary = if bad + warnings == 0 {
         format!("{}: {checked} done, no problems found{unknown}", mark(Severity::Good, style))

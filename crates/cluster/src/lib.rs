@@ -36,8 +36,11 @@ pub use k3sup_rs_core::quorum;
 /// Items for the other crates of k3sup-rs. They may change in any release.
 #[doc(hidden)]
 pub mod __private {
+    pub use crate::checks::acknowledgement::{ACKNOWLEDGED, acknowledge, acknowledgement_problem};
     pub use crate::checks::installation::is_shared_credential;
+    pub use crate::checks::link::{LINK_SCRIPT, LinkInspection};
     pub use crate::checks::secrets::check_secrets;
+    pub use crate::health::rollouts::{Applications, Rollout, RolloutState};
     pub use crate::k3s::flags::table::AgentSetting;
     pub use crate::protocol::store::StoredSecrets;
     pub use crate::rolling::server_order::ServerCondition;

@@ -33,5 +33,5 @@ pub use local::{DirectConnection, LocalTransport};
 /// Items for the other crates of k3sup-rs. They may change in any release.
 #[doc(hidden)]
 pub mod __private {
-    pub use crate::maintenance::{Cordons, abandon_maintenance};
+    pub use crate::maintenance::{Cordons, abandon_maintenance, lasting_budgets};
 }

@@ -6,7 +6,7 @@ use super::inspection::{HostInspection, Inspections};
 use super::remedy::{Diagnostic, Remedy};
 use super::symptoms::Symptoms;
 use super::{
-    advice, balancers, certificates, data, disks, installation, leader, member_data, network,
+    advice, balancers, certificates, data, disks, installation, leader, link, member_data, network,
     nodes, snapshots, store,
 };
 use crate::health::ClusterHealth;
@@ -110,6 +110,7 @@ fn check_host(
         return findings;
     }
     findings.extend(disks::check_inodes(host, inspection).map(Diagnostic::from));
+    findings.extend(inspection.link.as_ref().and_then(link::check).map(Diagnostic::from));
     findings.extend(disks::check_snapshot_space(host, inspection).map(Diagnostic::from));
     let data_fault = member_data::check(cluster, host, inspection);
     let mut installed = installation::check(cluster, host, inspection);

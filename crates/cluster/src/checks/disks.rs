@@ -12,18 +12,25 @@ use super::limits::{
 use super::text::{format_mib, format_ms, format_size, percent};
 use crate::protocol::DiskSpeed;
 
-/// Runs all checks of this module.
-pub(super) fn check(host: &HostObservation) -> Vec<Finding> {
-    let mut findings = check_space(host);
+/// Runs all checks of this module. `data_mount` is the mount point of the data directory's file system.
+pub(super) fn check(host: &HostObservation, data_mount: Option<&str>) -> Vec<Finding> {
+    let mut findings = check_space(host, data_mount);
     findings.extend(host.disk_speed.as_ref().map(|speed| check_speed(host, speed)));
     findings
 }
 
-fn check_space(host: &HostObservation) -> Vec<Finding> {
+/// Anything on the file system may have filled it, such as the volume of an application.
+fn space_advice(space: &SpaceObservation, mount: Option<&str>) -> String {
+    let root = mount.unwrap_or(&space.path);
+    let root = if root.contains(' ') { format!("'{root}'") } else { root.to_owned() };
+    format!("free up space: `du -xh {root} | sort -h | tail -20` shows the largest directories")
+}
+
+fn check_space(host: &HostObservation, data_mount: Option<&str>) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     let mut previous_error = None;
     for space in &host.spaces {
-        let Some(finding) = check_path(space) else { continue };
+        let Some(finding) = check_path(space, data_mount.filter(|_| space.grows)) else { continue };
         // Report each file system only once.
         if space.not_writable.is_none() || space.not_writable != previous_error {
             findings.push(finding);
@@ -32,13 +39,13 @@ fn check_space(host: &HostObservation) -> Vec<Finding> {
     }
     let data_space = host.spaces.iter().find(|space| space.grows);
     if let Some(space) = data_space.filter(|_| findings.is_empty()) {
-        findings.push(check_data_growth(host, space));
+        findings.push(check_data_growth(host, space, data_mount));
     }
     findings
 }
 
 /// Returns a finding if the path is not writable or lacks space.
-fn check_path(space: &SpaceObservation) -> Option<Finding> {
+fn check_path(space: &SpaceObservation, mount: Option<&str>) -> Option<Finding> {
     let path = &space.path;
     if let Some(reason) = &space.not_writable {
         let message = format!("{reason}; {path} cannot be written");
@@ -51,20 +58,20 @@ fn check_path(space: &SpaceObservation) -> Option<Finding> {
         let free = format_mib(space.free_bytes);
         let message =
             format!("{path} needs {} of space, {free} are free", format_mib(space.needed_bytes));
-        Finding::failure(Check::Disk, format!("{free} free"), message).with_action(format!(
-            "free up space: `df -h {path}` and `du -xsh {path}` show the usage"
-        ))
+        Finding::failure(Check::Disk, format!("{free} free"), message)
+            .with_action(space_advice(space, mount))
     })
 }
 
 /// Checks the free space where the data directory grows.
-fn check_data_growth(host: &HostObservation, space: &SpaceObservation) -> Finding {
+fn check_data_growth(
+    host: &HostObservation,
+    space: &SpaceObservation,
+    mount: Option<&str>,
+) -> Finding {
     let free_percent = percent(space.free_bytes, space.total_bytes);
     let value = format!("{} free", format_size(space.free_bytes));
-    let action = format!(
-        "free up space: `du -xh {} | sort -h | tail` shows the largest directories",
-        space.path
-    );
+    let action = space_advice(space, mount);
     let is_small = space.free_bytes < DISK_AMPLE_BYTES;
     let message = if is_small
         && free_percent < DISK_FULL_PERCENT
@@ -87,7 +94,7 @@ fn check_data_growth(host: &HostObservation, space: &SpaceObservation) -> Findin
 }
 
 /// Warns before the kubelet evicts pods, which it does by percentage, however large the disk is.
-pub(super) fn check_eviction(host: &HostObservation) -> Option<Finding> {
+pub(super) fn check_eviction(host: &HostObservation, mount: Option<&str>) -> Option<Finding> {
     let space = host.spaces.iter().find(|space| space.grows)?;
     let free_percent = percent(space.free_bytes, space.total_bytes);
     (free_percent < DISK_LOW_PERCENT).then(|| {
@@ -97,7 +104,7 @@ pub(super) fn check_eviction(host: &HostObservation) -> Option<Finding> {
             space.path
         );
         Finding::warning(Check::Disk, format!("{free_percent}% free"), message)
-            .with_action(format!("free up space: `df -h {}` shows the usage", space.path))
+            .with_action(space_advice(space, mount))
     })
 }
 
@@ -242,7 +249,7 @@ mod tests {
             space("/usr/local/bin/k3sup-rs", 30 * MIB, MIB),
         ]);
         let messages: Vec<String> =
-            check(&host).into_iter().map(|finding| finding.message).collect();
+            check(&host, None).into_iter().map(|finding| finding.message).collect();
         assert_eq!(
             messages,
             [
@@ -251,6 +258,16 @@ mod tests {
                 "/usr/local/bin/k3sup-rs needs 30 MiB of space, 1 MiB are free",
             ]
         );
+    }
+
+    #[test]
+    fn the_advice_for_a_full_disk_searches_its_whole_file_system() {
+        for needed in [0, GIB] {
+            let host =
+                server(vec![SpaceObservation { grows: true, ..space("/srv/k3sup", needed, MIB) }]);
+            let action = check(&host, Some("/srv")).remove(0).action.unwrap();
+            assert!(action.contains("`du -xh /srv |"), "{action}");
+        }
     }
 
     #[test]
@@ -274,7 +291,7 @@ mod tests {
                 spaces: vec![seen],
                 ..HostObservation::default()
             };
-            let findings = check(&host);
+            let findings = check(&host, None);
             assert_eq!(findings.len(), 1);
             assert_eq!(findings[0].severity, expected, "{role:?} {}", findings[0].message);
         }
@@ -288,7 +305,7 @@ mod tests {
                 Some(Ok(DiskSpeed { writes: 1000, p50_us: 400, p99_us, max_us: 40_000 }));
             let lab_root = lab.then(|| "/lab/s1".to_owned());
             host.facts = Some(Facts { lab_root, ..Facts::default() });
-            check(&host).remove(0)
+            check(&host, None).remove(0)
         };
         assert_eq!(of(10_000, false).severity, Severity::Good);
         assert_eq!(of(10_001, false).severity, Severity::Warning);
@@ -307,6 +324,6 @@ mod tests {
         );
         let mut host = server(Vec::new());
         host.disk_speed = Some(Err("no space left".to_owned()));
-        assert_eq!(check(&host)[0].severity, Severity::Unknown);
+        assert_eq!(check(&host, None)[0].severity, Severity::Unknown);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::link::LinkInspection;
 use super::requirements::KubeletInspection;
 use crate::fence::Fence;
 use crate::protocol::ServiceFacts;
@@ -41,6 +42,11 @@ pub struct HostInspection {
     pub inodes: Option<(u64, u64)>,
     /// A mount point of `/etc/fstab` that would hold the node's data, but is not mounted.
     pub missing_mount: Option<String>,
+    /// The mount point of the data directory's file system.
+    pub data_mount: Option<String>,
+    /// The link of the node's address.
+    #[doc(hidden)]
+    pub link: Option<LinkInspection>,
     /// A server's snapshot directory, and the bytes that are free there.
     pub snapshot_space: Option<(String, u64)>,
     /// The content of `/proc/net/route`.

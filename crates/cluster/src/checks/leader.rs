@@ -64,30 +64,66 @@ fn check_leader_present(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Opti
     Some(Finding::failure(Check::Leader, "none", message).with_remedy(Remedy::up()))
 }
 
-fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Diagnostic> {
-    // The first leader that a member sees does not count as a change.
-    let change_counts = |host: &HostObservation| {
-        let counters = host.counters.as_ref().filter(|counters| counters.started_unix_s > 0)?;
-        let uptime_s = cluster.now_unix_s.saturating_sub(counters.started_unix_s).max(1);
-        Some((counters.leader_changes.saturating_sub(1), uptime_s))
-    };
-    // Pick the member with the worst severity; break ties by the number of changes.
-    let change_counts = cluster.servers().filter_map(change_counts);
-    let rated = change_counts
-        .map(|(count, uptime_s)| (change_rate_severity(count, uptime_s), count, uptime_s));
-    let (severity, count, uptime_s) =
-        rated.max_by_key(|(severity, count, _)| (*severity, *count))?;
-    let value = format!("{count} changes in {}", format_duration(uptime_s));
-    if severity == Severity::Good {
-        return Some(Finding::passed(Check::Leader, value).into());
+/// The new leaders that one member has seen. It also counts the same one after each loss of contact.
+struct Witness<'a> {
+    host: &'a str,
+    count: u64,
+    uptime_s: u64,
+}
+
+impl Witness<'_> {
+    fn severity(&self) -> Severity {
+        change_rate_severity(self.count, self.uptime_s)
     }
-    let message = format!(
-        "the leader changed {count} times in {}; {}",
-        format_duration(uptime_s),
-        causes(cluster, symptoms)
-    );
-    let remedy = Remedy::manual("remove the cause; `k3sup-rs logs --since 1h` shows each change");
-    Some(Finding::warning(Check::Leader, value, message).with_remedy(remedy))
+}
+
+/// Blames the cluster for what a majority has seen, and a member for what only it has.
+fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Diagnostic> {
+    let mut witnesses: Vec<Witness<'_>> = Vec::new();
+    for host in cluster.servers() {
+        let Some(counters) = host.counters.as_ref().filter(|it| it.started_unix_s > 0) else {
+            continue;
+        };
+        let uptime_s = cluster.now_unix_s.saturating_sub(counters.started_unix_s).max(1);
+        // The first leader that a member sees is no change.
+        witnesses.push(Witness {
+            host: &host.name,
+            count: counters.leader_changes.saturating_sub(1),
+            uptime_s,
+        });
+    }
+    witnesses.sort_by_key(|it| std::cmp::Reverse((it.severity(), it.count)));
+    let Some(majority) = witnesses.get(witnesses.len() / 2) else { return Vec::new() };
+    // Each new leader has a new term.
+    let term = best_view(cluster).map(|view| view.term).filter(|term| *term > 0);
+    let count = term.map_or(majority.count, |term| majority.count.min(term - 1));
+    let time = format_duration(majority.uptime_s);
+    let value = format!("{count} changes in {time}");
+    if change_rate_severity(count, majority.uptime_s) != Severity::Good {
+        let message =
+            format!("the leader changed {count} times in {time}; {}", causes(cluster, symptoms));
+        let remedy =
+            Remedy::manual("remove the cause; `k3sup-rs logs --since 1h` shows each change");
+        return vec![Finding::warning(Check::Leader, value, message).with_remedy(remedy)];
+    }
+    // The others may have started after the changes that an older member remembers.
+    let is_cut_off = |it: &&Witness<'_>| {
+        change_rate_severity(it.count.saturating_sub(count), it.uptime_s) != Severity::Good
+            && it.uptime_s <= 2 * majority.uptime_s
+    };
+    let losses =
+        witnesses.iter().filter(is_cut_off).map(|Witness { host, count: seen, uptime_s }| {
+            let losses = seen - count;
+            let message = format!(
+                "it has lost contact with the leader {losses} times in {}",
+                format_duration(*uptime_s)
+            );
+            let remedy = Remedy::manual(format!("check the network link and the load of {host}"));
+            Finding::warning(Check::Leader, format!("{losses} losses"), message)
+                .for_host(host)
+                .with_remedy(remedy)
+        });
+    std::iter::once(Finding::passed(Check::Leader, value).into()).chain(losses).collect()
 }
 
 /// Returns the severity of `count` leader changes within `uptime_s` seconds.
@@ -165,8 +201,17 @@ mod tests {
     }
 
     #[test]
+    fn a_member_that_keeps_losing_contact_is_no_change_of_the_leader() {
+        let hosts = vec![server("s1", 0, 3600), server("s2", 0, 3500), server("s3", 8, 3600)];
+        let mut findings = check(&cluster(hosts), &Symptoms(&[]));
+        findings.retain(|finding| finding.severity != Severity::Good);
+        let lines: Vec<String> = findings.iter().map(|finding| finding.line()).collect();
+        assert_eq!(lines, ["s3: it has lost contact with the leader 8 times in 60 min"]);
+    }
+
+    #[test]
     fn the_likely_cause_is_named() {
-        let hosts = vec![server("s1", 8, 3600), server("s2", 1, 300), server("s3", 0, 3600)];
+        let hosts = vec![server("s1", 8, 3600), server("s2", 1, 300), server("s3", 8, 3600)];
         let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").for_host("s3");
         let fine = Finding::passed(Check::Network, "").for_host("s1");
         let elsewhere = Finding::failure(Check::Ports, "", "a port is taken").for_host("s1");

@@ -3,6 +3,7 @@
 //!
 //! This module performs no I/O and does not know how the measurements were taken.
 
+pub(crate) mod acknowledgement;
 mod addresses;
 mod advice;
 mod balancers;
@@ -21,6 +22,7 @@ mod inspection;
 pub(crate) mod installation;
 mod leader;
 mod limits;
+pub(crate) mod link;
 mod machine;
 mod member_data;
 mod network;
@@ -79,14 +81,18 @@ fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Findi
             findings.push(unreachable_finding(host, reason).for_host(&host.name));
             continue;
         }
-        let mut host_findings =
-            vec![machine::check(cluster, host), disks::check(host), network::check(host)];
         let inspection = inspections.get(&host.name);
+        let data_mount = inspection.and_then(|it| it.data_mount.as_deref());
+        let mut host_findings = vec![
+            machine::check(cluster, host),
+            disks::check(host, data_mount),
+            network::check(host),
+        ];
         host_findings.push(Vec::from_iter(inspection.and_then(|it| disks::check_mount(host, it))));
         if let Some(inspection) = inspection.filter(|it| it.has_kubelet) {
             let kubelet = [
                 firewall::check(inspection),
-                disks::check_eviction(host),
+                disks::check_eviction(host, data_mount),
                 inspection.lacks_bridge_filter.then(requirements::missing_bridge_filter),
             ];
             host_findings.push(kubelet.into_iter().flatten().collect());

@@ -77,6 +77,19 @@ pub fn unreadable(check: Check, reason: &str) -> Finding {
     Finding::unknown(check, format!("the Kubernetes API cannot be queried: {reason}"))
 }
 
+/// Returns the finding for a disruption budget that blocks every drain, given its `description`.
+#[doc(hidden)]
+pub fn blocking_budget(description: &str) -> Finding {
+    let (problem, advice) =
+        description.split_once("; ").unwrap_or((description, "relax one of them"));
+    Finding::warning(
+        Check::Workloads,
+        "blocks drains",
+        format!("{problem}, so `reboot` and `upgrade` cannot drain its nodes"),
+    )
+    .with_action(advice)
+}
+
 /// Checks the address in the kubeconfig. `server` is the only server that it leads to, if any.
 pub fn check_endpoint(url: &str, server: Option<&str>) -> Finding {
     let Some(server) = server else { return Finding::passed(Check::Endpoint, url) };

@@ -87,8 +87,10 @@ fn pressure(host: &str, condition: &str) -> Assessment {
         "PIDPressure" => "end surplus processes",
         _ => "repair the CNI plugin",
     };
-    let message = format!("the node has the condition {condition}, so it turns pods away");
-    // Without a restart, a kubelet keeps the condition for five more minutes.
+    let message = format!(
+        "the node has the condition {condition}, so it turns pods away; without a restart, its kubelet \
+         keeps that for five minutes after the cause is gone"
+    );
     Assessment::bad(Aspect::Node, message).advise(format!("{step} on {host}")).then_restart(host)
 }
 

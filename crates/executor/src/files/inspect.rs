@@ -12,6 +12,7 @@ use k3sup_rs_cluster::protocol::{
 };
 use k3sup_rs_core::digest::Sha256;
 use rustix::fs::{Access, AtFlags, CWD, OFlags};
+use rustix::io::Errno;
 
 use super::{HashCache, MODE_BITS, absolute, io_error, lstat};
 use crate::users;
@@ -315,6 +316,18 @@ pub(crate) fn list_names(path: &str) -> HostResult<Option<Vec<String>>> {
     Ok(Some(entry_names))
 }
 
+/// Writes to the file system of `path` without leaving a trace. One that has aborted after an error may
+/// still be mounted for writing. Other failures, such as a full disk, have checks of their own.
+fn create_unnamed_file(path: &Path) -> Result<(), Errno> {
+    let directory = path.ancestors().find(|it| it.is_dir()).unwrap_or(path);
+    let flags =
+        rustix::fs::OFlags::TMPFILE | rustix::fs::OFlags::WRONLY | rustix::fs::OFlags::CLOEXEC;
+    match rustix::fs::open(directory, flags, rustix::fs::Mode::empty()) {
+        Err(error @ (Errno::ROFS | Errno::IO)) => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the free space of the file system that contains `path`, or would contain it once
 /// created.
 pub(crate) fn free_space(path: &str) -> HostResult<ReadResult> {
@@ -323,13 +336,15 @@ pub(crate) fn free_space(path: &str) -> HostResult<ReadResult> {
     let stats = rustix::fs::statvfs(existing)
         .map_err(|error| HostError::io("stat", existing.display(), &error.into()))?;
     let access = rustix::fs::access(existing, rustix::fs::Access::WRITE_OK);
-    let writable = access.map_err(|error| match error {
-        rustix::io::Errno::ROFS => format!("{} is on a read-only file system", existing.display()),
-        other => {
-            let reason = std::io::Error::from(other);
-            format!("{} is not writable by this user: {reason}", existing.display())
-        }
-    });
+    let writable =
+        access.and_then(|()| create_unnamed_file(existing)).map_err(|error| match error {
+            Errno::ROFS => format!("{} is on a read-only file system", existing.display()),
+            Errno::IO => format!("the file system of {} reports I/O errors", existing.display()),
+            other => {
+                let reason = std::io::Error::from(other);
+                format!("{} is not writable by this user: {reason}", existing.display())
+            }
+        });
     Ok(ReadResult::Space {
         writable,
         free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),

@@ -10,8 +10,8 @@ use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
 use super::recovery::Workload;
-use crate::json::{items, text};
 use crate::client::POLL_INTERVAL;
+use crate::json::{items, text};
 use crate::{Client, escape};
 
 /// The time that a webhook gets to come back, for example after the drain of another node.

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
 use self::planning::Surroundings;
+pub use self::planning::lasting_budgets;
 use self::recovery::Workload;
 use crate::Client;
 use crate::client::retry;

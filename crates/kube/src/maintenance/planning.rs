@@ -11,6 +11,7 @@ use crate::workloads::placement::fits_without_cordon;
 use crate::{Client, escape};
 
 /// The objects that bear on the maintenance of one node.
+#[derive(Default)]
 pub(super) struct Surroundings {
     pub(super) nodes: Vec<Node>,
     /// The pods that a drain evicts.
@@ -45,6 +46,16 @@ pub(super) async fn pods_in(
         pods.extend(client.list(&format!("/api/v1/namespaces/{}/pods", escape(namespace))).await?);
     }
     Ok(pods)
+}
+
+/// Describes the disruption budgets that block every drain of their pods' nodes.
+pub async fn lasting_budgets(client: &Client) -> Result<BTreeSet<String>, ApiError> {
+    let budgets = disruption_budgets(client).await?;
+    let namespaces = budgets.iter().map(|it| it.metadata.namespace.as_str()).collect();
+    let neighbours = pods_in(client, namespaces).await?;
+    let all = Surroundings { neighbours, budgets, ..Surroundings::default() };
+    let movable = all.neighbours.iter().filter(|pod| !pod.belongs_to_node());
+    Ok(movable.filter_map(|pod| all.lasting_budget(pod)).collect())
 }
 
 impl Surroundings {
@@ -134,25 +145,30 @@ impl Surroundings {
                     pod.metadata.qualified_name()
                 ));
             }
-            let covering: Vec<_> = self.budgets.iter().filter(|it| it.covers(pod)).collect();
-            if !pod.is_ready() || covering.iter().any(|it| self.may_be_lifted(it, pod)) {
-                continue;
-            }
-            match covering.as_slice() {
-                [] => {}
-                [budget] if budget.status.desired_healthy < budget.status.expected_pods => {}
-                // The controller has yet to count its pods.
-                [budget] if budget.status.expected_pods == 0 => {}
-                [budget] => drop(obstacles.insert(format!(
-                    "the PodDisruptionBudget {} can never allow an eviction, because it needs {} of {} pods; relax it, or add a replica",
-                    budget.metadata.qualified_name(),
-                    budget.status.desired_healthy,
-                    budget.status.expected_pods,
-                ))),
-                several => drop(obstacles.insert(describe_overlap(several))),
-            }
+            obstacles.extend(self.lasting_budget(pod));
         }
         obstacles.into_iter().collect()
+    }
+
+    /// Describes the budgets that can never allow the eviction of `pod`.
+    fn lasting_budget(&self, pod: &Pod) -> Option<String> {
+        let covering: Vec<_> = self.budgets.iter().filter(|it| it.covers(pod)).collect();
+        if !pod.is_ready() || covering.iter().any(|it| self.may_be_lifted(it, pod)) {
+            return None;
+        }
+        match covering.as_slice() {
+            [] => None,
+            [budget] if budget.status.desired_healthy < budget.status.expected_pods => None,
+            // The controller has yet to count its pods.
+            [budget] if budget.status.expected_pods == 0 => None,
+            [budget] => Some(format!(
+                "the PodDisruptionBudget {} can never allow an eviction, because it needs {} of {} pods; relax it, or add a replica",
+                budget.metadata.qualified_name(),
+                budget.status.desired_healthy,
+                budget.status.expected_pods,
+            )),
+            several => Some(describe_overlap(several)),
+        }
     }
 
     /// Returns whether an operator may lift `budget` once the node of `pod` is cordoned. `CloudNativePG` and

@@ -2,6 +2,7 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{Check, Finding, workloads};
+use k3sup_rs_kube::__private::lasting_budgets;
 use k3sup_rs_kube::{network_test, outages};
 use k3sup_rs_runner::reach::InventoryConnector;
 
@@ -38,6 +39,15 @@ pub(crate) async fn examine(inventory: &Inventory, connector: &InventoryConnecto
         }
     }
     findings.extend(workloads::check_applications(&facts));
+    // The only node is never drained.
+    if facts.nodes.len() > 1 {
+        match lasting_budgets(&client).await {
+            Ok(budgets) => findings.extend(budgets.iter().map(|it| workloads::blocking_budget(it))),
+            Err(error) => {
+                findings.push(workloads::unreadable(Check::Workloads, &error.to_string()));
+            }
+        }
+    }
     findings
 }
 

@@ -3,15 +3,19 @@
 mod backups;
 mod fix;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 pub use backups::TOTAL_LOSS;
 use futures::future::OptionFuture;
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::__private::{acknowledge, acknowledgement_problem};
 use k3sup_rs_cluster::checks::{Check, ClusterFacts, Finding, HostObservation, Severity, refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
+use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::history::RunStatus;
 use k3sup_rs_runner::reach::{InventoryConnector, fleet};
@@ -84,8 +88,35 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
     if findings.iter().all(|finding| finding.value != "interrupted") {
         findings.extend(interrupted_run(&inventory));
     }
+    acknowledge_warnings(context, &inventory, &mut findings);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     Ok(findings)
+}
+
+/// Applies `doctor_acknowledged`. A finding about the whole cluster uses the first server's list.
+fn acknowledge_warnings(context: &Context, inventory: &Inventory, findings: &mut [Finding]) {
+    let (engine, mut problems) = (Engine::new(), BTreeSet::new());
+    for finding in findings {
+        let host = finding
+            .host
+            .as_deref()
+            .and_then(|name| inventory.host(name))
+            .or_else(|| inventory.servers().next());
+        let Some(host) = host.filter(|it| it.vars.get("doctor_acknowledged").is_some()) else {
+            continue;
+        };
+        let entries = eval_host_var(
+            &engine,
+            &host.vars,
+            "doctor_acknowledged | default([], true) | join('\\n')",
+        )
+        .unwrap_or_default();
+        problems.extend(entries.lines().filter_map(acknowledgement_problem));
+        acknowledge(finding, entries.lines());
+    }
+    for problem in problems {
+        context.warning(&format!("warning: `doctor_acknowledged`: {problem}"));
+    }
 }
 
 /// Warns if this control node's last run on the cluster was killed.

@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use k3sup_rs_ansible::modules::HostState;
+use k3sup_rs_cluster::__private::{LINK_SCRIPT, LinkInspection};
 use k3sup_rs_cluster::checks::NetworkTopology;
 use k3sup_rs_cluster::checks::{FileFault, FileKind, HostInspection, Inspections};
 use k3sup_rs_cluster::decisions::credentials::{FileStatus, is_passwd_modified};
@@ -100,6 +101,11 @@ fn inspect_host(
     }
     if host.lab_root().is_empty() {
         inspection.missing_mount = missing_mount(&location.layout, reader);
+        inspection.data_mount = data_mount(&location.layout, reader);
+        if depth.node {
+            let link = reader.script(LINK_SCRIPT, &[&location.node_ip]);
+            inspection.link = link.as_deref().and_then(LinkInspection::parse);
+        }
     }
     let is_managed = manages_firewall(&run.context.engine, &host.fleet.vars);
     if inspection.has_kubelet || (is_managed && depth.network) {
@@ -113,6 +119,14 @@ fn inspect_host(
         }
     }
     inspection
+}
+
+fn data_mount(layout: &Layout, reader: &mut Reader<'_>) -> Option<String> {
+    let mounted = fstab::mount_points(&reader.text("/proc/mounts")?);
+    let point = Path::new(&layout.data_dir)
+        .ancestors()
+        .find(|it| mounted.iter().any(|point| point == it))?;
+    Some(point.display().to_string())
 }
 
 /// The store may have a disk of its own, below the data directory.

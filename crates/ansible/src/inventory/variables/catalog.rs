@@ -284,6 +284,9 @@ const OPERATIONS: &[Variable] = &[
         .default_value("180").kubernetes(),
     variable("doctor_image", WORD, "An image with BusyBox, with which `doctor` tests the pod network")
         .default("No test").kubernetes().on(SERVERS),
+    variable("doctor_acknowledged", List(&LINE),
+        "The warnings that `doctor` does not show: the name of a check, and optionally a part of the message")
+        .on(ALL_ROLES),
     variable("drain", Boolean, "Drain a node before it is upgraded, rebooted, replaced, removed or reset")
         .default_value("true").on(ALL_ROLES),
     variable("drain_timeout", Text(Syntax::Duration), "How long a drain may take; 0 sets no limit")

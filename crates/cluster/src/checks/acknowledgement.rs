@@ -1,0 +1,54 @@
+//! Applies `doctor_acknowledged`, the list of the warnings that the user has accepted.
+
+use super::finding::{Check, Finding, Severity};
+
+/// The start of the message of an acknowledged warning.
+pub const ACKNOWLEDGED: &str = "acknowledged: ";
+
+/// Splits an entry into the name of a check, and a part of a message.
+fn split(entry: &str) -> (&str, &str) {
+    let (check, text) = entry.split_once(' ').unwrap_or((entry, ""));
+    (check, text.trim())
+}
+
+/// Returns the problem with `entry`, if it names no check.
+pub fn acknowledgement_problem(entry: &str) -> Option<String> {
+    let (name, checks) = (split(entry).0, || Check::ALL.iter().map(|check| check.name()));
+    let names = || checks().collect::<Vec<_>>().join(", ");
+    checks()
+        .all(|it| it != name)
+        .then(|| format!("`{name}` is not a check; the checks are {}", names()))
+}
+
+/// Lets `finding` pass if it is a warning that one of `entries` matches. A bad finding stays.
+pub fn acknowledge<'a>(finding: &mut Finding, mut entries: impl Iterator<Item = &'a str>) {
+    let matches = |(check, text): (&str, &str)| {
+        check == finding.check.name() && finding.message.contains(text)
+    };
+    if finding.severity == Severity::Warning && entries.any(|entry| matches(split(entry))) {
+        (finding.severity, finding.action) = (Severity::Good, None);
+        finding.message.insert_str(0, ACKNOWLEDGED);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_hides_only_the_warnings_that_it_matches() {
+        for (entry, severity, expected) in [
+            ("workloads", Severity::Warning, Severity::Good),
+            ("workloads shop/db", Severity::Warning, Severity::Good),
+            ("workloads shop/web", Severity::Warning, Severity::Warning),
+            ("volumes", Severity::Warning, Severity::Warning),
+            ("workloads", Severity::Bad, Severity::Bad),
+        ] {
+            let mut finding =
+                Finding { severity, ..Finding::warning(Check::Workloads, "", "shop/db is alone") };
+            acknowledge(&mut finding, [entry].into_iter());
+            assert_eq!(finding.severity, expected, "{entry}");
+        }
+        assert!(acknowledgement_problem("workload").is_some());
+    }
+}
