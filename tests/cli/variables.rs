@@ -95,6 +95,7 @@ fn up_checks_templates_that_need_facts_before_any_change() {
     assert!(!config.exists());
 
     lab.replace_in_inventory("ansible_facts.nothing", "ansible_architecture");
+    lab.replace_in_inventory("    k3s_verison: x\n", "");
     lab.up(&[]);
     let config = std::fs::read_to_string(config).unwrap();
     assert!(config.contains(&format!("- cpu={}\n", std::env::consts::ARCH)), "{config}");

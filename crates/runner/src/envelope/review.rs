@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::inventory::variables::read_inputs;
 use k3sup_rs_ansible::playbook::Playbook;
+use k3sup_rs_ansible::template::Var;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState as _;
+use serde_json::json;
 
-use super::applied::{AppliedRecord, Difference, DigestKey, Input, Slip, SlipSearch};
+use super::applied::{AppliedRecord, Creation, Difference, DigestKey, Input, Slip, SlipSearch};
 use super::forecast::{Forecast, expiring_snapshots, forecast};
 use super::git::Commit;
 use super::history::format_time;
@@ -53,6 +55,7 @@ pub(super) async fn review(
         AppliedRecord { commit: Commit::of(&run.fleet.directory), ..capture(run, envelope, &key) };
     let losses = losses.into_iter().filter(|_| previous.is_none()).collect();
     let previous = previous.unwrap_or_default();
+    let creation = (playbook.is_some() && installed.is_empty()).then(|| creation(run));
     let difference = Difference::new(&previous, &current);
     plan.settings = difference.settings(run.fleet.distribution);
     add_effects(run, &mut plan).await;
@@ -64,7 +67,7 @@ pub(super) async fn review(
     stop_at_slips(
         run,
         envelope,
-        &find_slips(run, &difference, losses, plan.is_destructive),
+        &find_slips(run, &difference, losses, plan.is_destructive, creation),
         &previous,
     )?;
     let (nodes, others): (Vec<_>, Vec<_>) =
@@ -187,11 +190,22 @@ async fn add_effects(run: &mut Run<'_>, plan: &mut ChangePlan) {
     }
 }
 
+fn creation(run: &Run<'_>) -> Creation {
+    let is_blank = |var: &Var| {
+        let (Var::Plain(value) | Var::Template(value)) = var else { return false };
+        [json!(null), json!(""), json!([]), json!({})].contains(value)
+    };
+    let variables = run.fleet.hosts.iter().flat_map(|host| host.vars.iter());
+    let blank = variables.filter(|(_, var)| is_blank(var)).map(|(name, _)| name.to_string());
+    Creation { has_kubernetes: run.cluster.has_kubernetes(), blank_variables: blank.collect() }
+}
+
 fn find_slips(
     run: &Run<'_>,
     difference: &Difference<'_>,
     unrecorded_losses: Vec<String>,
     is_destructive: bool,
+    creation: Option<Creation>,
 ) -> BTreeSet<Slip> {
     let is_used_by_project = &|name: &str| project::reads_variable(&run.fleet.directory, name);
     SlipSearch {
@@ -200,6 +214,7 @@ fn find_slips(
         is_used_by_project,
         unrecorded_losses,
         is_destructive,
+        creation,
     }
     .find()
 }

@@ -33,7 +33,8 @@ pub(super) use definitions::Definitions;
 pub use host::validation_problem;
 #[doc(hidden)]
 pub use inputs::{
-    InputKind, InventoryInput, SettingDescription, describe_setting, intended_setting, read_inputs,
+    InputKind, InventoryInput, SettingDescription, describe_setting, ignoring_cause,
+    intended_setting, read_inputs,
 };
 pub(crate) use labels::is_reserved_label;
 pub use outline::{InventoryOutline, OutlineHost};

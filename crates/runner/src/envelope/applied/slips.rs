@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_ansible::inventory::variables::{InputKind, describe_setting, intended_setting};
+use k3sup_rs_ansible::inventory::variables::{
+    InputKind, describe_setting, ignoring_cause, intended_setting,
+};
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::yaml::did_you_mean;
 
@@ -19,6 +21,9 @@ pub(in crate::envelope) struct Slip {
 
 const CHECK_SPELLING: &str = "check the spelling and the indentation";
 const SUPPLY_VALUE: &str = "supply the value or, if it is no longer needed, delete the lookup";
+
+/// The length of values such as `false` and `60`, which unrelated variables share by chance.
+const COMMON_VALUE_MAX: usize = 5;
 
 fn slip(input: &Input, evidence: &str, hint: &'static str) -> Slip {
     let separator = if input.position.is_empty() { "" } else { ": " };
@@ -40,6 +45,15 @@ pub(in crate::envelope) struct SlipSearch<'a> {
     pub(in crate::envelope) unrecorded_losses: Vec<String>,
     /// Whether applying the earlier inventory would not undo the run.
     pub(in crate::envelope) is_destructive: bool,
+    /// The cluster that the run creates, if it does.
+    pub(in crate::envelope) creation: Option<Creation>,
+}
+
+/// A cluster that does not exist yet.
+pub(in crate::envelope) struct Creation {
+    pub(in crate::envelope) has_kubernetes: bool,
+    /// The variables that are set to nothing, as in inventories that list all that they know.
+    pub(in crate::envelope) blank_variables: BTreeSet<String>,
 }
 
 impl SlipSearch<'_> {
@@ -54,6 +68,10 @@ impl SlipSearch<'_> {
         }
         slips.extend(self.difference.current.inputs.iter().filter_map(|it| self.lost_value(it)));
         slips.extend(self.without_record());
+        if let Some(creation) = &self.creation {
+            let unused = self.difference.current.of_kind(InputKind::Unused);
+            slips.extend(unused.filter_map(|input| self.without_effect(input, creation)));
+        }
         slips
     }
 
@@ -115,11 +133,11 @@ impl SlipSearch<'_> {
             if related.is_empty()
                 && (is_key_of_setting || !(self.is_used_by_project)(new.variable()))
             {
-                // A variable of the user's may have been retired with the file that read it.
+                let meant = intended_setting(name);
                 related = select(&|old| {
-                    old.kind == InputKind::Setting
-                        || old.has_value_of(new)
-                        || old.variable() != old.name
+                    (old.has_value_of(new)
+                        && old.value.as_ref().is_none_or(|it| it.len() > COMMON_VALUE_MAX))
+                        || old.variable() == meant.as_deref().unwrap_or(new.variable())
                 });
             }
             if !related.is_empty() {
@@ -267,6 +285,40 @@ impl SlipSearch<'_> {
         }
     }
 
+    fn is_set(&self, setting: &str) -> bool {
+        let mut settings = self.difference.current.of_kind(InputKind::Setting);
+        settings.any(|it| it.name == setting || it.variable() == setting)
+    }
+
+    /// Returns the slip if the new cluster would be another one with the unused variable `input`.
+    fn without_effect(&self, input: &Input, creation: &Creation) -> Option<Slip> {
+        let name = input.name.as_str();
+        // One inventory may have the releases of both distributions, and choose with `distribution`.
+        let is_alternative = ["k3s_", "kubernetes_"].iter().any(|it| name.starts_with(it))
+            && self.is_set("distribution")
+            && ["kubernetes_version", "k3s_version", "k3s_channel", "k3s_binary", "k3s_bin_dir"]
+                .iter()
+                .any(|it| self.is_set(it));
+        let ignored = ignoring_cause(name, self.distribution, creation.has_kubernetes);
+        let (evidence, hint) = if let Some(cause) = ignored.filter(|_| !is_alternative) {
+            (
+                format!("the new cluster would ignore `{name}`: {cause}"),
+                "add what the setting needs, or delete the setting",
+            )
+        } else {
+            // A name such as `bucket` is only evidence beside the mapping that has such a key.
+            let is_likely =
+                |meant: &String| meant.split_once('.').is_none_or(|it| self.is_set(it.0));
+            let meant = intended_setting(name)
+                .filter(|it| it != name && !self.is_set(it))
+                .filter(is_likely)?;
+            (format!("nothing uses `{name}`, which may be meant as `{meant}`"), CHECK_SPELLING)
+        };
+        let is_deliberate =
+            creation.blank_variables.contains(name) || (self.is_used_by_project)(name);
+        (!is_deliberate).then(|| slip(input, &evidence, hint))
+    }
+
     /// Without a record nothing is known to be new, so only a likely cause of a loss is evidence.
     fn without_record(&self) -> Vec<Slip> {
         let current = self.difference.current;
@@ -274,12 +326,7 @@ impl SlipSearch<'_> {
             let (cause, hint) = match input.kind {
                 InputKind::EmptyLookup => (format!("{} has no value", input.name), SUPPLY_VALUE),
                 InputKind::Unused => {
-                    let is_unset = |meant: &String| {
-                        current
-                            .of_kind(InputKind::Setting)
-                            .all(|it| it.name != *meant && it.variable() != meant)
-                    };
-                    let meant = intended_setting(&input.name).filter(is_unset)?;
+                    let meant = intended_setting(&input.name).filter(|it| !self.is_set(it))?;
                     (
                         format!("nothing uses `{}`, which may be meant as `{meant}`", input.name),
                         CHECK_SPELLING,

@@ -152,6 +152,7 @@ fn deliberate_edits_need_no_flag() {
         "days: 60\nsnapshot:\n  retention: '{{ days }}'\nunused: 1\n",
         "tls_san: [a.test]\nansible_user: \"{{ lookup('env', 'K3SUP_UNSET') or 'ops' }}\"\n",
         "motd: for the user's own playbook\n",
+        "owner: team-a\n",
     ] {
         let mut project = cluster.fork();
         project.write("roles/base/templates/motd.j2", "{{ motd | upper }}");
@@ -180,11 +181,42 @@ fn a_password_that_another_control_node_makes_up_is_refused() {
 
 #[test]
 fn without_a_record_a_likely_slip_is_refused_only_if_something_would_be_lost() {
-    let mut project = cluster(&format!("{SNAPSHOT}tls_sna: harmless\n"));
+    let mut project = cluster(SNAPSHOT);
+    project.write(SITE, &format!("{SNAPSHOT}tls_sna: harmless\n"));
     project.delete_records();
     project.fork().up().unwrap();
     project.edit(SITE, "  retention", "retention");
     project.assert_refused("may be meant as `snapshot.retention`");
+}
+
+#[test]
+fn a_first_run_creates_no_cluster_that_a_slip_has_turned_into_another() {
+    use Distribution::{Embedded, K3s};
+    for (distribution, site, expected) in [
+        (Embedded, "kubernets_version: v1.34.3", Some("may be meant as `kubernetes_version`")),
+        (Embedded, "distributon: k3s", Some("may be meant as `distribution`")),
+        (
+            Embedded,
+            "k3s_version: v1.34.3+k3s1",
+            Some("ignore `k3s_version`: it needs `distribution: k3s`"),
+        ),
+        (Embedded, "manifests: [web.yaml]", Some("it needs `kubernetes_version`")),
+        (Embedded, "snapshot: {compress: true}\nretention: 60", Some("`snapshot.retention`")),
+        (K3s, "cni: none", Some("ignore `cni`: it needs `distribution: builtin`")),
+        (K3s, "api_vpi: 10.0.0.99", Some("may be meant as `api_vip`")),
+        (K3s, "kubernetes_version: v1.34.3", None),
+        (Embedded, "owner: team-a\nretention: 60\nmanifests: []\nagent_batch: 2", None),
+        (Embedded, "k3s_note: for a template", None),
+    ] {
+        let mut project = Project::new(distribution, &["s1"]);
+        project.write("roles/base/templates/motd.j2", "{{ k3s_note }}");
+        project.write(SITE, site);
+        if let Some(expected) = expected {
+            project.assert_refused(expected);
+            project.accepts_inventory = true;
+        }
+        project.up().unwrap_or_else(|failure| panic!("{site}: {failure:?}"));
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ use super::super::k3s_ansible::ALIASES;
 use super::super::model::{Host, Inventory};
 use super::catalog;
 use super::definitions::{Definition, Definitions};
-use super::description::{NodeKind, Variable, has_kubernetes};
+use super::description::{NodeKind, Variable, distribution_name, has_kubernetes};
 use super::host::SETTINGS;
 use super::input::{contains_template, scalar_text};
 use super::node_settings::CONFIG;
@@ -110,6 +110,25 @@ pub fn intended_setting(name: &str) -> Option<String> {
         |variable: &&Variable| catalog::find_path(&format!("{}.{name}", variable.name)).is_some();
     let as_key = || catalog::all().find(has_key).map(|it| format!("{}.{name}", it.name));
     similar_variable(name).map(str::to_owned).or_else(as_key)
+}
+
+/// Returns the reason that no node of such a cluster has the setting `name`, and what would change that.
+pub fn ignoring_cause(
+    name: &str,
+    distribution: Distribution,
+    has_kubernetes: bool,
+) -> Option<String> {
+    let variable = catalog::find(name);
+    // Other tools have further variables for K3s.
+    let implied = (variable.is_none() && !has_kubernetes && name.starts_with("k3s_"))
+        .then_some(Distribution::K3s);
+    match variable.and_then(|it| it.distribution).or(implied) {
+        Some(required) if required != distribution => {
+            Some(format!("it needs `distribution: {}`", distribution_name(required)))
+        }
+        _ => (variable?.needs_kubernetes && !has_kubernetes)
+            .then(|| "it needs `kubernetes_version`, or `distribution: k3s`".to_owned()),
+    }
 }
 
 /// A definition with the value that it has on some hosts.
