@@ -248,7 +248,8 @@ pub fn main() -> u8 {
         } else {
             Cli::from_arg_matches_mut(&mut matches).map(|cli| run(cli.command))
         };
-        outcome.map_err(|error| error.format(&mut Cli::command()))
+        let finish = |result: Result<(), Failure>| result.and_then(|()| output::finish());
+        outcome.map(finish).map_err(|error| error.format(&mut Cli::command()))
     });
     match outcome {
         Ok(result) => report_result(result),

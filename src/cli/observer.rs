@@ -110,6 +110,12 @@ impl Observer for Terminal {
     fn notice(&self, message: &str) -> Result<(), Failure> {
         output::line(message)
     }
+
+    fn goal_reached(&self, message: &str) {
+        if self.format == Format::Text && !self.quiet {
+            output::set_last_line(message);
+        }
+    }
 }
 
 /// Passes on all events except the task results with a `hidden` status.

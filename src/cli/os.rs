@@ -43,5 +43,5 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         OsUpgradeRequest { no_reboot: args.no_reboot },
     )
     .await?;
-    playbook::print_next_step(&args.run, "The nodes are up. To check them:", "status")
+    playbook::print_next_step(&args.run, "To check the nodes:", "status")
 }

@@ -1,5 +1,7 @@
 //! The output format of commands, and their printing functions.
 
+use std::sync::Mutex;
+
 use clap::ValueEnum;
 pub use k3sup_rs_terminal::output::{
     error, json, line, progress_display, size, supports_colour, with_progress_hidden, write_all,
@@ -18,6 +20,22 @@ pub enum Format {
     Text,
     /// Machine-readable JSON.
     Json,
+}
+
+/// The line with which the output of a successful command ends.
+static LAST_LINE: Mutex<Option<String>> = Mutex::new(None);
+
+/// Keeps `text` until the command has printed its advice.
+pub(super) fn set_last_line(text: &str) {
+    if let Ok(mut last) = LAST_LINE.lock() {
+        *last = Some(text.to_owned());
+    }
+}
+
+/// Prints the text of [`set_last_line`], if there is one.
+pub(super) fn finish() -> Result<(), k3sup_rs_core::error::Failure> {
+    let text = LAST_LINE.lock().ok().and_then(|mut last| last.take());
+    text.map_or(Ok(()), |text| line(&format!("\n{text}")))
 }
 
 /// Prints text for the user. With JSON it goes to standard error, so that the output stays valid.

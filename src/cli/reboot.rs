@@ -33,5 +33,5 @@ pub struct Args {
 /// Asks for confirmation, then reboots the hosts.
 pub async fn run(args: Args) -> Result<(), Failure> {
     reboot(&args.drain.apply(&args.run.context()), RebootRequest { all: args.all }).await?;
-    playbook::print_next_step(&args.run, "The nodes are up. To check them:", "status")
+    playbook::print_next_step(&args.run, "To check the nodes:", "status")
 }

@@ -27,5 +27,5 @@ pub struct Args {
 /// Asks for confirmation, then restarts the nodes.
 pub async fn run(args: Args) -> Result<(), Failure> {
     restart(&args.run.context()).await?;
-    playbook::print_next_step(&args.run, "The nodes are up again. To check them:", "status")
+    playbook::print_next_step(&args.run, "To check the nodes:", "status")
 }

@@ -1,7 +1,5 @@
 //! `k3sup-rs up`: brings the hosts of an inventory from any state to a running cluster.
 
-use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_core::error::Failure;
 
 use k3sup_rs_ansible::inventory::Connection;
@@ -13,7 +11,6 @@ use super::playbook::RunArgs;
 use crate::ops::Preflight;
 use crate::ops::kubernetes;
 use crate::ops::up::{ClientCredentials, UpOutcome, up};
-use crate::report::checks;
 
 /// Arguments of `up`.
 #[derive(Debug, clap::Args)]
@@ -72,11 +69,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             )
         }
     };
-    let success = match &args.run.limit {
-        Some(limit) => format!("The hosts that match `{limit}` are up."),
-        None => success_message(&inventory),
-    };
-    output::line(&format!("\n{success}\n{next}"))?;
+    output::line(&format!("\n{next}"))?;
     let is_lab =
         inventory.servers().any(|host| matches!(host.connection(), Connection::Lab { .. }));
     if is_lab
@@ -89,19 +82,4 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         )?;
     }
     Ok(())
-}
-
-/// Returns the success message with the number of hosts per role.
-fn success_message(inventory: &Inventory) -> String {
-    let count_role = |role: Role, noun: &str| {
-        let count = inventory.hosts.iter().filter(|host| host.role() == Some(role)).count();
-        (count > 0).then(|| checks::count(count, noun))
-    };
-    let hosts = [
-        count_role(Role::Server, "server"),
-        count_role(Role::Agent, "agent"),
-        count_role(Role::LoadBalancer, "load balancer"),
-    ];
-    let hosts = hosts.into_iter().flatten().collect::<Vec<_>>().join(", ");
-    format!("The cluster is up: {hosts}.")
 }

@@ -144,8 +144,7 @@ pub(super) fn an_object_moves_from_the_manifests_into_a_release(lab: &Lab) {
 
 pub(super) fn claims_and_the_releases_of_others_are_kept(lab: &Lab) {
     prepare(lab);
-    let output = up(lab, &chart("db", "values: {claim: true, pods: true}"), &[], 0);
-    assert_contains(&output, "Deployment charts/db is not ready yet");
+    up(lab, &chart("db", "values: {claim: true, pods: true}"), &[], 0);
     let output = up(lab, &chart("db", "values: {clam: true}"), &[], 2);
     assert_contains(&output, "the upgrade would delete PersistentVolumeClaim charts/db");
 

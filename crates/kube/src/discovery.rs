@@ -46,6 +46,11 @@ impl ObjectName {
             == (other.group(), &other.kind, &other.name, other.effective_namespace())
     }
 
+    /// Returns `Kind namespace/name`, for an object that has a namespace.
+    pub(crate) fn qualified(&self) -> String {
+        format!("{} {}/{}", self.kind, self.effective_namespace(), self.name)
+    }
+
     pub(crate) fn effective_namespace(&self) -> &str {
         if self.namespace.is_empty() { "default" } else { &self.namespace }
     }

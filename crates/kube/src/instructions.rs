@@ -11,7 +11,9 @@ use serde_json::Value as Json;
 use crate::client::{FAILOVER_TIME, POLL_INTERVAL, retry};
 use crate::objects::Node;
 use crate::watch::{PODS, Watch};
-use crate::{Client, health, maintenance, manifests, node_metadata, pod_probe, workloads};
+use crate::{
+    Client, health, maintenance, manifests, node_metadata, pod_probe, rollouts, workloads,
+};
 
 /// Answers a query.
 pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiError> {
@@ -47,6 +49,7 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
             ApiAnswer::HealthProbes(health::run_probes(client, probes).await)
         }
         ApiQuery::Workloads => ApiAnswer::Workloads(workloads::read(client).await?),
+        ApiQuery::Applications => ApiAnswer::Applications(Box::pin(rollouts::read(client)).await?),
         ApiQuery::PodChange { timeout_ms } => {
             let mut pods = Watch::start(client, PODS).await;
             ApiAnswer::Flag(pods.changed_within(Duration::from_millis(timeout_ms)).await)
@@ -96,6 +99,12 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
         }
         ApiAction::Put { path, object } => retry(|| put(client, &path, &object)).await?,
         ApiAction::RewriteSecrets => crate::credentials::rewrite_secrets(client).await?,
+        ApiAction::RecordRollouts { pending, finished } => {
+            rollouts::pending::record(client, &pending, &finished).await?;
+        }
+        ApiAction::ReplaceStuckPod(set) => {
+            return Ok(ApiAnswer::Flag(rollouts::replace_stuck_pod(client, &set).await?.is_some()));
+        }
         ApiAction::Delete(path) => delete(client, &path).await?,
         _ => return Err(unknown_instruction()),
     }

@@ -23,6 +23,7 @@ pub mod outages;
 pub mod pod_probe;
 pub mod quantity;
 pub mod removed_apis;
+mod rollouts;
 mod watch;
 mod workloads;
 
@@ -34,4 +35,6 @@ pub use local::{DirectConnection, LocalTransport};
 #[doc(hidden)]
 pub mod __private {
     pub use crate::maintenance::{Cordons, abandon_maintenance, lasting_budgets};
+    pub use crate::manifests::applying::rollout_entries;
+    pub use crate::rollouts::replacement_note;
 }

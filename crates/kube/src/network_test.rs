@@ -11,8 +11,8 @@ use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_core::address::bracketed;
 use serde_json::{Value as Json, json};
 
-use crate::json::text;
 use crate::client::POLL_INTERVAL;
+use crate::json::text;
 use crate::{Client, escape};
 
 const PODS: &str = "/api/v1/namespaces/kube-system/pods";

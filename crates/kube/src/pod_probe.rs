@@ -12,9 +12,9 @@ use futures::StreamExt as _;
 use k3sup_rs_cluster::protocol::{ApiVerb, POD_PROBES_AT_ONCE, PodProbe};
 use serde_json::{Value as Json, json};
 
-use crate::json::text;
 use crate::Client;
 use crate::client::POLL_INTERVAL;
+use crate::json::text;
 use crate::watch::Watch;
 
 /// The probe's namespace, which always exists and which admission policies usually exempt.
@@ -48,8 +48,7 @@ pub async fn sandbox_failures(client: &Client) -> Option<Vec<String>> {
     let events = client.get::<Json>(SANDBOX_EVENTS).await.ok()?;
     let failed_uids: BTreeSet<&str> =
         items(&events).map(|event| text(event, "/involvedObject/uid")).collect();
-    let stuck =
-        waiting.into_iter().filter(|pod| failed_uids.contains(text(pod, "/metadata/uid")));
+    let stuck = waiting.into_iter().filter(|pod| failed_uids.contains(text(pod, "/metadata/uid")));
     let nodes: BTreeSet<&str> = stuck.map(|pod| text(pod, "/spec/nodeName")).collect();
     Some(nodes.into_iter().map(str::to_owned).collect())
 }
@@ -212,4 +211,3 @@ fn has_sandbox(pod: &Json) -> bool {
 fn items(list: &Json) -> impl Iterator<Item = &Json> {
     list.get("items").and_then(Json::as_array).into_iter().flatten()
 }
-

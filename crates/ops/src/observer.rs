@@ -73,6 +73,9 @@ pub trait Observer: Send + Sync {
     fn notice(&self, message: &str) -> Result<(), Failure> {
         self.progress(message)
     }
+
+    /// Reports what was observed on the cluster at the end of a successful operation, in one line.
+    fn goal_reached(&self, _message: &str) {}
 }
 
 /// An [`Observer`] that shows nothing and declines every question.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
+pub(crate) use k3sup_rs_runner::envelope::__private::Expectation;
 pub(crate) use k3sup_rs_runner::envelope::OperationSpec;
 use k3sup_rs_runner::envelope::{ClusterRecords, Envelope, Supervisor, read_records, supervise};
 use k3sup_rs_runner::event::{ChangePlan, Event, EventSink};
@@ -28,6 +29,13 @@ pub(crate) fn envelope(
     envelope.assume_yes = context.options.assume_yes;
     envelope.from_cluster.clone_from(&context.options.from_cluster);
     envelope
+}
+
+/// Passes on what the `envelope` of a successful command has observed.
+pub(crate) fn report_goal(context: &Context, envelope: &Envelope) {
+    if let Some(line) = envelope.conclusion() {
+        context.observer().goal_reached(&line);
+    }
 }
 
 /// Reads what the servers of `inventory` record about their cluster.
@@ -96,7 +104,10 @@ impl<'a> OperationRequest<'a> {
         let command = async |supervisor: &dyn Supervisor| {
             command(&Operation { context, envelope, supervisor: Some(supervisor) }).await
         };
-        Box::pin(supervise(job, envelope, &snapshot, &mut SupervisorSink(context), command)).await
+        let sink = &mut SupervisorSink(context);
+        let output = Box::pin(supervise(job, envelope, &snapshot, sink, command)).await?;
+        report_goal(context, envelope);
+        Ok(output)
     }
 }
 
@@ -109,6 +120,13 @@ pub(crate) struct Operation<'a> {
 }
 
 impl Operation<'_> {
+    /// Completes the command's goal. A step of another command leaves that one's alone.
+    pub(crate) fn expect(&self, expectation: Expectation) {
+        if self.supervisor.is_some() {
+            self.envelope.expect(expectation);
+        }
+    }
+
     /// Fails if a node that the command restarts would not start again.
     pub(crate) fn check_restarts(&self) -> Result<(), Failure> {
         self.supervisor.map_or(Ok(()), Supervisor::check_restarts)

@@ -245,6 +245,9 @@ impl<'a> PlaybookRun<'a> {
             return Err(Failure::new(ExitCode::Interrupted, "interrupted")
                 .hint("run the same command again to complete the remaining steps"));
         }
+        if let Some(envelope) = own.as_ref().filter(|_| ensure_success(&summary, false).is_ok()) {
+            operation::report_goal(context, envelope);
+        }
         Ok(PlaybookOutcome { summary, inventory, reach: connector })
     }
 }

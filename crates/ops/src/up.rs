@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::RunSummary;
 
-use crate::playbook_run::{PlaybookRun, Purpose};
+use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
 use crate::snapshot::s3_checks;
 use crate::token::TokenStore;
-use crate::{Context, distribution};
+use crate::{Context, cluster_state, distribution};
 
 /// The playbook that brings a cluster up.
 pub const PLAYBOOK: &str = "site.yml";
@@ -35,7 +36,15 @@ pub async fn up(context: &Context) -> Result<UpOutcome, Failure> {
     let inventory = context.inventory()?;
     Box::pin(s3_checks::before_up(context, &inventory)).await?;
     let outcome =
-        PlaybookRun::new(PLAYBOOK, Purpose::Up).on(inventory).run_to_success(context).await?;
+        match PlaybookRun::new(PLAYBOOK, Purpose::Up).on(inventory.clone()).run(context).await {
+            Err(failure) if failure.code == ExitCode::HostFailed && !context.options.check => {
+                // The advice for an application that does not serve needs the kubeconfig of a new cluster.
+                drop(Box::pin(store_after_failure(context, inventory)).await);
+                return Err(failure);
+            }
+            outcome => outcome?,
+        };
+    ensure_success(&outcome.summary, context.options.check)?;
     let credentials = if context.options.check {
         None
     } else {
@@ -53,4 +62,13 @@ pub async fn up(context: &Context) -> Result<UpOutcome, Failure> {
         )
     };
     Ok(UpOutcome { inventory: outcome.inventory, credentials })
+}
+
+async fn store_after_failure(context: &Context, inventory: Inventory) -> Result<(), Failure> {
+    if cluster_state::directory(&inventory.cluster_name)?.join("kubeconfig").exists() {
+        return Ok(());
+    }
+    let (summary, reach) = (RunSummary::default(), context.connector(&inventory)?);
+    let distribution = distribution::select(inventory.distribution);
+    distribution.store_credentials(&PlaybookOutcome { summary, inventory, reach }).await.map(drop)
 }

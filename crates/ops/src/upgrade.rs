@@ -1,17 +1,19 @@
 //! Upgrades the nodes of a cluster, one server at a time.
 
-use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::reach::fleet;
 use k3sup_rs_runner::{Requirement, require_nodes};
 
 use crate::membership::refused;
 use crate::observer::Discard;
-use crate::operation::{Operation, OperationRequest, OperationSpec};
+use crate::operation::{Expectation, Operation, OperationRequest, OperationSpec};
 use crate::playbook_run::{PlaybookRun, has_work};
 use crate::preflight::read_only_job;
 use crate::snapshot::{SaveRequest, SaveTarget};
@@ -20,7 +22,7 @@ use crate::{Context, distribution, kubernetes, server, snapshot};
 const PLAYBOOK: &str = "upgrade.yml";
 
 /// The start of the name of the snapshot that is saved first.
-const SNAPSHOT_NAME: &str = "pre-upgrade";
+pub(crate) const SNAPSHOT_NAME: &str = "pre-upgrade";
 
 /// The version to upgrade to.
 #[derive(Clone, Debug, Default)]
@@ -108,8 +110,31 @@ async fn upgrade_nodes(
             save_snapshot(context, &view, distribution.datastore(&inventory)).await?;
         }
     }
+    operation.expect(expected_release(&inventory, target.version, target.kubernetes));
     playbook.on(inventory).run_to_success(context).await?;
     Ok(target.follow_up.filter(|_| !options.check && request.to.is_some()))
+}
+
+/// Returns the expectation that the nodes run these versions, which are those of the first server.
+pub(crate) fn expected_release(
+    inventory: &Inventory,
+    program: Option<String>,
+    kubernetes: Option<String>,
+) -> Expectation {
+    let sources = ["k3s_version", "k3s_channel", "k3s_binary", "k3s_bin_dir", "kubernetes_version"];
+    let engine = Engine::new();
+    let release = |host: &Host| {
+        sources.map(|name| {
+            eval_host_var(&engine, &host.vars, &format!("{name} | default('') | string"))
+        })
+    };
+    let first = inventory.servers().next().map(release);
+    let others = inventory.hosts.iter().filter(|host| Some(release(host)) != first);
+    Expectation::Release {
+        program,
+        kubernetes,
+        exempt_hosts: others.map(|it| it.name.clone()).collect(),
+    }
 }
 
 /// Saves the snapshot that a failed upgrade can be restored from.

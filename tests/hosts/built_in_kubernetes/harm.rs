@@ -101,7 +101,8 @@ fn soak_a_workload_stays_until_its_successor_starts() {
     container["image"] = json!("k3sup.test/missing:1");
     container["imagePullPolicy"] = json!("Never");
     std::fs::write(cluster.file("web.yaml"), objects.to_string()).unwrap();
-    let output = cluster.ok("up", &[]);
+    let (code, output) = cluster.run("up", &["-e", "manifests_timeout=40"]);
+    assert_eq!(code, Some(2), "{output}");
     assert!(output.contains("is not pruned: the new Deployment default/web-v2"), "{output}");
     assert!(cluster.is_serving("server1", WEB));
 }

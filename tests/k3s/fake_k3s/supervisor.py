@@ -28,13 +28,11 @@ def supervise(config: Json, known: str) -> None:
             scheme, _, credentials = self.headers.get("Authorization", "").partition(" ")
             if scheme == "Basic" and base64.b64decode(credentials).decode() == f"server:{known}":
                 return True
-            with State() as state:
-                state["strangers"] = state.get("strangers", 0) + 1
             self.answer(401, "not authorized")
             return False
 
         def do_GET(self) -> None:
-            if self.path != "/v1-k3s/server-bootstrap":
+            if self.path not in ("/v1-k3s/server-bootstrap", "/v1-k3s/encrypt/status"):
                 self.answer(404, "the fake has no such path")
             elif self.is_authorized():
                 self.answer(200)

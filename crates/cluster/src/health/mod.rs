@@ -11,6 +11,7 @@ mod network;
 mod nodes;
 mod objects;
 mod probes;
+pub(crate) mod rollouts;
 #[cfg(test)]
 mod tests;
 mod workloads;

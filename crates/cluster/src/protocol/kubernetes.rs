@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{HelmReleaseSet, HostAction, HostAnswer, HostQuery, PodProbe};
+use crate::health::rollouts::Applications;
 use crate::health::{ClusterObjects, HealthProbe, HealthProbeResult, WorkloadState};
 
 /// The means by which the executor on a server reaches the Kubernetes API.
@@ -128,6 +129,9 @@ pub enum ApiQuery {
         /// The timeout, in milliseconds.
         timeout_ms: u64,
     },
+    /// The applications, with their pending rollouts: [`ApiAnswer::Applications`].
+    #[doc(hidden)]
+    Applications,
 }
 
 /// A change to the cluster's objects.
@@ -201,6 +205,17 @@ pub enum ApiAction {
     /// Writes every Secret back unchanged, so that the API server stores it with its current key.
     #[doc(hidden)]
     RewriteSecrets,
+    /// Edits the cluster's record of pending rollouts.
+    #[doc(hidden)]
+    RecordRollouts {
+        /// The entries to add.
+        pending: BTreeSet<String>,
+        /// The entries to remove.
+        finished: BTreeSet<String>,
+    },
+    /// Deletes a pod of an outdated revision that blocks the rollout of this `StatefulSet`.
+    #[doc(hidden)]
+    ReplaceStuckPod(String),
 }
 
 impl ApiAction {
@@ -266,6 +281,9 @@ pub enum ApiAnswer {
     NodeEffects(Vec<NodeEffect>),
     /// A description of each obstacle.
     DrainObstacles(Vec<String>),
+    /// The applications, with their pending rollouts.
+    #[doc(hidden)]
+    Applications(Applications),
 }
 
 /// A disruption of one node.

@@ -8,17 +8,17 @@ use serde_json::Value as Json;
 
 use super::charts::{self, Installation};
 use super::ledger::{Entry, Ledger};
-use super::planning::{is_partial, unknown_kind, validate_alone};
+use super::planning::{dry_run, is_partial, unknown_kind, validate_alone};
 use super::pruning::{StaleObject, stale_objects};
-use super::releases::Releases;
+use super::releases::{Releases, name_of};
 use super::resolving::resolve;
 use super::unchanged::is_applied;
 use super::{
     Desired, FIELD_MANAGER, apply_path, find, is_invalid, ownership, services, successors, uid,
 };
-use crate::Client;
 use crate::client::{POLL_INTERVAL, retry};
 use crate::discovery::Discovery;
+use crate::{Client, rollouts};
 
 /// The time that an early pass waits, which is enough for new definitions to be served.
 const EARLY_PATIENCE: Duration = Duration::from_secs(5);
@@ -62,7 +62,7 @@ pub(crate) async fn apply(
     }
     let Applier { mut ledger, warnings, charts, uids, .. } = applier;
     if let Some(releases) = &mut releases {
-        releases.check_ready(warnings).await?;
+        releases.record_ready().await?;
         releases.postpone_until_ready(&mut stale);
     }
     Box::pin(successors::wait(client, &desired, &mut stale, timeout)).await?;
@@ -107,7 +107,35 @@ async fn record<'a>(
     if ledger != recorded {
         ledger.write(client).await?;
     }
+    let mut pending = BTreeSet::new();
+    for object in desired.iter().filter(|it| rollouts::is_followed(&it.name)) {
+        let is_edited = match find(client, &mut discovery, &object.name).await? {
+            Some((path, live)) => changes_specification(client, &path, &live, object).await,
+            None => !ledger.has_started(object),
+        };
+        pending.extend(is_edited.then(|| object.name.qualified()));
+    }
+    rollouts::pending::record(client, &pending, &BTreeSet::new()).await?;
     Ok((desired, ledger))
+}
+
+/// Returns whether applying `desired` may change more than the metadata of `live`.
+async fn changes_specification(
+    client: &Client,
+    path: &str,
+    live: &Json,
+    desired: &Desired<'_>,
+) -> bool {
+    let is_same = |(next, _): (Json, _)| next.get("spec") == live.get("spec");
+    !is_applied(&desired.object, live)
+        && !dry_run(client, path, &desired.object).await.is_ok_and(is_same)
+}
+
+/// Returns the objects and releases of `set` that can have a rollout, as `Kind namespace/name`.
+pub fn rollout_entries(set: &ManifestSet) -> BTreeSet<String> {
+    let objects =
+        set.manifests.iter().map(|it| Desired::new(it).name).filter(rollouts::is_followed);
+    objects.chain(set.releases().iter().map(name_of)).map(|name| name.qualified()).collect()
 }
 
 /// Applies objects, and collects what the later phases need.

@@ -22,7 +22,7 @@ pub(super) fn is_chart(object: &Json) -> bool {
 }
 
 /// Returns the namespace and the name of a chart's release.
-pub(super) fn release(chart: &Json) -> (&str, &str) {
+pub(crate) fn release(chart: &Json) -> (&str, &str) {
     let namespace = match text(chart, "/spec/targetNamespace") {
         "" => text(chart, "/metadata/namespace"),
         target => target,
@@ -31,7 +31,7 @@ pub(super) fn release(chart: &Json) -> (&str, &str) {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum JobState {
+pub(crate) enum JobState {
     Missing,
     Running,
     /// Helm has failed, but may succeed later, for example after another chart is installed.
@@ -45,7 +45,7 @@ pub(super) enum JobState {
 
 impl JobState {
     /// Describes what is wrong with `chart`. Helm's output is left out, because it quotes values.
-    pub(super) fn problem(self, chart: &Json) -> Option<String> {
+    pub(crate) fn problem(self, chart: &Json) -> Option<String> {
         let (object, (target, name)) = (ObjectName::of(chart), release(chart));
         let logs = format!("see `kubectl -n {} logs job/helm-install-{name}`", object.namespace);
         let problem = match self {
@@ -77,7 +77,7 @@ pub(super) async fn job(client: &Client, chart: &Json) -> Result<Option<Json>, A
     client.find(&format!("/apis/batch/v1/namespaces/{namespace}/jobs/helm-install-{name}")).await
 }
 
-pub(super) async fn job_state(
+pub(crate) async fn job_state(
     client: &Client,
     chart: &Json,
     outdated_job: Option<&str>,

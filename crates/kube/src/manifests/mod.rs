@@ -3,9 +3,9 @@
 //! A `ConfigMap` lists the objects that were applied. Of these, only objects that k3sup-rs created
 //! are ever deleted, and never one whose deletion would destroy other data.
 
-mod applying;
+pub(crate) mod applying;
 mod chart_settings;
-mod charts;
+pub(crate) mod charts;
 mod dependents;
 mod display;
 mod ledger;
@@ -35,9 +35,9 @@ pub use self::parsing::{check_unique, parse, parse_as_kubectl, set_default_names
 pub(crate) use self::planning::plan;
 use self::pruning::StaleObject;
 pub use self::releases::{encode_chart_file, release_digest};
-use crate::json::{items, text};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
+use crate::json::{items, text};
 
 /// The [`Manifest::origin`] of the objects that stand for the entries of `charts`.
 pub const CHARTS_ORIGIN: &str = "`charts`";
@@ -164,7 +164,7 @@ pub fn creation_rank(kind: &str) -> u8 {
     }
 }
 
-fn apply_path(path: &str) -> String {
+pub(crate) fn apply_path(path: &str) -> String {
     format!("{path}?fieldManager={FIELD_MANAGER}&force=true&fieldValidation=Strict")
 }
 

@@ -245,7 +245,7 @@ async fn compare<'a>(
     Ok(Comparison { desired, path, live, result, needs_preparation, lacks_namespace })
 }
 
-async fn dry_run(
+pub(super) async fn dry_run(
     client: &Client,
     path: &str,
     object: &Json,

@@ -41,7 +41,7 @@ pub(super) async fn wait(
             new.name.effective_namespace() == name.effective_namespace()
                 && services.iter().any(|it| selects(it, &new.object))
         });
-        pairs.extend(successors.map(|new| (workload_name(&name), workload_name(&new.name))));
+        pairs.extend(successors.map(|new| (name.qualified(), new.name.qualified())));
     }
     if pairs.is_empty() {
         return Ok(());
@@ -93,10 +93,6 @@ pub(super) async fn check_selector(
         "it keeps its selector, because the new one matches no ready pod{cause}. Correct that and \
          run the command again; to switch anyway, apply the Service with kubectl"
     )))
-}
-
-fn workload_name(name: &ObjectName) -> String {
-    format!("{} {}/{}", name.kind, name.effective_namespace(), name.name)
 }
 
 fn selects(service: &Json, workload: &Json) -> bool {

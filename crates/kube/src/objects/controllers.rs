@@ -6,6 +6,7 @@ use super::{Condition, Object, PodSpec, Unread, condition};
 
 /// A Deployment, `StatefulSet` or `DaemonSet`.
 pub(crate) type Controller = Object<ControllerSpec, ControllerStatus>;
+pub(crate) type Job = Object<JobSpec, JobStatus>;
 pub(crate) type Lease = Object<LeaseSpec, Unread>;
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -14,12 +15,46 @@ pub(crate) struct ControllerSpec {
     /// A `DaemonSet` has none.
     pub(crate) replicas: Option<usize>,
     pub(crate) template: Object<PodSpec, Unread>,
+    pub(crate) paused: bool,
+    pub(crate) update_strategy: UpdateStrategy,
+    pub(crate) ordinals: Ordinals,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
+pub(crate) struct UpdateStrategy {
+    #[serde(rename = "type")]
+    kind: String,
+    pub(crate) rolling_update: RollingUpdate,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct RollingUpdate {
+    /// The number of a `StatefulSet`'s first pods that keep their revision.
+    pub(crate) partition: usize,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Ordinals {
+    pub(crate) start: usize,
+}
+
+/// A `DaemonSet` has other names for the numbers of its pods.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub(crate) struct ControllerStatus {
+    observed_generation: u64,
     desired_number_scheduled: usize,
+    #[serde(alias = "currentNumberScheduled")]
+    replicas: usize,
+    #[serde(alias = "updatedNumberScheduled")]
+    pub(crate) updated_replicas: usize,
+    #[serde(alias = "numberReady")]
+    pub(crate) ready_replicas: usize,
+    /// The newest revision of a `StatefulSet`.
+    pub(crate) update_revision: String,
     conditions: Vec<Condition>,
 }
 
@@ -35,6 +70,48 @@ impl Controller {
     /// Returns the reason for which the API server rejects its pods.
     pub(crate) fn replica_failure(&self) -> Option<&str> {
         condition(&self.status.conditions, "ReplicaFailure").map(|it| it.message.as_str())
+    }
+
+    /// Returns whether its status describes its current specification.
+    pub(crate) fn is_observed(&self) -> bool {
+        self.status.observed_generation >= self.metadata.generation
+    }
+
+    /// Returns whether only the user replaces its pods.
+    pub(crate) fn is_updated_manually(&self) -> bool {
+        self.spec.update_strategy.kind == "OnDelete"
+    }
+
+    /// Returns the number of pods that it has yet to replace.
+    pub(crate) fn outdated(&self) -> usize {
+        let kept = self.spec.update_strategy.rolling_update.partition;
+        let outdated = self.status.replicas.saturating_sub(self.status.updated_replicas + kept);
+        if self.is_updated_manually() { 0 } else { outdated }
+    }
+
+    /// Returns whether all its pods are current and ready, or the user has paused the rollout.
+    pub(crate) fn is_rolled_out(&self) -> bool {
+        let is_ready = self.outdated() == 0 && self.status.ready_replicas >= self.desired();
+        self.spec.paused || (self.is_observed() && is_ready)
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct JobSpec {
+    pub(crate) suspend: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct JobStatus {
+    conditions: Vec<Condition>,
+}
+
+impl Job {
+    /// Returns the condition `Complete` or `Failed`, if it holds.
+    pub(crate) fn holds(&self, kind: &str) -> Option<&Condition> {
+        condition(&self.status.conditions, kind).filter(|it| it.status == "True")
     }
 }
 

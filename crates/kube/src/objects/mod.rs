@@ -11,7 +11,7 @@ use std::time::Duration;
 use k3sup_rs_cluster::health::NodeState;
 use serde::Deserialize;
 
-pub(crate) use self::controllers::{Controller, Event, Lease};
+pub(crate) use self::controllers::{Controller, Event, Job, Lease};
 pub(crate) use self::extensions::{ApiService, Webhook, WebhookConfiguration};
 pub(crate) use self::services::{Endpoints, Service, TargetPort};
 pub(crate) use self::storage::{Claim, PersistentVolume, StorageClass};
@@ -74,6 +74,12 @@ impl Metadata {
     /// Returns the time since the object's creation.
     pub(crate) fn age(&self) -> Duration {
         age(self.creation_timestamp.as_deref())
+    }
+
+    /// Returns whether Helm has installed the object as part of this release.
+    pub(crate) fn is_in_release(&self, namespace: &str, name: &str) -> bool {
+        let has = |key: &str, value: &str| self.annotations.get(key).is_some_and(|it| it == value);
+        has("meta.helm.sh/release-name", name) && has("meta.helm.sh/release-namespace", namespace)
     }
 
     /// Returns the owner that manages the object.
@@ -220,6 +226,7 @@ pub(crate) struct Container {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct PortMapping {
+    pub(crate) name: String,
     pub(crate) container_port: u16,
     pub(crate) host_port: u16,
     #[serde(rename = "hostIP")]
@@ -314,6 +321,13 @@ impl Pod {
         let ready = condition(&self.status.conditions, "Ready");
         self.metadata.deletion_timestamp.is_none()
             && ready.is_some_and(|ready| ready.status == "True")
+    }
+
+    /// Returns the time since the pod has become ready or unready.
+    pub(crate) fn readiness_age(&self) -> Duration {
+        let change = condition(&self.status.conditions, "Ready");
+        let change = change.and_then(|it| it.last_transition_time.as_deref());
+        age(change.or(self.metadata.creation_timestamp.as_deref()))
     }
 
     /// Returns whether the pod has its volumes and its network.

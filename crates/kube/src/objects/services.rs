@@ -20,6 +20,7 @@ pub(crate) struct ServiceSpec {
     #[serde(rename = "externalIPs")]
     external_ips: Vec<String>,
     pub(crate) ports: Vec<ServicePort>,
+    pub(crate) publish_not_ready_addresses: bool,
     pub(crate) internal_traffic_policy: String,
     pub(crate) external_traffic_policy: String,
 }

@@ -1,7 +1,7 @@
 //! Summarizes the applications: how many pods each wants, where they are ready, and why not.
 
 pub(crate) mod placement;
-mod problems;
+pub(crate) mod problems;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,9 +15,9 @@ use crate::objects::{Controller, Event, Metadata, Node, Pod, Service};
 
 /// The kinds whose objects are listed. Other controllers, such as a database's operator, are known only
 /// from their pods.
-const CONTROLLERS: [&str; 3] = ["Deployment", "StatefulSet", "DaemonSet"];
+pub(crate) const CONTROLLERS: [&str; 3] = ["Deployment", "StatefulSet", "DaemonSet"];
 
-const WARNINGS: &str = "/api/v1/events?fieldSelector=type%3DWarning";
+pub(crate) const WARNINGS: &str = "/api/v1/events?fieldSelector=type%3DWarning";
 
 /// Returns the workload of `pod` as `Kind namespace/name`, if a controller keeps it running.
 pub(crate) fn name_of(pod: &Pod) -> Option<String> {
@@ -31,12 +31,20 @@ pub(crate) fn name_of(pod: &Pod) -> Option<String> {
 
 /// Reads the state of all workloads.
 pub(crate) async fn read(client: &Client) -> Result<Vec<WorkloadState>, ApiError> {
+    let (nodes, pods, services) = read_objects(client).await?;
+    read_with(client, &nodes, &pods, &services).await
+}
+
+/// Reads the arguments of [`read_with`].
+pub(crate) async fn read_objects(
+    client: &Client,
+) -> Result<(Vec<NodeState>, Vec<Pod>, Vec<Service>), ApiError> {
     let (nodes, pods, services) = futures::try_join!(
         client.list::<Node>("/api/v1/nodes"),
-        client.list::<Pod>("/api/v1/pods"),
-        list::<Service>(client, "/api/v1/services"),
+        client.list("/api/v1/pods"),
+        list(client, "/api/v1/services"),
     )?;
-    read_with(client, &nodes.iter().map(Node::state).collect::<Vec<_>>(), &pods, &services).await
+    Ok((nodes.iter().map(Node::state).collect(), pods, services))
 }
 
 /// Like [`read`], given the objects that the caller has read already.
@@ -48,8 +56,7 @@ pub(crate) async fn read_with(
 ) -> Result<Vec<WorkloadState>, ApiError> {
     let mut controllers = Vec::new();
     for kind in CONTROLLERS {
-        let objects =
-            list::<Controller>(client, &format!("/apis/apps/v1/{}s", kind.to_lowercase())).await?;
+        let objects = list_controllers(client, kind).await?;
         controllers.extend(objects.iter().map(|object| without_pods(kind, object)));
     }
     let needs_events = pods.iter().any(|pod| !pod.is_ready() && !pod.has_finished());
@@ -58,6 +65,13 @@ pub(crate) async fn read_with(
     all.retain(|it| it.name != crate::deployment_probe::WORKLOAD);
     all.extend(services.iter().filter_map(|service| service_state(service, pods)));
     Ok(all)
+}
+
+pub(crate) async fn list_controllers(
+    client: &Client,
+    kind: &str,
+) -> Result<Vec<Controller>, ApiError> {
+    list(client, &format!("/apis/apps/v1/{}s", kind.to_lowercase())).await
 }
 
 /// Returns a state that only says which object it is about.

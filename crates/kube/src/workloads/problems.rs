@@ -22,7 +22,7 @@ const SETUP_FAILURES: [&str; 5] = [
 ];
 
 /// Returns whether a container has ended recently, other than through a reboot.
-pub(super) fn has_crashed(pod: &Pod) -> bool {
+pub(crate) fn has_crashed(pod: &Pod) -> bool {
     let mut exits = pod.containers().filter_map(|container| container.last_state.stopped());
     exits.any(|exit| {
         exit.reason != "Unknown"
@@ -30,7 +30,7 @@ pub(super) fn has_crashed(pod: &Pod) -> bool {
     })
 }
 
-pub(super) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Event]) -> (WorkloadCause, String) {
+pub(crate) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Event]) -> (WorkloadCause, String) {
     let node = &pod.spec.node_name;
     if let Some(message) = pod.scheduling_problem() {
         let reason = message.split(" preemption: ").next().unwrap_or(message);

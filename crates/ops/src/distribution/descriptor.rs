@@ -29,6 +29,10 @@ pub struct Descriptor {
     pub(crate) joins_with_ca_hash: bool,
     /// Whether rotating the token restarts all nodes.
     pub(crate) token_rotation_restarts: bool,
+    /// A path of the supervisor that needs the servers' token, and returns no secret.
+    pub(crate) token_check_path: &'static str,
+    /// The file that verifies a server's certificate, relative to the data directory.
+    pub(crate) server_ca_file: &'static str,
     /// The directory of the store's database, relative to the data directory.
     pub(crate) database_dir: &'static str,
     /// The advice for raising the store's quota.

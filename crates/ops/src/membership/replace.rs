@@ -12,7 +12,7 @@ use super::{
     report_pending_changes,
 };
 use crate::kubernetes::require_other_api_server;
-use crate::operation::{Operation, OperationRequest, OperationSpec};
+use crate::operation::{Expectation, Operation, OperationRequest, OperationSpec};
 use crate::volume::leaving;
 use crate::{Context, Preflight, distribution, preflight, server};
 
@@ -90,6 +90,7 @@ async fn replace_node(
             .await?;
     }
     operation.begin(&question(&node, &replacement)).await?;
+    operation.expect(Expectation::Successor(other_host.unwrap_or(&request.node).to_owned()));
     let mut changed = false;
     if let Replacement::Host(_) = replacement {
         let has_only_api = other_host.is_some_and(|new| {

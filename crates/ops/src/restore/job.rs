@@ -20,7 +20,7 @@ use super::source::SelectedSnapshot;
 use super::{RestoreEvent, RestoreOutcome, token};
 use crate::context::Context;
 use crate::distribution::{self, Distribution};
-use crate::operation::{Operation, OperationRequest, OperationSpec};
+use crate::operation::{Expectation, Operation, OperationRequest, OperationSpec};
 use crate::snapshot::{SnapshotSettings, settings};
 use crate::step_journal::StepJournal;
 
@@ -121,6 +121,9 @@ impl RestoreJob<'_> {
             return Ok(RestoreOutcome::Planned);
         }
         self.operation.begin(question).await?;
+        if intent.operation == FenceOperation::Rollback {
+            self.operation.expect(Expectation::Waived);
+        }
         let command = match (intent.operation, snapshot) {
             (FenceOperation::Recover, _) => "recover".to_owned(),
             (FenceOperation::Rollback, _) => "restore --rollback".to_owned(),

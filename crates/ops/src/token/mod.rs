@@ -11,12 +11,14 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::{Token, files, token};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::node::http::basic;
 use k3sup_rs_runner::token::{TokenState, TokenSurvey};
 pub(crate) use policy::{LocalTokens, RunToken};
 pub(crate) use store::TokenStore;
 
+use crate::distribution::Descriptor;
 use crate::observer::Discard;
-use crate::operation::{Operation, OperationRequest, OperationSpec};
+use crate::operation::{Expectation, Operation, OperationRequest, OperationSpec};
 use crate::playbook_run::PlaybookRun;
 use crate::preflight::read_only_job;
 use crate::{Context, cluster_state, distribution, server};
@@ -80,6 +82,11 @@ async fn replace_token(
         "Replace the token of cluster {cluster}{source}? The old one stops working{restart}"
     );
     operation.begin_unchecked(&question).await?;
+    if let Some(old) =
+        survey.token().into_iter().chain(&survey.on_servers).find(|it| it.password != next.password)
+    {
+        operation.expect(rejection_of(old, distribution.descriptor()));
+    }
     local.keep_all(&survey, Some(&next))?;
     if let Some(current) = survey.token()
         && restarts
@@ -118,6 +125,15 @@ async fn replace_token(
     let old_token_file = local.store.set_current(&next)?;
     local.store.clear_pending()?;
     Ok(TokenRotation { old_token_file })
+}
+
+fn rejection_of(old: &Token, descriptor: &Descriptor) -> Expectation {
+    let header = basic(token::SERVER_USER, &old.password);
+    Expectation::Rejection {
+        path: descriptor.token_check_path,
+        ca_file: descriptor.server_ca_file,
+        authorization: Secret::new(header.to_str().unwrap_or_default()),
+    }
 }
 
 /// Shows that every server can start while the token is unchanged. Afterwards, one that cannot would

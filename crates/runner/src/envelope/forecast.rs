@@ -8,6 +8,7 @@ use std::sync::Arc;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Play, Playbook};
 use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{
@@ -36,6 +37,8 @@ pub(super) struct Forecast {
     pub(super) losses: BTreeSet<String>,
     /// The K3s servers on which a setting changes that must match on all servers.
     pub(super) shared_setting_hosts: BTreeSet<String>,
+    /// The applications, if the API has listed them.
+    pub(super) applications: Option<Applications>,
     /// The new content of [`overrides_path`], by the index of each adopted node on which it changes.
     overrides: BTreeMap<usize, Map<String, Json>>,
 }
@@ -72,7 +75,7 @@ pub(super) async fn forecast(
         };
         forecast.plan.nodes.entry(action).or_default().push(host.name().to_owned());
     }
-    for change in object_changes(run).await {
+    for change in object_changes(run, &mut forecast.applications).await {
         forecast.add_object(run, &change);
     }
     forecast
@@ -231,15 +234,19 @@ fn register(host: &mut HostRun, step: &TaskStep, stage: &ItemStage) {
     }
 }
 
-/// Asks a server how the objects, labels and taints differ from the inventory.
-async fn object_changes(run: &mut Run<'_>) -> Vec<ObjectChange> {
+/// Asks a server how the objects, labels and taints differ from the inventory. The same request reads
+/// the `applications`.
+async fn object_changes(
+    run: &mut Run<'_>,
+    applications: &mut Option<Applications>,
+) -> Vec<ObjectChange> {
     let Some(workloads) = run.cluster.workloads.clone() else { return Vec::new() };
     let server = run.cluster.working_api_server().and_then(|name| {
         let api = run.cluster.locations.get(name)?.kubernetes.as_ref()?.api.clone()?;
         Some((run.hosts.iter().position(|host| host.name() == name)?, api))
     });
     let Some((index, api)) = server else { return Vec::new() };
-    let mut queries = Vec::new();
+    let mut queries = vec![ApiQuery::Applications];
     if run.hosts.iter().any(|host| host.is_server() && !host.observe_only) {
         let mut set = workloads.objects.clone();
         if let Some(helm) = &mut set.helm {
@@ -262,6 +269,9 @@ async fn object_changes(run: &mut Run<'_>) -> Vec<ObjectChange> {
             }
             Some(ReadResult::Kubernetes(ApiAnswer::Changes(found))) => {
                 changes.extend_from_slice(found);
+            }
+            Some(ReadResult::Kubernetes(ApiAnswer::Applications(found))) => {
+                *applications = Some(found.clone());
             }
             // The run may repair the cause of an error before its task asks again.
             _ => host.invalidate_reads(&[read]),

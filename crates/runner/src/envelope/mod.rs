@@ -7,6 +7,7 @@
 //! | Check that the nodes which restart would start again | `restarts` |
 //! | Lock, check that nothing has changed since, save a snapshot, and record the start | `recording` |
 //! | Verify the servers, and compare the applications with the start | `supervisor` |
+//! | Observe the goal, and describe it | `goal` |
 //! | Record the result | `recording` |
 //!
 //! An [`OperationSpec`] has a command's policy for each. One run *owns* the envelope and performs
@@ -17,6 +18,7 @@ mod agent_settings;
 mod applied;
 mod forecast;
 mod git;
+mod goal;
 mod history;
 mod identify;
 mod identity;
@@ -44,7 +46,7 @@ pub(crate) use inspect::findings;
 pub use inspect::{ClusterRecords, read_records};
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::playbook::Playbook;
-use k3sup_rs_cluster::health::WorkloadState;
+use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_core::error::Failure;
 pub(crate) use observation::reads;
 use parking_lot::Mutex;
@@ -53,12 +55,20 @@ pub use spec::OperationSpec;
 pub use supervisor::{Supervisor, supervise};
 
 use self::applied::{AppliedRecord, DigestKey};
+use self::goal::{Expectation, Goal};
 use self::history::History;
 use self::identity::ClusterIdentity;
 use self::observation::Observation;
 use crate::event::EventSink;
+use crate::hosts::host::HostRun;
 use crate::token::TokenPolicy;
 use crate::{Job, Phase, Run, RunSummary};
+
+/// Items for the other crates of k3sup-rs. They may change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use super::goal::Expectation;
+}
 
 /// One run of a command that changes a cluster.
 pub struct Envelope {
@@ -99,8 +109,17 @@ struct State {
     /// The inventory's inputs, once they have passed the review.
     inputs: Option<AppliedRecord>,
     plan: ChangePlan,
-    /// The applications at the start.
-    workloads: Vec<WorkloadState>,
+    /// The applications at the start, if the API has listed them.
+    applications: Option<Applications>,
+    /// The same from the reads of the plan, which spare a run without changes its own.
+    forecast_applications: Option<Applications>,
+    expectation: Expectation,
+    /// The hosts whose disruption is complete.
+    disrupted: BTreeSet<String>,
+    /// Whether all plays have succeeded on all hosts. The goal may still be missed.
+    is_applied: bool,
+    /// The line that says what was observed at the end.
+    conclusion: Option<String>,
     /// The path of the lock on each host on which it is held until the command ends.
     locks: BTreeMap<String, String>,
     /// Whether the history has an entry for the start of this run.
@@ -149,6 +168,18 @@ impl Envelope {
     /// regard to the inventory's cluster.
     pub fn targets_only_strangers(&self) -> bool {
         !self.state.lock().strangers.is_empty()
+    }
+
+    /// Completes the command's goal.
+    #[doc(hidden)]
+    pub fn expect(&self, expectation: Expectation) {
+        self.state.lock().expectation = expectation;
+    }
+
+    /// Returns the line that says what was observed at the end of a successful command.
+    #[doc(hidden)]
+    pub fn conclusion(&self) -> Option<String> {
+        self.state.lock().conclusion.clone()
     }
 
     /// Adds the advice for unfinished operations, which may be the cause of `failure`.
@@ -225,15 +256,19 @@ pub(crate) async fn after_plays(
     plays = plays.and_then(|()| crate::transaction::drains::refuse_obstacles(run));
     match run.context.participation {
         Some(Participation::Owner(envelope, _)) => {
-            let workloads = std::mem::take(&mut envelope.state.lock().workloads);
             if plays.is_ok() {
                 plays = crate::transaction::after_plays(run).await;
             }
-            if plays.is_ok() && run.changed {
-                let is_complete = run.hosts.iter().all(|host| !host.is_out);
-                plays = crate::transaction::compare(run, &workloads, is_complete).await;
+            let has_failed = |host: &HostRun| host.is_out && host.lost_reason.is_none();
+            if plays.is_ok()
+                && envelope.spec.goal == Goal::Deployed
+                && !run.hosts.iter().any(has_failed)
+            {
+                envelope.state.lock().is_applied = run.remaining_plays.is_empty();
+                plays = Box::pin(goal::deployed::observe(run, envelope)).await;
             } else if run.changed {
-                crate::transaction::report_losses(run, &workloads).await;
+                let before = envelope.state.lock().applications.take().unwrap_or_default();
+                crate::transaction::report_losses(run, &before.workloads).await;
             }
             recording::finish_playbook(run, envelope, plays.as_ref().err()).await;
             plays.map_err(|failure| envelope.explain(failure))

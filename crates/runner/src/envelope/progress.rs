@@ -39,8 +39,11 @@ pub(crate) fn is_finished(run: &Run<'_>, host: &str) -> bool {
     is_finished
 }
 
-/// Adds the hosts at `indices` to the history's entry of this run.
+/// Notes that the hosts at `indices` are finished, also in the history's entry of this run.
 pub(crate) async fn record(run: &mut Run<'_>, indices: &[usize]) {
+    if let Some(participation) = run.context.participation {
+        participation.envelope().state.lock().disrupted.extend(run.host_names(indices));
+    }
     let Some(envelope) = envelope(run).filter(|_| !indices.is_empty()) else { return };
     {
         let mut state = envelope.state.lock();

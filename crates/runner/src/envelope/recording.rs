@@ -86,8 +86,8 @@ pub(super) async fn start(
     }
     if is_serving && envelope.spec.identity != IdentityPolicy::Erases {
         let edits_objects = !envelope.state.lock().plan.objects.is_empty();
-        let workloads = crate::transaction::baseline(run, edits_objects).await?;
-        envelope.state.lock().workloads = workloads;
+        let applications = crate::transaction::baseline(run, edits_objects).await?;
+        envelope.state.lock().applications = applications;
     }
     observe(run, Depth::Files).await;
     let observation = Observation::of(run);
@@ -146,7 +146,8 @@ fn concluded(run: &Run<'_>, envelope: &Envelope, history: &History, exit: ExitCo
     let records_inputs =
         envelope.spec.settings == SettingsPolicy::Record && (has_effect || exit == ExitCode::Ok);
     if let Some(inputs) = state.inputs.as_ref().filter(|_| records_inputs) {
-        let is_done = has_all_tasks && matches!(exit, ExitCode::Ok | ExitCode::Unreachable);
+        let is_done = has_all_tasks
+            && (state.is_applied || matches!(exit, ExitCode::Ok | ExitCode::Unreachable));
         let done = run.hosts.iter().filter(|it| is_done && !it.observe_only && !it.is_out);
         let done: BTreeSet<&str> = done.map(HostRun::name).collect();
         let nodes = run.fleet.hosts.iter().filter(|host| host.role.is_some());

@@ -45,12 +45,13 @@ pub(super) async fn review(
         let state = envelope.state.lock();
         (state.history.applied.clone(), state.digest_key.clone(), state.observed.installed.clone())
     };
-    let Forecast { mut plan, losses, shared_setting_hosts, .. } = if let Some(playbook) = playbook {
-        forecast(run, playbook, &installed).await
-    } else {
-        read_templates(run, envelope).await;
-        Forecast::default()
-    };
+    let Forecast { mut plan, losses, shared_setting_hosts, applications, .. } =
+        if let Some(playbook) = playbook {
+            forecast(run, playbook, &installed).await
+        } else {
+            read_templates(run, envelope).await;
+            Forecast::default()
+        };
     let current =
         AppliedRecord { commit: Commit::of(&run.fleet.directory), ..capture(run, envelope, &key) };
     let losses = losses.into_iter().filter(|_| previous.is_none()).collect();
@@ -94,6 +95,7 @@ pub(super) async fn review(
     warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;
     let mut state = envelope.state.lock();
     (state.inputs, state.plan) = (Some(current), plan);
+    state.forecast_applications = applications;
     Ok(())
 }
 
@@ -132,6 +134,7 @@ pub(super) async fn find_cause(
         &Difference::new(&previous, &capture(run, envelope, &key)),
         Vec::new(),
         false,
+        None,
     );
     if slips.is_empty() {
         return failure;

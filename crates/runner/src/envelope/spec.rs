@@ -3,6 +3,7 @@
 //! No field has a default, and a step that a command omits needs a reason. The table in
 //! `docs/reference/safeguards.md` and the tests of identity are generated from these specifications.
 
+use super::goal::Goal;
 use super::identity::DiscrepancyKind;
 use crate::{Phase, RestartKind};
 
@@ -12,6 +13,7 @@ use crate::{Phase, RestartKind};
 pub struct OperationSpec {
     /// The command, as the user types it.
     pub command: &'static str,
+    pub(crate) goal: Goal,
     pub(crate) identity: IdentityPolicy,
     pub(crate) resume: Resume,
     /// The paths that exist on a node while the command is unfinished. Earlier releases left only these.
@@ -192,6 +194,7 @@ macro_rules! specifications {
 
 specifications! {
     UP "up" {
+        goal: Goal::Deployed,
         identity: IdentityPolicy::Exact,
         resume: Resume::RepeatOrUp,
         markers: &[],
@@ -203,6 +206,7 @@ specifications! {
         verify: WAITS_FOR_NODES,
     }
     JOIN "join" {
+        goal: Goal::Own("the node is ready"),
         identity: IdentityPolicy::GeneratedInventory,
         resume: Resume::Unneeded,
         markers: &[],
@@ -214,6 +218,7 @@ specifications! {
         verify: WAITS_FOR_NODES,
     }
     UPGRADE "upgrade" {
+        goal: Goal::Upgraded,
         identity: IdentityPolicy::Exact,
         resume: Resume::RepeatOrUp,
         markers: &[Marker::Binary(".upgrading")],
@@ -225,6 +230,7 @@ specifications! {
         verify: Step::Always,
     }
     RESTART "restart" {
+        goal: Goal::Working("Restarted"),
         identity: IdentityPolicy::Exact,
         resume: Resume::Continue(&[]),
         markers: &[],
@@ -236,6 +242,7 @@ specifications! {
         verify: Step::Always,
     }
     REBOOT "reboot" {
+        goal: Goal::Working("Rebooted"),
         identity: IdentityPolicy::Exact,
         resume: Resume::Continue(&["--all"]),
         markers: &[],
@@ -248,6 +255,7 @@ specifications! {
         verify: Step::Always,
     }
     OS_UPGRADE "os upgrade" {
+        goal: Goal::Working("Upgraded the packages, and rebooted"),
         identity: IdentityPolicy::Exact,
         resume: Resume::Repeat,
         markers: &[],
@@ -259,6 +267,7 @@ specifications! {
         verify: Step::Always,
     }
     REMOVE "remove" {
+        goal: Goal::Removed,
         identity: IdentityPolicy::Exact,
         resume: Resume::RepeatOrUp,
         markers: &[],
@@ -271,6 +280,7 @@ specifications! {
         verify: Step::Always,
     }
     REPLACE "replace" {
+        goal: Goal::Replaced,
         identity: IdentityPolicy::Exact,
         resume: Resume::RepeatOrUp,
         markers: &[],
@@ -282,6 +292,7 @@ specifications! {
         verify: Step::Always,
     }
     ROTATE_CERTIFICATES "certificate rotate" {
+        goal: Goal::Recertified,
         identity: IdentityPolicy::Exact,
         resume: Resume::Repeat,
         markers: &[],
@@ -293,6 +304,7 @@ specifications! {
         verify: Step::Always,
     }
     ROTATE_CA "certificate rotate-ca" {
+        goal: Goal::Working("Updated the CAs of"),
         identity: IdentityPolicy::Exact,
         resume: Resume::Repeat,
         markers: &[
@@ -309,6 +321,7 @@ specifications! {
         verify: Step::Always,
     }
     ENCRYPT_SECRETS "secrets-encrypt enable" {
+        goal: Goal::Own("the datastore holds no Secret in plain text"),
         identity: IdentityPolicy::Exact,
         resume: Resume::Repeat,
         markers: &[],
@@ -320,6 +333,7 @@ specifications! {
         verify: Step::Always,
     }
     ROTATE_KEYS "secrets-encrypt rotate-keys" {
+        goal: Goal::Working("Rotated the keys of"),
         identity: IdentityPolicy::Exact,
         resume: Resume::Repeat,
         markers: &[],
@@ -331,6 +345,7 @@ specifications! {
         verify: Step::Always,
     }
     ROTATE_TOKEN "token rotate" {
+        goal: Goal::Revoked,
         identity: IdentityPolicy::Exact,
         resume: Resume::RepeatOrUp,
         markers: &[],
@@ -342,6 +357,7 @@ specifications! {
         verify: Step::Always,
     }
     RESTORE "restore" {
+        goal: Goal::Restored("Restored the cluster"),
         identity: IdentityPolicy::NewMembers,
         resume: Resume::Fence,
         markers: &[],
@@ -353,6 +369,7 @@ specifications! {
         verify: COMPARES_MEMBERS,
     }
     RECOVER "recover" {
+        goal: Goal::Restored("Recovered the cluster"),
         identity: IdentityPolicy::NewMembers,
         resume: Resume::Fence,
         markers: &[],
@@ -364,6 +381,7 @@ specifications! {
         verify: COMPARES_MEMBERS,
     }
     RESTORE_NAMESPACE "restore --namespace" {
+        goal: Goal::Own("the API has accepted each object"),
         identity: IdentityPolicy::SameCluster,
         resume: Resume::Repeat,
         markers: &[],
@@ -375,6 +393,7 @@ specifications! {
         verify: STOPS_NO_NODE,
     }
     DEFRAG "defrag" {
+        goal: Goal::Own("each member reports its new size"),
         identity: IdentityPolicy::SameCluster,
         resume: Resume::Unneeded,
         markers: &[],
@@ -386,6 +405,7 @@ specifications! {
         verify: Step::Always,
     }
     VERIFY "verify" {
+        goal: Goal::Own("no acknowledged write is lost"),
         identity: IdentityPolicy::Exact,
         resume: Resume::RepeatOrUp,
         markers: &[],
@@ -397,6 +417,7 @@ specifications! {
         verify: COMPARES_MEMBERS,
     }
     RESET "reset" {
+        goal: Goal::Own("the services have stopped, and their files are deleted"),
         identity: IdentityPolicy::Erases,
         resume: Resume::RepeatOrUp,
         markers: &[],
@@ -408,6 +429,7 @@ specifications! {
         verify: Step::Never("it stops nodes for good"),
     }
     SAVE_SNAPSHOT "snapshot save" {
+        goal: Goal::Own("the server reports the saved file"),
         identity: IdentityPolicy::SameCluster,
         resume: Resume::Unneeded,
         markers: &[],
@@ -419,6 +441,7 @@ specifications! {
         verify: STOPS_NO_NODE,
     }
     PUSH_SNAPSHOT "snapshot push" {
+        goal: Goal::Own("the destination has accepted the file"),
         identity: IdentityPolicy::SameCluster,
         resume: Resume::Unneeded,
         markers: &[],
@@ -430,6 +453,7 @@ specifications! {
         verify: STOPS_NO_NODE,
     }
     REMOVE_SNAPSHOTS "snapshot rm" {
+        goal: Goal::Own("each location has confirmed the deletion"),
         identity: IdentityPolicy::SameCluster,
         resume: Resume::Unneeded,
         markers: &[],
@@ -441,6 +465,7 @@ specifications! {
         verify: STOPS_NO_NODE,
     }
     PRUNE_SNAPSHOTS "snapshot prune" {
+        goal: Goal::Own("each location has confirmed the deletion"),
         identity: IdentityPolicy::SameCluster,
         resume: Resume::Unneeded,
         markers: &[],
@@ -452,6 +477,7 @@ specifications! {
         verify: STOPS_NO_NODE,
     }
     BACK_UP_VOLUMES "volume backup" {
+        goal: Goal::Own("restic reports a complete backup of each volume"),
         identity: IdentityPolicy::Exact,
         resume: Resume::Unneeded,
         markers: &[],
@@ -463,6 +489,7 @@ specifications! {
         verify: STOPS_NO_NODE,
     }
     RESTORE_VOLUME "volume restore" {
+        goal: Goal::Own("restic has verified the restored files"),
         identity: IdentityPolicy::Exact,
         resume: Resume::Unneeded,
         markers: &[],
@@ -474,6 +501,7 @@ specifications! {
         verify: STOPS_NO_NODE,
     }
     FIX_HOSTS "preflight --fix" {
+        goal: Goal::Own("the checks run again"),
         identity: IdentityPolicy::Exact,
         resume: Resume::Unneeded,
         markers: &[],

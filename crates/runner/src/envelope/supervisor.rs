@@ -7,6 +7,7 @@ use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use tokio::sync::Mutex;
 
+use super::goal::nodes::{self, Start};
 use super::observation::{Depth, Observation, observe};
 use super::spec::{IdentityPolicy, Step};
 use super::{Envelope, Participation, SafetySnapshot, identify, recording, restarts, review};
@@ -14,6 +15,7 @@ use crate::event::EventSink;
 use crate::hosts::host::HostRun;
 use crate::hosts::lock::holder_id;
 use crate::hosts::lock_renewal::{RENEWAL_INTERVAL, while_renewing};
+use crate::transaction::{Comparison, compare, report_losses};
 use crate::waiter::Waiter;
 use crate::{Job, Run};
 
@@ -43,6 +45,7 @@ struct Supervision<'a> {
     snapshot: &'a dyn SafetySnapshot,
     /// The check of the nodes' files, made while the run still had the agents.
     restarts: Result<(), Failure>,
+    start: Start,
 }
 
 /// Runs `command` in its `envelope`, if the hosts of `job` are what the inventory says.
@@ -80,10 +83,11 @@ impl<'a> Supervision<'a> {
             identify::admit(&mut run, envelope).await?;
             review::review(&mut run, envelope, None).await?;
             let restarts = restarts::check(&mut run, envelope.spec.restarts, &[]).await;
+            let start = Start::of(&run);
             // The host of a node that leaves may be erased or exchanged, so each step locks it.
             let leaving = envelope.leaving_node();
             run.hosts.retain(|host| host.is_server() && Some(host.name()) != leaving);
-            Ok(Self { run: Mutex::new(run), envelope, snapshot, restarts })
+            Ok(Self { run: Mutex::new(run), envelope, snapshot, restarts, start })
         })
     }
 
@@ -107,11 +111,21 @@ impl<'a> Supervision<'a> {
             if result.is_ok() && has_changed && envelope.spec.verify == Step::Always {
                 result = verify(&mut run, &were_ready).await;
             }
-            let workloads = std::mem::take(&mut envelope.state.lock().workloads);
+            let before = envelope.state.lock().applications.take();
+            let mut achieved = None;
+            if result.is_ok() && has_started {
+                let goal =
+                    Box::pin(nodes::observe(&mut run, envelope, &self.start, before.as_ref()));
+                result = goal.await.map(|parts| achieved = parts);
+            }
+            let workloads = before.unwrap_or_default().workloads;
             if result.is_ok() && has_changed {
-                result = crate::transaction::compare(&mut run, &workloads, false).await;
+                result = compare(&mut run, &workloads, &mut Comparison::default()).await;
             } else if has_changed {
-                crate::transaction::report_losses(&mut run, &workloads).await;
+                report_losses(&mut run, &workloads).await;
+            }
+            if let Some(parts) = achieved {
+                nodes::conclude(&mut run, envelope, parts).await;
             }
             if has_started {
                 let exit = result.as_ref().map_or_else(|failure| failure.code, |()| ExitCode::Ok);

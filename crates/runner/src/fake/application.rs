@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::health::{ClusterObjects, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiQuery, MaintenancePlan, NodeEffect, NodeMetadata, ObjectChange,
@@ -77,6 +78,11 @@ impl FakeApplication {
     pub(super) fn answer(&self, query: &ApiQuery) -> Option<ApiAnswer> {
         Some(match query {
             ApiQuery::Workloads => ApiAnswer::Workloads(self.state()),
+            ApiQuery::Applications => {
+                let mut applications = Applications::default();
+                applications.workloads = self.state();
+                ApiAnswer::Applications(applications)
+            }
             ApiQuery::ClusterHealth => {
                 let mut objects = ClusterObjects::default();
                 objects.workloads = (!self.is_unreadable).then(|| self.state());

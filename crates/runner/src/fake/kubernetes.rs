@@ -1,5 +1,6 @@
 //! The answers of a Kubernetes API without any objects.
 
+use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::health::ClusterObjects;
 use k3sup_rs_cluster::protocol::{
     ApiAnswer, ApiBody, ApiError, ApiQuery, Change, MaintenancePlan, ManifestReport, ReadResult,
@@ -16,6 +17,7 @@ fn answer(query: &ApiQuery) -> ReadResult {
         ApiQuery::Maintenance(_) => ApiAnswer::Maintenance(MaintenancePlan::default()),
         ApiQuery::InMaintenance(_) => ApiAnswer::Flag(false),
         ApiQuery::Workloads => ApiAnswer::Workloads(Vec::new()),
+        ApiQuery::Applications => ApiAnswer::Applications(Applications::default()),
         ApiQuery::ClusterHealth => {
             let mut objects = ClusterObjects::default();
             objects.workloads = Some(Vec::new());

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::health::WorkloadState;
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiError, ApiQuery, Change, ChangeResult, KubernetesApi, Read, ReadResult,
@@ -54,7 +55,7 @@ pub(crate) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer,
     Err(ApiError::other(reason))
 }
 
-pub(super) async fn perform(run: &mut Run<'_>, action: ApiAction) -> Result<ApiAnswer, ApiError> {
+pub(crate) async fn perform(run: &mut Run<'_>, action: ApiAction) -> Result<ApiAnswer, ApiError> {
     perform_on(run, None, action).await
 }
 
@@ -90,6 +91,13 @@ pub(super) async fn perform_on(
 pub(super) async fn workloads(run: &mut Run<'_>) -> Result<Vec<WorkloadState>, ApiError> {
     match ask(run, ApiQuery::Workloads).await? {
         ApiAnswer::Workloads(workloads) => Ok(workloads),
+        _ => Err(unexpected_reply()),
+    }
+}
+
+pub(crate) async fn applications(run: &mut Run<'_>) -> Result<Applications, ApiError> {
+    match ask(run, ApiQuery::Applications).await? {
+        ApiAnswer::Applications(applications) => Ok(applications),
         _ => Err(unexpected_reply()),
     }
 }

@@ -1,15 +1,18 @@
 //! Compares all applications at the end of a command with those at its start, by the same [`Verification`]
 //! as a node. This undoes nothing.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::judge::{BASELINE_TIMEOUT, POLL_INTERVAL, probes_pods};
+use super::judge::{BASELINE_TIMEOUT, POLL_INTERVAL};
 use super::planner::{Harm, REFUSAL_TIME, Step, Verification, lacks_pods};
-use super::{api, keeps_changes, ports};
+use super::ports::{self, client};
+use super::{api, keeps_changes};
 use crate::Run;
 use crate::event::Event;
 use crate::waiter::Waiter;
@@ -57,7 +60,7 @@ impl Losses {
             } else if lacks_pods(old, new) && new.ready_on.is_empty() {
                 if has_cause { &mut losses.failed } else { &mut losses.starting }
                     .push(new.to_string());
-            } else if has_cause && (is_edited || lacks_pods(old, new)) {
+            } else if has_cause && (lacks_pods(old, new) || (is_edited && !is_only_leaving(new))) {
                 losses.others.push(new.to_string());
             }
         }
@@ -70,6 +73,11 @@ impl Losses {
         let failed = self.failed.iter().map(harm(if is_strict { TIMEOUT } else { REFUSAL_TIME }));
         self.starting.iter().map(harm(TIMEOUT)).chain(failed).collect()
     }
+}
+
+/// Returns whether the only unready pods of `workload` are surplus ones on a node that is down.
+fn is_only_leaving(workload: &WorkloadState) -> bool {
+    workload.cause() == WorkloadCause::Cluster && workload.ready_on.len() >= workload.desired
 }
 
 /// Returns a new workload beside `service`, if both have pods and no ready one. It has no earlier
@@ -87,11 +95,6 @@ fn unready_successor<'a>(
         .find(|it| it.namespace() == namespace && before.iter().all(|old| old.name != it.name))
 }
 
-/// Returns the server from which the ports of Services are tested.
-fn client(run: &Run<'_>) -> Option<usize> {
-    api::servers(run).into_iter().map(|(index, _)| index).find(|index| probes_pods(run, *index))
-}
-
 /// Returns the workloads, and the Services with those of their ports that are open.
 ///
 /// # Errors
@@ -99,18 +102,18 @@ fn client(run: &Run<'_>) -> Option<usize> {
 pub(crate) async fn baseline(
     run: &mut Run<'_>,
     edits_objects: bool,
-) -> Result<Vec<WorkloadState>, Failure> {
+) -> Result<Option<Applications>, Failure> {
     let mut waiter = Waiter::new("the applications", BASELINE_TIMEOUT, POLL_INTERVAL);
-    let mut workloads = loop {
-        let error = match api::workloads(run).await {
-            Ok(workloads) => break workloads,
+    let mut applications = loop {
+        let error = match api::applications(run).await {
+            Ok(applications) => break applications,
             // The command may be the repair of the API.
-            Err(_) if !run.cluster.has_working_api() => return Ok(Vec::new()),
+            Err(_) if !run.cluster.has_working_api() => return Ok(None),
             Err(error) => error,
         };
         if !edits_objects || keeps_changes(run) {
             run.context.warn(format!("the applications will not be compared at the end: {error}"));
-            return Ok(Vec::new());
+            return Ok(None);
         }
         if !waiter.retry(&*run.context, &error.message).await? {
             let message = format!("it is unknown which applications serve: {error}");
@@ -120,13 +123,13 @@ pub(crate) async fn baseline(
         }
     };
     let open = match client(run) {
-        Some(index) => ports::open(run, index, ports::of(&workloads, None)).await,
+        Some(index) => ports::open(run, index, ports::of(&applications.workloads, None)).await,
         None => ports::Ports::new(),
     };
-    for workload in &mut workloads {
+    for workload in &mut applications.workloads {
         workload.ports.retain(|address, _| open.contains_key(address));
     }
-    Ok(workloads)
+    Ok(Some(applications))
 }
 
 /// Like [`compare`], for a command that has failed. It looks once, so that the error is not delayed.
@@ -155,6 +158,7 @@ async fn settle(
     run: &mut Run<'_>,
     before: &[WorkloadState],
     is_strict: bool,
+    has_settled: bool,
 ) -> Result<Result<Vec<WorkloadState>, ApiError>, Failure> {
     let mut waiter = Waiter::new("the applications", Duration::MAX, POLL_INTERVAL);
     let mut verification = None;
@@ -164,7 +168,8 @@ async fn settle(
             Ok(losses) => (losses.harms(is_strict), losses.has_edits),
             Err(error) => (vec![Harm { message: error.to_string(), patience: TIMEOUT }], false),
         };
-        let settling_time = SETTLING_TIME * u32::from(has_edits || !harms.is_empty());
+        let settling_time =
+            SETTLING_TIME * u32::from((has_edits && !has_settled) || !harms.is_empty());
         let verification =
             verification.get_or_insert_with(|| Verification::new(settling_time, TIMEOUT));
         if verification.next(&harms, waiter.elapsed()) != Step::Wait {
@@ -175,21 +180,29 @@ async fn settle(
     }
 }
 
+/// The terms of [`compare`], and its result.
+#[derive(Default)]
+pub(crate) struct Comparison {
+    /// Whether to fail if a workload has lost all its ready pods for a known cause, or if that is unknown.
+    pub(crate) is_strict: bool,
+    /// Whether the caller has waited for the edited objects.
+    pub(crate) has_settled: bool,
+    /// The workloads because of which it has failed.
+    pub(crate) lost: BTreeSet<String>,
+}
+
 /// Names what served `before` and does not serve now.
-///
-/// # Errors
-/// With `is_strict`, fails if a workload has lost all its ready pods for a known cause, or if that is unknown.
 pub(crate) async fn compare(
     run: &mut Run<'_>,
     before: &[WorkloadState],
-    is_strict: bool,
+    comparison: &mut Comparison,
 ) -> Result<(), Failure> {
     if before.iter().all(|it| it.ready_on.is_empty()) {
         return Ok(());
     }
     run.context.emit(&Event::Task { name: "Check the applications".to_owned(), handler: false });
-    let is_strict = is_strict && !keeps_changes(run);
-    let after = match settle(run, before, is_strict).await? {
+    let is_strict = comparison.is_strict && !keeps_changes(run);
+    let after = match settle(run, before, is_strict, comparison.has_settled).await? {
         Ok(after) => after,
         Err(error) if is_strict => {
             let message = format!(
@@ -206,7 +219,9 @@ pub(crate) async fn compare(
     let Losses { mut failed, starting, mut others, .. } = Losses::between(before, &after);
     if let Some(index) = client(run) {
         others.extend(
-            ports::closed(run, index, &ports::of(before, None), ports::of(&after, None)).await,
+            ports::closed(run, index, &ports::of(before, None), ports::of(&after, None))
+                .await
+                .into_values(),
         );
     }
     let fatal = if is_strict { std::mem::take(&mut failed) } else { Vec::new() };
@@ -214,6 +229,8 @@ pub(crate) async fn compare(
     if fatal.is_empty() {
         return Ok(());
     }
+    let is_lost = |it: &&WorkloadState| fatal.contains(&it.to_string());
+    comparison.lost = after.iter().filter(is_lost).map(|it| it.name.clone()).collect();
     let message = format!(
         "everything was applied, but applications have stopped serving: {}",
         fatal.join("; ")

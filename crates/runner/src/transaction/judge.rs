@@ -21,7 +21,7 @@ use crate::hosts::host::HostRun;
 use crate::phases::repair::previous_files::put_private;
 use crate::waiter::Waiter;
 
-pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The age up to which one node's last observation serves as the next one's baseline.
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(10);
@@ -377,7 +377,7 @@ async fn compare(
             for Case { record, policy, index } in &cases {
                 let expected = ports_of(&record.node, &health);
                 let closed = ports::closed(run, *index, &record.ports, expected).await;
-                harms.extend(closed.into_iter().map(|it| policy.port_harm(it)));
+                harms.extend(closed.into_values().map(|it| policy.port_harm(it)));
             }
         }
         // A drained node may restart its daemons, and with --keep-changes the pods are awaited.

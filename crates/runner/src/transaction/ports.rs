@@ -8,13 +8,20 @@ use std::net::{IpAddr, SocketAddr};
 use k3sup_rs_cluster::health::{HealthProbe, HealthProbeResult, WorkloadState};
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, ReadResult};
 
+use super::api;
+use super::judge::probes_pods;
 use crate::Run;
 
 /// The names of Services, by the addresses at which they serve.
-pub(super) type Ports = BTreeMap<SocketAddr, String>;
+pub(crate) type Ports = BTreeMap<SocketAddr, String>;
 
 /// The number of ports that a host tests in parallel, which bounds the cost on a large cluster.
 const PORTS_MAX: usize = 128;
+
+/// Returns the server from which the ports of Services are tested.
+pub(crate) fn client(run: &Run<'_>) -> Option<usize> {
+    api::servers(run).into_iter().map(|(index, _)| index).find(|index| probes_pods(run, *index))
+}
 
 /// Returns the ports of the Services that have a ready pod, including those of `node`, a name and an address.
 pub(super) fn of(workloads: &[WorkloadState], node: Option<(&str, IpAddr)>) -> Ports {
@@ -43,18 +50,18 @@ pub(super) async fn open(run: &mut Run<'_>, index: usize, ports: Ports) -> Ports
         .collect()
 }
 
-/// Describes the ports that were open `before`, should be open `now`, and are not.
-pub(super) async fn closed(
+/// Describes each port that was open `before`, should be open `now`, and is not.
+pub(crate) async fn closed(
     run: &mut Run<'_>,
     index: usize,
     before: &Ports,
     mut now: Ports,
-) -> Vec<String> {
+) -> BTreeMap<SocketAddr, String> {
     now.retain(|address, name| before.get(address) == Some(name));
     let results = probe(run, index, &now, HealthProbe::Connect).await;
     let describe = |((address, name), result)| {
         let HealthProbeResult::Failed(reason) = result else { return None };
-        Some(format!("{name} accepts no connection at {address} ({reason})"))
+        Some((address, format!("{name} accepts no connection at {address} ({reason})")))
     };
     now.into_iter().zip(results).filter_map(describe).collect()
 }

@@ -126,8 +126,11 @@ const KUBERNETES: &[Variable] = &[
         "Helm charts that `up` installs; releases that leave the list are uninstalled")
         .kubernetes().on(SERVERS).lenient(),
     variable("manifests_timeout", Seconds,
-        "How long to retry an object that the cluster cannot accept yet, and to wait for charts")
+        "How long to retry an object that the cluster cannot accept yet, and to wait for a rollout that makes no progress")
         .default_value("120").kubernetes(),
+    variable("manifests_no_wait", List(&WORD),
+        "The workloads, Services and charts that `up` does not wait for, as `NAMESPACE/NAME` or `NAME`; `*` matches any text")
+        .kubernetes().on(SERVERS),
     variable("kubeconfig", LINE, "The file that `k3sup-rs kubeconfig` writes")
         .default("The file that kubectl uses").kubernetes().on(SERVERS).lenient(),
 ];

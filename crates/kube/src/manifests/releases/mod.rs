@@ -23,7 +23,6 @@ use self::helm::Helm;
 pub use self::history::digest as release_digest;
 use self::history::{History, State, digest};
 pub(super) use self::planning::creation;
-use self::readiness::Readiness;
 use self::revision::NextRevision;
 use super::dependents::HELM_RELEASE;
 use super::ledger::{Entry, Ledger};
@@ -31,7 +30,7 @@ use super::pruning::{StaleObject, postpone_deletions};
 use super::{Desired, successors};
 use crate::client::retry;
 use crate::discovery::ObjectName;
-use crate::{Client, escape};
+use crate::{Client, escape, rollouts};
 
 const LEDGER: &str = "k3sup-rs-charts";
 
@@ -110,14 +109,13 @@ impl<'a> Releases<'a> {
         warnings: &mut Vec<String>,
     ) -> Result<bool, ApiError> {
         let name = name_of(release);
-        if self.history(&name).await?.state(release) != State::Current {
-            let result = self.run_helm(release, staying, timeout, warnings).await;
-            result.map_err(|error| ApiError::other(format!("{name}: {error}")))?;
-        } else if self.was_ready(release) {
-            return Ok(false);
+        if self.history(&name).await?.state(release) == State::Current {
+            return Ok(!self.was_ready(release));
         }
+        let result = self.run_helm(release, staying, timeout, warnings).await;
+        result.map_err(|error| ApiError::other(format!("{name}: {error}")))?;
         // The verdict comes later, because the pods may need what follows in the inventory.
-        readiness::wait(self.client, &name, timeout).await?;
+        readiness::wait(self.client, &name, timeout, warnings).await?;
         helm::check_run(self.set).map(|()| true)
     }
 
@@ -149,27 +147,22 @@ impl<'a> Releases<'a> {
             self.check_upgrade(&name, (&next.old_objects, &new?), staying).await?;
         }
         next.check_hooks(self.client).await?;
+        rollouts::pending::record(self.client, &[name.qualified()].into(), &BTreeSet::new())
+            .await?;
         next.deploy().await
     }
 
-    /// Reports the releases whose workloads have not been ready since their last change.
-    pub(super) async fn check_ready(&mut self, warnings: &mut Vec<String>) -> Result<(), ApiError> {
+    /// Records the releases whose workloads are ready for the first time since their last change.
+    pub(super) async fn record_ready(&mut self) -> Result<(), ApiError> {
         helm::check_run(self.set)?;
-        let mut failures = Vec::new();
         for release in &self.set.releases {
-            if self.was_ready(release) {
-                continue;
-            }
             let name = name_of(release);
-            match readiness::wait(self.client, &name, Duration::ZERO).await? {
-                Readiness::Ready => {
-                    self.record(&name, State::Current, Some(digest(release))).await?;
-                }
-                Readiness::Starting(message) => warnings.push(format!("{name}: {message}")),
-                Readiness::Failing(message) => failures.push(format!("{name}: {message}")),
+            if !self.was_ready(release) && readiness::unready(self.client, &name).await?.is_empty()
+            {
+                self.record(&name, State::Current, Some(digest(release))).await?;
             }
         }
-        if failures.is_empty() { Ok(()) } else { Err(ApiError::other(failures.join("\n"))) }
+        Ok(())
     }
 
     /// Postpones all deletions while a release is not ready, because it may be their replacement.
@@ -284,10 +277,10 @@ async fn has_namespace(client: &Client, name: &str) -> Result<bool, ApiError> {
     Ok(retry(|| client.find::<Json>(&path)).await?.is_some())
 }
 
-fn name_of(release: &HelmRelease) -> ObjectName {
+pub(super) fn name_of(release: &HelmRelease) -> ObjectName {
     ObjectName {
         api_version: String::new(),
-        kind: "Helm release".to_owned(),
+        kind: rollouts::RELEASE.to_owned(),
         namespace: release.namespace.clone(),
         name: release.name.clone(),
     }

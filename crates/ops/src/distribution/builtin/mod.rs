@@ -37,6 +37,8 @@ static DESCRIPTOR: Descriptor = Descriptor {
     is_this_program: true,
     joins_with_ca_hash: true,
     token_rotation_restarts: false,
+    token_check_path: "/v1-k3sup/members",
+    server_ca_file: "server/tls/server-ca-bundle.crt",
     database_dir: "server/db",
     raise_quota_hint: "raise the quota: set `etcd-arg: [quota-backend-bytes=BYTES]` in the servers' `config`, \
         and run `k3sup-rs up`",

@@ -36,6 +36,8 @@ static DESCRIPTOR: Descriptor = Descriptor {
     is_this_program: false,
     joins_with_ca_hash: false,
     token_rotation_restarts: true,
+    token_check_path: "/v1-k3s/encrypt/status",
+    server_ca_file: "server/tls/server-ca.crt",
     database_dir: "server/db/etcd/member",
     // `up` cannot do this: it restarts one server at a time and waits for readiness, which a full
     // store prevents.

@@ -67,7 +67,6 @@ fn check_edits(project: &mut Project, name: &str, value: &str) {
     record(project);
     for (slip, text) in [
         ("is misspelt", format!("{own}{name}x: {value}\n")),
-        ("has another name", format!("{own}unrelated: {value}\n")),
         ("is indented", format!("{own}  {line}")),
         ("is in an emptied file", "---\n# nothing\n".to_owned()),
     ] {
@@ -81,7 +80,7 @@ fn check_edits(project: &mut Project, name: &str, value: &str) {
     project.admit(REVIEW).unwrap_or_else(|failure| panic!("{name} has moved: {failure:?}"));
     assert!(project.screen.plan.is_empty(), "{:?}", project.screen.plan);
     std::fs::remove_file(project.path("group_vars/all/moved.yaml")).unwrap();
-    project.write(SITE, own);
+    project.write(SITE, &format!("{own}owner: team-a\nmonitored: true\n"));
     project.admit(REVIEW).unwrap_or_else(|failure| panic!("{name} is removed: {failure:?}"));
     assert!(project.screen.plan.iter().any(|line| line.starts_with(name)), "{name}");
 

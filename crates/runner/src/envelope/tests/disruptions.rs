@@ -339,7 +339,9 @@ fn a_drain_that_can_never_complete_is_refused_by_the_plan() {
 fn a_new_port_needs_consent_and_then_restarts_the_agents() {
     let mut project = serving(Distribution::Embedded, &["s1", "s2", "a1"]);
     project.write(SITE, "config: {https-listen-port: 7443}");
-    project.assert_refused("until they restart after the servers: a1. Meanwhile, they reach no server");
+    project.assert_refused(
+        "until they restart after the servers: a1. Meanwhile, they reach no server",
+    );
     project.keeps_changes = true;
     project.take_started();
     project.up().unwrap();

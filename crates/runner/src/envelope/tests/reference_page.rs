@@ -5,12 +5,23 @@ use super::super::spec::{
 };
 use super::*;
 
-const HEADER: &str = "| Command | Runs despite | Settings | Files checked | Asks | Snapshot | Servers verified | Finished by |\n|---|---|---|---|---|---|---|---|\n";
+const HEADER: &str = "| Command | Goal | Runs despite | Settings | Files checked | Asks | Snapshot | Servers verified | Finished by |\n|---|---|---|---|---|---|---|---|---|\n";
 
 fn row(spec: &OperationSpec) -> String {
     let step = |step| match step {
         Step::Always => "Yes".to_owned(),
         Step::Never(reason) => format!("No: {reason}"),
+    };
+    let goal = match spec.goal {
+        Goal::Deployed => "What it has deployed serves",
+        Goal::Working(_) => "The nodes are ready",
+        Goal::Upgraded => "The nodes run the new version",
+        Goal::Removed => "The node is no longer listed",
+        Goal::Replaced => "The new node is ready",
+        Goal::Recertified => "The nodes are ready; built-in servers have new certificates",
+        Goal::Revoked => "The servers reject the old token",
+        Goal::Restored(_) => "The nodes are ready, and one accepts pods",
+        Goal::Own(result) => &format!("In its own steps: {result}"),
     };
     let identity = match spec.identity {
         IdentityPolicy::Exact => "No conflict",
@@ -49,7 +60,7 @@ fn row(spec: &OperationSpec) -> String {
     };
     let (command, asks, verifies) = (spec.command, step(spec.confirm), step(spec.verify));
     format!(
-        "| `{command}` | {identity} | {settings} | {files} | {asks} | {snapshot} | {verifies} | {resume} |\n"
+        "| `{command}` | {goal} | {identity} | {settings} | {files} | {asks} | {snapshot} | {verifies} | {resume} |\n"
     )
 }
 

@@ -1,0 +1,220 @@
+//! Decides whether an object serves its new revision. Performs no I/O.
+
+use std::time::Duration;
+
+use k3sup_rs_cluster::__private::{Rollout, RolloutState};
+use k3sup_rs_cluster::health::{NodeState, WorkloadCause};
+
+use crate::objects::{Controller, Event, Job, Metadata, NetworkPolicy, Pod, Service, TargetPort};
+use crate::workloads::{name_of, problems};
+
+/// The time for which an outdated pod may be unready, as it is after a restart of its kubelet.
+const UNREADY_TIME: Duration = Duration::from_secs(10);
+
+type Problem = (WorkloadCause, String);
+
+/// The objects of a cluster that bear on its rollouts.
+#[derive(Default)]
+pub(super) struct Situation<'a> {
+    pub(super) nodes: &'a [NodeState],
+    pub(super) pods: &'a [Pod],
+    pub(super) services: &'a [Service],
+    /// Each controller with its kind.
+    pub(super) controllers: &'a [(&'static str, Controller)],
+    pub(super) events: &'a [Event],
+    pub(super) policies: &'a [NetworkPolicy],
+}
+
+fn is_live(pod: &Pod) -> bool {
+    !pod.has_finished() && pod.metadata.deletion_timestamp.is_none()
+}
+
+fn with_reason(text: &str, problem: Option<&Problem>) -> String {
+    problem.map_or_else(|| text.to_owned(), |(_, reason)| format!("{text} ({reason})"))
+}
+
+impl Situation<'_> {
+    /// Returns whether any pod can run. That is not so in a lab, or before the user installs a CNI plugin.
+    pub(super) fn runs_pods(&self) -> bool {
+        self.nodes.iter().any(|node| node.problem.is_none())
+    }
+
+    /// Returns the rollout of a controller, a Service or a pod, unless it is gone.
+    pub(super) fn object(&self, kind: &str, namespace: &str, name: &str) -> Option<Rollout> {
+        let is_named = |it: &Metadata| it.namespace == namespace && it.name == name;
+        Some(match kind {
+            "Service" => self.service(self.services.iter().find(|it| is_named(&it.metadata))?),
+            "Pod" => self.pod(self.pods.iter().find(|it| is_named(&it.metadata))?),
+            _ => {
+                let mut all = self.controllers.iter();
+                self.controller(kind, &all.find(|it| it.0 == kind && is_named(&it.1.metadata))?.1)
+            }
+        })
+    }
+
+    /// Returns the rollouts of the workloads of a Helm release.
+    pub(super) fn release(&self, namespace: &str, name: &str) -> Vec<Rollout> {
+        let parts =
+            self.controllers.iter().filter(|(_, it)| it.metadata.is_in_release(namespace, name));
+        parts.map(|(kind, controller)| self.controller(kind, controller)).collect()
+    }
+
+    /// Returns the most significant reason that one of `pods` is not ready.
+    fn problem(&self, pods: &[&Pod]) -> Option<Problem> {
+        let unready = pods.iter().filter(|pod| !pod.is_ready());
+        unready.map(|pod| problems::explain(pod, self.nodes, self.events)).max()
+    }
+
+    /// Describes `object`, whose text for `state` does not name it yet.
+    fn rollout(&self, object: String, pods: &[&Pod], state: RolloutState) -> Rollout {
+        let mut rollout = Rollout::default();
+        let has_failure = pods.iter().any(|pod| pod.failure().is_some());
+        rollout.state = match state {
+            RolloutState::Complete => RolloutState::Complete,
+            RolloutState::Failed(text) => RolloutState::Failed(format!("{object} {text}")),
+            _ if !self.runs_pods() && !has_failure => RolloutState::Complete,
+            RolloutState::Degraded(text) => RolloutState::Degraded(format!("{object} {text}")),
+            RolloutState::Pending(text) => RolloutState::Pending(format!("{object} {text}")),
+        };
+        let ready = || pods.iter().filter(|pod| pod.is_ready());
+        rollout.progress = ready().count();
+        rollout.ready_for = ready().map(|pod| pod.readiness_age()).min();
+        rollout.has_crashed = pods.iter().any(|pod| problems::has_crashed(pod));
+        rollout.object = object;
+        rollout
+    }
+
+    fn controller(&self, kind: &str, controller: &Controller) -> Rollout {
+        let object = format!("{kind} {}", controller.metadata.qualified_name());
+        let is_own = |pod: &&Pod| is_live(pod) && name_of(pod).is_some_and(|it| it == object);
+        let pods: Vec<&Pod> = self.pods.iter().filter(is_own).collect();
+        let rejection =
+            controller.replica_failure().map(|it| (WorkloadCause::Cluster, it.to_owned()));
+        let problem = self.problem(&pods).or(rejection);
+        let (ready, desired) = (controller.status.ready_replicas, controller.desired());
+        let lacks_room =
+            problem.as_ref().is_some_and(|(cause, _)| *cause == WorkloadCause::Cluster)
+                && pods.iter().all(|pod| pod.failure().is_none());
+        let count = with_reason(&format!("has {ready} of {desired} pods ready"), problem.as_ref());
+        let state = match controller.outdated() {
+            _ if controller.is_rolled_out() => RolloutState::Complete,
+            _ if !controller.is_observed() => {
+                RolloutState::Pending("has not been seen by its controller".to_owned())
+            }
+            _ if ready == 0 => {
+                RolloutState::Pending(with_reason("has no ready pod", problem.as_ref()))
+            }
+            0 if lacks_room => RolloutState::Degraded(count),
+            0 => RolloutState::Pending(count),
+            _ => RolloutState::Pending(with_reason(
+                "still runs its previous revision",
+                problem.as_ref(),
+            )),
+        };
+        let mut rollout = self.rollout(object, &pods, state);
+        rollout.progress += controller.status.updated_replicas;
+        rollout.has_crashed &= !controller.spec.paused;
+        rollout.stuck_pod =
+            stuck_pod(controller, self.pods, self.nodes).map(|pod| pod.metadata.name.clone());
+        rollout
+    }
+
+    /// A Service without pods may be meant for those that somebody else creates later.
+    fn service(&self, service: &Service) -> Rollout {
+        let mut pods = service.pods(self.pods).unwrap_or_default();
+        pods.retain(|pod| is_live(pod));
+        let serves = pods.iter().any(|pod| pod.is_ready());
+        let state = if serves || pods.is_empty() || service.spec.publish_not_ready_addresses {
+            RolloutState::Complete
+        } else {
+            RolloutState::Pending(with_reason("has no ready pod", self.problem(&pods).as_ref()))
+        };
+        let object = format!("Service {}", service.metadata.qualified_name());
+        let mut rollout = self.rollout(object, &pods, state);
+        rollout.backends = pods.iter().filter_map(|pod| name_of(pod)).collect();
+        // A network policy or a local traffic policy may turn away the server that tests the ports.
+        let is_open = service.spec.internal_traffic_policy != "Local"
+            && self.policies.iter().all(|it| it.metadata.namespace != service.metadata.namespace);
+        let declared = pods.iter().flat_map(|pod| &pod.spec.containers).flat_map(|it| &it.ports);
+        for port in service.spec.ports.iter().filter(|it| serves && is_open && it.protocol == "TCP")
+        {
+            let is_doubtful = match &port.target_port {
+                Some(TargetPort::Name(name)) => declared.clone().all(|it| it.name != *name),
+                Some(TargetPort::Number(number)) => {
+                    declared.clone().next().is_some()
+                        && declared.clone().all(|it| it.container_port != *number)
+                }
+                None => false,
+            };
+            rollout.ports.extend(service.address(port.port).map(|it| (it, is_doubtful)));
+        }
+        rollout
+    }
+
+    fn pod(&self, pod: &Pod) -> Rollout {
+        let problem = self.problem(&[pod]);
+        let state = match pod.status.phase.as_str() {
+            "Succeeded" => RolloutState::Complete,
+            "Failed" => RolloutState::Failed(with_reason("has failed", problem.as_ref())),
+            _ if pod.is_ready() => RolloutState::Complete,
+            _ => RolloutState::Pending(with_reason("is not ready", problem.as_ref())),
+        };
+        self.rollout(format!("Pod {}", pod.metadata.qualified_name()), &[pod], state)
+    }
+
+    /// A Job may run for hours, so it only has to start.
+    pub(super) fn job(&self, job: &Job) -> Rollout {
+        let is_own =
+            |pod: &&Pod| pod.metadata.controller().is_some_and(|it| it.uid == job.metadata.uid);
+        let pods: Vec<&Pod> = self.pods.iter().filter(is_own).collect();
+        let runs = |pod: &&Pod| pod.status.phase == "Running" && pod.failure().is_none();
+        let state = match job.holds("Failed") {
+            Some(failure) => RolloutState::Failed(format!("has failed ({})", failure.message)),
+            None if job.spec.suspend
+                || job.holds("Complete").is_some()
+                || pods.iter().any(runs) =>
+            {
+                RolloutState::Complete
+            }
+            None => RolloutState::Pending(with_reason(
+                "has no running pod",
+                self.problem(&pods).as_ref(),
+            )),
+        };
+        let mut rollout =
+            self.rollout(format!("Job {}", job.metadata.qualified_name()), &pods, state);
+        rollout.has_crashed &= job.holds("Complete").is_none();
+        rollout
+    }
+}
+
+/// Returns a pod of an outdated revision that blocks the rollout of a `StatefulSet`. Its controller
+/// replaces no pod while one is not ready (Kubernetes' documentation, "Forced rollback").
+pub(super) fn stuck_pod<'a>(
+    set: &Controller,
+    pods: &'a [Pod],
+    nodes: &[NodeState],
+) -> Option<&'a Pod> {
+    let revision = &set.status.update_revision;
+    if revision.is_empty() || !set.is_observed() || set.is_updated_manually() {
+        return None;
+    }
+    let is_own =
+        |pod: &&Pod| pod.metadata.controller().is_some_and(|it| it.uid == set.metadata.uid);
+    let is_outdated =
+        |pod: &Pod| pod.metadata.labels.get("controller-revision-hash") != Some(revision);
+    let unready = || pods.iter().filter(is_own).filter(|pod| !pod.is_ready());
+    // A pod that may still recover must not get a revision that has yet to show that it works.
+    let is_blocked = unready().all(|pod| is_outdated(pod) && is_live(pod));
+    let first_updated = set.spec.ordinals.start + set.spec.update_strategy.rolling_update.partition;
+    unready().find(|pod| {
+        let ordinal = pod.metadata.name.rsplit('-').next().and_then(|it| it.parse::<usize>().ok());
+        let is_cut_off =
+            nodes.iter().any(|it| it.name == pod.spec.node_name && it.problem.is_some());
+        is_outdated(pod)
+            && is_live(pod)
+            && !is_cut_off
+            && ordinal.is_some_and(|it| it >= first_updated)
+            && (pod.failure().is_some() || (is_blocked && pod.readiness_age() >= UNREADY_TIME))
+    })
+}

@@ -1,0 +1,135 @@
+//! Follows the objects that `up` has created or edited, until they serve their new revision.
+//!
+//! An object is recorded as [`pending`] before it is applied, so neither a killed run nor a failed one
+//! loses it. The control node removes the entry once it has seen the object serve.
+
+mod assessment;
+pub(crate) mod pending;
+#[cfg(test)]
+mod tests;
+
+use k3sup_rs_cluster::__private::{Applications, Rollout, RolloutState};
+use k3sup_rs_cluster::protocol::ApiError;
+use serde_json::Value as Json;
+
+use self::assessment::Situation;
+use crate::discovery::ObjectName;
+use crate::health::list;
+use crate::manifests::charts;
+use crate::objects::{Controller, Job, Node, Pod};
+use crate::workloads::{self, CONTROLLERS, WARNINGS, list_controllers};
+use crate::{Client, escape};
+
+/// The kind of the entries for releases that the built-in node installs.
+pub(crate) const RELEASE: &str = "Helm release";
+
+/// Returns whether the objects of this kind have a rollout.
+pub(crate) fn is_followed(name: &ObjectName) -> bool {
+    match name.group() {
+        "" => ["Pod", "Service"].contains(&name.kind.as_str()),
+        "apps" => CONTROLLERS.contains(&name.kind.as_str()),
+        "batch" => name.kind == "Job",
+        "helm.cattle.io" => name.kind == "HelmChart",
+        _ => false,
+    }
+}
+
+/// Splits `Kind namespace/name` into its three parts.
+fn split(entry: &str) -> (&str, &str, &str) {
+    let (kind, rest) = entry.rsplit_once(' ').unwrap_or_default();
+    let (namespace, name) = rest.split_once('/').unwrap_or_default();
+    (kind, namespace, name)
+}
+
+fn path(entry: &str, api: &str) -> String {
+    let (kind, namespace, name) = split(entry);
+    let collection = escape(&kind.to_lowercase());
+    format!("/apis/{api}/namespaces/{}/{collection}s/{}", escape(namespace), escape(name))
+}
+
+/// Reads the applications and their pending rollouts.
+pub(crate) async fn read(client: &Client) -> Result<Applications, ApiError> {
+    let ((nodes, pods, services), entries) =
+        futures::try_join!(workloads::read_objects(client), pending::read(client))?;
+    let mut applications = Applications::default();
+    applications.workloads = workloads::read_with(client, &nodes, &pods, &services).await?;
+    if !entries.is_empty() {
+        let mut controllers = Vec::new();
+        for kind in CONTROLLERS {
+            controllers
+                .extend(list_controllers(client, kind).await?.into_iter().map(|it| (kind, it)));
+        }
+        let situation = Situation {
+            nodes: &nodes,
+            pods: &pods,
+            services: &services,
+            controllers: &controllers,
+            events: &list(client, WARNINGS).await?,
+            policies: &list(client, "/apis/networking.k8s.io/v1/networkpolicies").await?,
+        };
+        for entry in entries {
+            let mut rollouts = assess(client, &situation, &entry).await?;
+            // An entry whose objects are gone has nothing left to wait for.
+            rollouts.resize_with(rollouts.len().max(1), Rollout::default);
+            for mut rollout in rollouts {
+                rollout.entry.clone_from(&entry);
+                applications.rollouts.push(rollout);
+            }
+        }
+    }
+    applications.nodes = nodes;
+    Ok(applications)
+}
+
+async fn assess(
+    client: &Client,
+    situation: &Situation<'_>,
+    entry: &str,
+) -> Result<Vec<Rollout>, ApiError> {
+    let (kind, namespace, name) = split(entry);
+    Ok(match kind {
+        RELEASE => situation.release(namespace, name),
+        "HelmChart" => {
+            let path = path(entry, "helm.cattle.io/v1");
+            let Some(chart) = client.find::<Json>(&path).await? else { return Ok(Vec::new()) };
+            let (namespace, name) = charts::release(&chart);
+            let mut rollouts = situation.release(namespace, name);
+            let problem = charts::job_state(client, &chart, None).await?.problem(&chart);
+            if let Some(problem) = problem.filter(|_| situation.runs_pods()) {
+                let mut job = Rollout::default();
+                (job.object, job.state) = (entry.to_owned(), RolloutState::Pending(problem));
+                rollouts.push(job);
+            }
+            rollouts
+        }
+        "Job" => {
+            let job = client.find::<Job>(&path(entry, "batch/v1")).await?;
+            job.iter().map(|job| situation.job(job)).collect()
+        }
+        _ => situation.object(kind, namespace, name).into_iter().collect(),
+    })
+}
+
+/// Deletes the stuck pod of the `StatefulSet` called `entry`, if it has one. Returns a note for the user.
+pub(crate) async fn replace_stuck_pod(
+    client: &Client,
+    entry: &str,
+) -> Result<Option<String>, ApiError> {
+    let Some(set) = client.find::<Controller>(&path(entry, "apps/v1")).await? else {
+        return Ok(None);
+    };
+    let collection = format!("/api/v1/namespaces/{}/pods", escape(&set.metadata.namespace));
+    let (nodes, pods) =
+        futures::try_join!(client.list::<Node>("/api/v1/nodes"), client.list::<Pod>(&collection))?;
+    let nodes: Vec<_> = nodes.iter().map(Node::state).collect();
+    let Some(pod) = assessment::stuck_pod(&set, &pods, &nodes) else { return Ok(None) };
+    client.delete(&format!("{collection}/{}", escape(&pod.metadata.name))).await?;
+    Ok(Some(replacement_note(entry, &pod.metadata.name)))
+}
+
+/// Explains why `pod` of the `StatefulSet` called `entry` was deleted.
+pub fn replacement_note(entry: &str, pod: &str) -> String {
+    format!(
+        "{entry}: deleted the pod {pod}, which was outdated and not ready; Kubernetes would not have replaced it"
+    )
+}

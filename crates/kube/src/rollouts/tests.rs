@@ -1,0 +1,138 @@
+//! Tests of the assessment of rollouts.
+
+use serde_json::json;
+
+use super::assessment::stuck_pod;
+use super::*;
+use crate::objects::Service;
+use crate::objects::samples::{node, parse, pod};
+
+const CRASHING: &str = "CrashLoopBackOff";
+
+/// Returns a pod of the `StatefulSet` `db`. `state` is `ready`, `unready`, `Unschedulable` or the
+/// reason for which its container waits.
+fn replica(ordinal: usize, revision: &str, state: &str) -> Pod {
+    let mut pod = pod(&format!("db-{ordinal}"), "a", Some("StatefulSet"));
+    pod.metadata.labels.insert("controller-revision-hash".to_owned(), revision.to_owned());
+    pod.metadata.creation_timestamp = Some("2020-01-01T00:00:00Z".to_owned());
+    pod.status = match state {
+        "ready" => return pod,
+        "unready" => parse(json!({ "phase": "Running" })),
+        "Unschedulable" => {
+            parse(json!({ "conditions": [{ "type": "PodScheduled", "reason": state }] }))
+        }
+        _ => {
+            parse(json!({ "containerStatuses": [{ "state": { "waiting": { "reason": state } } }] }))
+        }
+    };
+    pod
+}
+
+/// Returns `db` with two replicas and `spec`. Its status agrees with `pods`, and its revision is `new`.
+fn set(mut spec: Json, pods: &[Pod]) -> Controller {
+    spec.as_object_mut().unwrap().entry("replicas").or_insert(json!(2));
+    let is_new = |pod: &&Pod| pod.metadata.labels["controller-revision-hash"] == "new";
+    parse(json!({
+        "metadata": { "name": "db", "namespace": "shop", "uid": "db", "generation": 2 },
+        "spec": spec,
+        "status": {
+            "observedGeneration": 2, "updateRevision": "new", "replicas": pods.len(),
+            "updatedReplicas": pods.iter().filter(is_new).count(),
+            "readyReplicas": pods.iter().filter(|it| it.is_ready()).count(),
+        },
+    }))
+}
+
+fn pods(states: &[(&str, &str)]) -> Vec<Pod> {
+    states.iter().enumerate().map(|(index, it)| replica(index, it.0, it.1)).collect()
+}
+
+#[test]
+fn a_workload_serves_only_with_its_new_revision_unless_the_user_holds_it_back() {
+    let manual = json!({ "updateStrategy": { "type": "OnDelete" } });
+    let canary = json!({ "updateStrategy": { "rollingUpdate": { "partition": 1 } } });
+    for (spec, states, expected) in [
+        (json!({}), &[("new", "ready"), ("new", "ready")][..], "Complete"),
+        (json!({ "replicas": 0 }), &[], "Complete"),
+        (json!({ "paused": true }), &[], "Complete"),
+        (manual, &[("old", "ready"), ("old", "ready")], "Complete"),
+        (canary.clone(), &[("old", "ready"), ("new", "ready")], "Complete"),
+        (
+            json!({}),
+            &[("new", "ready"), ("new", "Unschedulable")],
+            "Degraded(\"StatefulSet shop/db has 1 of 2",
+        ),
+        (
+            json!({}),
+            &[("new", "Unschedulable")],
+            "Pending(\"StatefulSet shop/db has no ready pod (Unsch",
+        ),
+        (
+            json!({}),
+            &[("new", "unready")],
+            "has no ready pod (a pod has not passed its readiness probe",
+        ),
+        (
+            json!({}),
+            &[("new", "ready"), ("new", CRASHING)],
+            "Pending(\"StatefulSet shop/db has 1 of 2",
+        ),
+        (canary, &[("old", "ready"), ("new", CRASHING)], "Pending"),
+        (
+            json!({}),
+            &[("old", "ready"), ("new", "Unschedulable")],
+            "still runs its previous revision",
+        ),
+        (json!({}), &[("old", "ready"), ("old", "ready")], "still runs its previous revision"),
+    ] {
+        let (pods, nodes) = (pods(states), [node("a").state()]);
+        let controllers = &[("StatefulSet", set(spec, &pods))];
+        let situation =
+            Situation { nodes: &nodes, pods: &pods, controllers, ..Situation::default() };
+        let state = format!("{:?}", situation.object("StatefulSet", "shop", "db").unwrap().state);
+        assert!(state.contains(expected), "{states:?}: {state}");
+    }
+}
+
+#[test]
+fn a_status_from_before_the_edit_proves_nothing() {
+    let mut controller = set(json!({}), &pods(&[("new", "ready"), ("new", "ready")]));
+    controller.metadata.generation += 1;
+    assert!(!controller.is_rolled_out());
+}
+
+#[test]
+fn only_an_outdated_pod_that_blocks_the_rollout_is_stuck() {
+    let canary = json!({ "updateStrategy": { "rollingUpdate": { "partition": 1 } } });
+    for (spec, states, expected) in [
+        (json!({}), [("old", "ready"), ("old", "ErrImagePull")], Some("db-1")),
+        (json!({}), [("old", "unready"), ("old", "ready")], Some("db-0")),
+        (json!({}), [("old", "ErrImagePull"), ("new", "unready")], Some("db-0")),
+        (json!({}), [("old", "unready"), ("new", CRASHING)], None),
+        (json!({}), [("old", "ready"), ("new", CRASHING)], None),
+        (canary, [("old", CRASHING), ("new", "ready")], None),
+        (json!({ "updateStrategy": { "type": "OnDelete" } }), [("old", CRASHING); 2], None),
+    ] {
+        let pods = pods(&states);
+        let stuck = stuck_pod(&set(spec, &pods), &pods, &[node("a").state()]);
+        assert_eq!(stuck.map(|it| it.metadata.name.as_str()), expected, "{states:?}");
+    }
+}
+
+#[test]
+fn a_service_needs_a_ready_pod_only_if_it_selects_any() {
+    let ports = json!([{ "protocol": "TCP", "port": 80, "targetPort": "http" }]);
+    let services: &[Service] = &[parse(json!({
+        "metadata": { "name": "db", "namespace": "shop" },
+        "spec": { "selector": { "app": "db" }, "clusterIP": "10.43.0.80", "ports": ports },
+    }))];
+    let rollout = |states: &[(&str, &str)]| {
+        let (pods, nodes) = (&pods(states), &[node("a").state()]);
+        Situation { nodes, pods, services, ..Situation::default() }
+            .object("Service", "shop", "db")
+            .unwrap()
+    };
+    assert_eq!(rollout(&[]).state, RolloutState::Complete);
+    assert!(matches!(rollout(&[("new", CRASHING)]).state, RolloutState::Pending(_)));
+    assert_eq!(rollout(&[("new", "ready")]).ports.into_values().collect::<Vec<_>>(), [true]);
+}

@@ -1,0 +1,300 @@
+//! The goal of `up`: what it has created or edited serves its new revision.
+//!
+//! The cluster records these rollouts as pending, so a later run answers for them too.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use k3sup_rs_cluster::__private::{Applications, Rollout, RolloutState};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_kube::__private::{replacement_note, rollout_entries};
+
+use super::course::{Course, problem};
+use super::{conclusion, count, describe_applications};
+use crate::Run;
+use crate::envelope::Envelope;
+use crate::event::Event;
+use crate::transaction::{Comparison, POLL_INTERVAL, api, compare, ports, report_losses};
+use crate::waiter::Waiter;
+
+/// The rollouts for which a run answers.
+struct Scope {
+    /// The objects and releases of the inventory.
+    entries: BTreeSet<String>,
+    /// The value of `manifests_no_wait`.
+    exemptions: Vec<glob::Pattern>,
+    /// Whether the run waits for its rollouts, and fails without them.
+    is_binding: bool,
+}
+
+/// Returns the `namespace/name` of `Kind namespace/name`.
+fn qualified_name(object: &str) -> &str {
+    object.rsplit(' ').next().unwrap_or_default()
+}
+
+fn setting(run: &Run<'_>, expression: &str) -> Option<String> {
+    let server = run.hosts.iter().find(|host| host.is_server())?;
+    eval_host_var(&run.context.engine, &server.fleet.vars, expression)
+}
+
+impl Scope {
+    fn of(run: &Run<'_>, envelope: &Envelope) -> Self {
+        let patterns =
+            setting(run, "manifests_no_wait | default([], true) | join(' ')").unwrap_or_default();
+        // The pods may be meant for the nodes that the run has left out.
+        let is_missing = |name: &String| {
+            !run.limit.contains(name) && !run.cluster.is_registered(run.cluster.node_name(name))
+        };
+        let mut agents = run.fleet.hosts.iter().filter(|host| host.role == Some(Role::Agent));
+        let options = &run.context.options;
+        Self {
+            entries: run
+                .cluster
+                .workloads
+                .iter()
+                .flat_map(|it| rollout_entries(&it.objects))
+                .collect(),
+            exemptions: patterns.split_whitespace().flat_map(glob::Pattern::new).collect(),
+            is_binding: !options.check
+                && !envelope.keeps_changes
+                && !options.skip_tags.iter().any(|tag| tag == "workloads")
+                && run.hosts.iter().all(|host| !host.is_out)
+                && !agents.any(|host| is_missing(&host.name)),
+        }
+    }
+
+    fn is_exempt(&self, object: &str) -> bool {
+        let qualified = qualified_name(object);
+        let name = qualified.rsplit('/').next().unwrap_or_default();
+        self.exemptions.iter().any(|pattern| pattern.matches(qualified) || pattern.matches(name))
+    }
+
+    fn exempts(&self, rollout: &Rollout) -> bool {
+        [&rollout.entry, &rollout.object]
+            .into_iter()
+            .chain(&rollout.backends)
+            .any(|it| self.is_exempt(it))
+    }
+
+    /// Returns those of `rollouts` that must serve.
+    fn select(&self, rollouts: &[Rollout]) -> Vec<Rollout> {
+        let is_due = |it: &&Rollout| self.entries.contains(&it.entry) && !self.exempts(it);
+        rollouts.iter().filter(is_due).cloned().collect()
+    }
+}
+
+/// Waits for the pending rollouts, compares the other applications with the start, and concludes the run.
+pub(in crate::envelope) async fn observe(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+) -> Result<(), Failure> {
+    let (before, forecast) = {
+        let mut state = envelope.state.lock();
+        (state.applications.take(), state.forecast_applications.take())
+    };
+    let mut before = before.unwrap_or_default().workloads;
+    let has_changed = run.changed && !run.context.options.check;
+    let mut applications = match forecast {
+        _ if !run.cluster.has_kubernetes() => None,
+        Some(unchanged) if !has_changed => Some(unchanged),
+        _ if run.context.options.check => None,
+        _ => api::applications(run).await.ok(),
+    };
+    // What cannot be read may be pending.
+    let has_rollouts = applications
+        .as_ref()
+        .map_or(has_changed && run.cluster.has_kubernetes(), |it| !it.rollouts.is_empty());
+    if has_rollouts || (has_changed && !before.is_empty()) {
+        let hosts = run.hosts.iter().filter(|it| it.is_server() && !it.is_out).take(1);
+        let hosts = hosts.map(|host| host.name().to_owned()).collect();
+        run.context.emit(&Event::Play { name: "Check the applications".to_owned(), hosts });
+        let scope = Scope::of(run, envelope);
+        before.retain(|it| !scope.is_exempt(&it.name));
+        if has_rollouts && let Err(failure) = finish_rollouts(run, envelope, &scope).await {
+            before.retain(|it| !failure.message.contains(&format!("{} ", it.name)));
+            report_losses(run, &before).await;
+            return Err(failure);
+        }
+        let is_strict = run.hosts.iter().all(|host| !host.is_out);
+        let mut comparison =
+            Comparison { is_strict, has_settled: has_rollouts, ..Comparison::default() };
+        let result = compare(run, &before, &mut comparison).await;
+        record(run, &comparison.lost & &scope.entries, BTreeSet::new()).await?;
+        result?;
+        applications = api::applications(run).await.ok();
+    }
+    let counts = applications.as_ref().and_then(describe_applications);
+    let line = run.context.masker.mask(&conclusion([Some(describe_hosts(run)), counts]));
+    envelope.state.lock().conclusion = (!run.context.options.check).then_some(line);
+    Ok(())
+}
+
+fn describe_hosts(run: &Run<'_>) -> String {
+    if let Some(limit) = &run.context.options.limit {
+        return format!("The hosts that match `{limit}` are up");
+    }
+    let roles =
+        [(Role::Server, "server"), (Role::Agent, "agent"), (Role::LoadBalancer, "load balancer")];
+    let counts = roles.into_iter().filter_map(|(role, noun)| {
+        let hosts = run.hosts.iter().filter(|host| host.fleet.role == Some(role)).count();
+        (hosts > 0).then(|| count(hosts, noun))
+    });
+    format!("The cluster is up: {}", counts.collect::<Vec<_>>().join(", "))
+}
+
+/// Waits for the rollouts of `scope`, and removes the finished ones from the cluster's record.
+async fn finish_rollouts(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+    scope: &Scope,
+) -> Result<(), Failure> {
+    let (all, due) = match wait(run, scope).await? {
+        Ok((applications, due)) => (applications.rollouts, due),
+        Err(error) if scope.is_binding => {
+            let message = format!(
+                "everything was applied, but it is unknown whether the applications serve: {error}"
+            );
+            return Err(Failure::new(ExitCode::HostFailed, run.context.masker.mask(&message))
+                .hint("run `k3sup-rs doctor` for the cause"));
+        }
+        Err(error) => {
+            run.context.warn(format!("the applications were not checked: {error}"));
+            return Ok(());
+        }
+    };
+    let mut finished: BTreeSet<String> = all.iter().map(|it| it.entry.clone()).collect();
+    // An entry that this inventory lacks stays while its object does not serve: the file may be missing by accident.
+    let foreign = all.iter().filter(|it| !scope.entries.contains(&it.entry));
+    for rollout in foreign.chain(due.iter().filter(|_| !envelope.keeps_changes)) {
+        // Only a wait shows that a pod stays ready.
+        if problem(rollout).is_some() || !(scope.is_binding || envelope.keeps_changes) {
+            finished.remove(&rollout.entry);
+        }
+    }
+    record(run, BTreeSet::new(), finished).await?;
+    for rollout in &due {
+        if let RolloutState::Degraded(text) = &rollout.state {
+            run.context.warn(text.clone());
+        }
+    }
+    let failed = without_symptoms(&due);
+    if scope.is_binding && !failed.is_empty() {
+        return Err(failure(run, &failed));
+    }
+    let prefix = if envelope.keeps_changes {
+        "the change is kept, although"
+    } else {
+        "a rollout is unfinished:"
+    };
+    for text in failed.into_iter().filter_map(problem) {
+        run.context.warn(format!("{prefix} {text}"));
+    }
+    Ok(())
+}
+
+/// Returns the last observation, and those of its rollouts that must serve.
+async fn wait(
+    run: &mut Run<'_>,
+    scope: &Scope,
+) -> Result<Result<(Applications, Vec<Rollout>), ApiError>, Failure> {
+    run.context.emit(&Event::Task { name: "Wait for the rollouts".to_owned(), handler: false });
+    let seconds = setting(run, "k3sup_setting('manifests_timeout')").and_then(|it| it.parse().ok());
+    let mut course = Course::new(Duration::from_secs(seconds.unwrap_or_default()));
+    let mut waiter = Waiter::new("the applications", Duration::MAX, POLL_INTERVAL);
+    loop {
+        let observation = api::applications(run).await;
+        let all = observation.as_ref().map_or(&[][..], |it| &it.rollouts);
+        for rollout in all.iter().filter(|it| scope.entries.contains(&it.entry)) {
+            replace_stuck_pod(run, rollout).await?;
+        }
+        let mut due = scope.select(all);
+        if scope.is_binding {
+            test_ports(run, &mut due).await;
+        }
+        if !scope.is_binding
+            || course.is_over(observation.is_ok().then_some(&due), waiter.elapsed())
+        {
+            return Ok(observation.map(|applications| (applications, due)));
+        }
+        let reason = match &observation {
+            Ok(_) => due.iter().find_map(problem).unwrap_or("their new pods may still end"),
+            Err(error) => &error.message,
+        };
+        api::await_pod_change(run, &mut waiter, reason, POLL_INTERVAL / 2).await?;
+    }
+}
+
+async fn replace_stuck_pod(run: &mut Run<'_>, rollout: &Rollout) -> Result<(), Failure> {
+    let Some(pod) = rollout.stuck_pod.as_ref().filter(|_| !run.context.options.check) else {
+        return Ok(());
+    };
+    run.lock.acquire(&run.context, &mut run.hosts).await?;
+    // The next observation shows a pod that is still there.
+    if api::perform(run, ApiAction::ReplaceStuckPod(rollout.object.clone())).await
+        == Ok(ApiAnswer::Flag(true))
+    {
+        run.changed = true;
+        run.context.warn(replacement_note(&rollout.object, pod));
+    }
+    Ok(())
+}
+
+/// Marks a Service as pending if none of its ports is open, or one is closed that its pods do not
+/// declare. An application need not listen on all the ports that it declares.
+async fn test_ports(run: &mut Run<'_>, rollouts: &mut [Rollout]) {
+    let all = rollouts.iter().flat_map(|it| it.ports.keys().map(|port| (*port, it.object.clone())));
+    let all: ports::Ports = all.collect();
+    let Some(client) = ports::client(run) else { return };
+    let closed = ports::closed(run, client, &all, all.clone()).await;
+    for rollout in rollouts {
+        let is_down = rollout.ports.keys().all(|port| closed.contains_key(port));
+        let mut suspects = rollout.ports.iter().filter(|(_, is_doubtful)| is_down || **is_doubtful);
+        if let Some(text) = suspects.find_map(|(port, _)| closed.get(port)) {
+            rollout.state = RolloutState::Pending(format!("{text}; check its `targetPort`"));
+        }
+    }
+}
+
+/// Returns the rollouts that do not serve, without the Services of the workloads among them.
+fn without_symptoms(rollouts: &[Rollout]) -> Vec<&Rollout> {
+    let failed = || rollouts.iter().filter(|it| problem(it).is_some());
+    failed().filter(|service| !failed().any(|it| service.backends.contains(&it.object))).collect()
+}
+
+fn failure(run: &Run<'_>, failed: &[&Rollout]) -> Failure {
+    let lines: Vec<&str> = failed.iter().filter_map(|it| problem(it)).collect();
+    let message =
+        format!("everything was applied, but not everything serves\n{}", lines.join("\n"));
+    let names: BTreeSet<&str> = failed.iter().map(|it| qualified_name(&it.object)).collect();
+    let namespace = names.first().and_then(|it| it.split('/').next()).unwrap_or_default();
+    let mask = |text: &str| run.context.masker.mask(text);
+    Failure::new(ExitCode::HostFailed, mask(&message))
+        .hint(mask(&format!(
+            "`kubectl -n {namespace} describe pods` has the details, once `k3sup-rs kubeconfig` has set up kubectl"
+        )))
+        .hint("correct the manifest or chart, and run the same command again")
+        .hint("if it is only slow, run the command again as it is, or raise `manifests_timeout`")
+        .hint(mask(&format!(
+            "to accept this state, add --keep-changes. If it is not meant to be ready, set `manifests_no_wait: [{}]`",
+            Vec::from_iter(names).join(", ")
+        )))
+}
+
+/// Edits the cluster's record. If that fails, the next run only looks at more or fewer objects.
+async fn record(
+    run: &mut Run<'_>,
+    pending: BTreeSet<String>,
+    finished: BTreeSet<String>,
+) -> Result<(), Failure> {
+    if run.context.options.check || (pending.is_empty() && finished.is_empty()) {
+        return Ok(());
+    }
+    run.lock.acquire(&run.context, &mut run.hosts).await?;
+    if let Err(error) = api::perform(run, ApiAction::RecordRollouts { pending, finished }).await {
+        run.context.warn(format!("cannot update the record of the rollouts: {error}"));
+    }
+    Ok(())
+}

@@ -1,0 +1,147 @@
+//! Waits until the nodes show the goal of a command that has a supervisor.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use k3sup_rs_cluster::__private::Applications;
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{HttpRequest, Read, ReadResult};
+use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::outcome::{Outcome, nodes};
+use super::{Expectation, Goal, conclusion, describe_applications};
+use crate::Run;
+use crate::envelope::Envelope;
+use crate::transaction::api;
+use crate::waiter::Waiter;
+
+/// The time in which the goal must show after the command's last step.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT_MS: u64 = 15_000;
+
+/// The cluster as a supervisor has found it, while it was still connected to all nodes.
+pub(in crate::envelope) struct Start {
+    /// The node of each reachable host that the command covers.
+    targets: BTreeMap<String, String>,
+    views: Vec<ClusterView>,
+}
+
+fn views(run: &Run<'_>) -> Vec<ClusterView> {
+    let servers = run.hosts.iter().filter(|host| host.is_server());
+    servers.filter_map(|host| run.cluster.view(host).cloned()).collect()
+}
+
+impl Start {
+    pub(in crate::envelope) fn of(run: &Run<'_>) -> Self {
+        let hosts = run.hosts.iter().filter(|host| !host.is_out && !host.observe_only);
+        let hosts =
+            hosts.filter(|host| matches!(host.fleet.role, Some(Role::Server | Role::Agent)));
+        let node = |name: &str| (name.to_owned(), run.cluster.node_name(name).to_owned());
+        Self { targets: hosts.map(|host| node(host.name())).collect(), views: views(run) }
+    }
+}
+
+/// Waits for the goal, and concludes the command. `before` are the applications at its start, if the
+/// API has listed them.
+///
+/// # Errors
+/// Fails if the goal does not show in time.
+pub(in crate::envelope) async fn observe(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+    start: &Start,
+    before: Option<&Applications>,
+) -> Result<Option<[Option<String>; 2]>, Failure> {
+    let (expectation, disrupted) = {
+        let state = envelope.state.lock();
+        (state.expectation.clone(), state.disrupted.len())
+    };
+    let (goal, options) = (envelope.spec.goal, &run.context.options);
+    let is_partial = !options.tags.is_empty() || !options.skip_tags.is_empty();
+    // The only server may have been replaced by one that was not there at the start.
+    let is_blind = run.hosts.iter().all(|host| !run.cluster.locations.contains_key(host.name()));
+    if matches!(goal, Goal::Own(_))
+        || matches!(expectation, Expectation::Waived)
+        || is_partial
+        || is_blind
+    {
+        return Ok(None);
+    }
+    let needs_api =
+        run.cluster.has_kubernetes() && (before.is_some() || matches!(goal, Goal::Restored(_)));
+    let before = nodes(&start.views, before.map_or(&[], |it| &it.nodes));
+    let leaving = envelope
+        .leaving_node()
+        .map(|host| (host, start.targets.get(host).map_or(host, String::as_str)));
+    let mut waiter = Waiter::new("the cluster", TIMEOUT, POLL_INTERVAL);
+    loop {
+        run.reobserve_cluster().await;
+        let applications =
+            if needs_api { api::applications(run).await } else { Ok(Applications::default()) };
+        let after = nodes(&views(run), applications.as_ref().map_or(&[], |it| &it.nodes));
+        let (expectation, targets, before, after) = (&expectation, &start.targets, &before, &after);
+        let outcome = Outcome { goal, expectation, targets, leaving, disrupted, before, after };
+        let mut shortfalls = outcome.shortfalls();
+        shortfalls
+            .extend(applications.err().map(|error| format!("the API does not respond ({error})")));
+        shortfalls.extend(accepting_servers(run, expectation).await);
+        if shortfalls.is_empty() {
+            return Ok(Some(outcome.describe()));
+        }
+        let reason = run.context.masker.mask(&shortfalls.join("; "));
+        if !waiter.retry(&*run.context, &reason).await? {
+            return Err(Failure::new(
+                ExitCode::HostFailed,
+                format!("all steps are done, but {reason}"),
+            )
+            .hint("run `k3sup-rs doctor` for the cause"));
+        }
+    }
+}
+
+/// Sets the last line of the command to the result of [`observe`], and the state of the applications.
+pub(in crate::envelope) async fn conclude(
+    run: &mut Run<'_>,
+    envelope: &Envelope,
+    parts: [Option<String>; 2],
+) {
+    let applications = api::applications(run).await.ok();
+    let counts = applications.as_ref().and_then(describe_applications);
+    let line = conclusion(parts.into_iter().chain([counts]));
+    envelope.state.lock().conclusion = Some(run.context.masker.mask(&line));
+}
+
+/// Describes the servers that are not known to reject the old token.
+async fn accepting_servers(run: &mut Run<'_>, expectation: &Expectation) -> Vec<String> {
+    let Expectation::Rejection { path, ca_file, authorization } = expectation else {
+        return Vec::new();
+    };
+    let mut shortfalls = Vec::new();
+    for host in run.hosts.iter_mut().filter(|host| !host.is_out) {
+        let Some(location) = run.cluster.locations.get(host.name()) else { continue };
+        let request = HttpRequest {
+            url: format!("https://{}{path}", location.supervisor),
+            method: "GET".to_owned(),
+            headers: vec![("Authorization".to_owned(), authorization.expose().to_owned())],
+            follow: "none".to_owned(),
+            ca_path: Some(format!("{}/{ca_file}", location.layout.data_dir)),
+            timeout_ms: REQUEST_TIMEOUT_MS,
+            ..HttpRequest::default()
+        };
+        let (name, user) = (host.name().to_owned(), host.writing_user());
+        let reason = match host
+            .read_uncached(&run.context, user.as_deref(), Read::Http(request.into()))
+            .await
+        {
+            Ok(Ok(ReadResult::Http(response))) if matches!(response.status, 401 | 403) => continue,
+            Ok(Ok(ReadResult::Http(response))) => response.reason,
+            Ok(Ok(_)) => api::unexpected_reply().message,
+            Ok(Err(error)) => error.message,
+            Err(error) => error.to_string(),
+        };
+        shortfalls.push(format!("{name} does not reject the old token ({reason})"));
+    }
+    shortfalls
+}
