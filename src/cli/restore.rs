@@ -146,7 +146,7 @@ pub(super) fn show_event(event: &RestoreEvent<'_>, format: Format) -> Result<(),
     }
 }
 
-fn show_outcome(outcome: RestoreOutcome, format: Format) -> Result<(), Failure> {
+pub(super) fn show_outcome(outcome: RestoreOutcome, format: Format) -> Result<(), Failure> {
     let nothing_to_do = |message| match format {
         Format::Json => show_event(&RestoreEvent::Notice { kind: "unchanged", message }, format),
         Format::Text => output::line(message),

@@ -5,6 +5,7 @@ use k3sup_rs_core::error::Failure;
 use super::options::DrainArgs;
 use super::output::{self, Format};
 use super::playbook::RunArgs;
+use crate::ops::restore::{RestoreOutcome, undo_upgrade};
 use crate::ops::upgrade::{FollowUp, UpgradeRequest, upgrade};
 
 /// Arguments of `upgrade`.
@@ -17,6 +18,7 @@ Examples:
   k3sup-rs upgrade --to v1.36.3+k3s1       to a K3s version, with `distribution: k3s`
   k3sup-rs upgrade --to v1.36              to the newest K3s in a channel, such as `stable`
   k3sup-rs upgrade --to ./k3s --check      show the order
+  k3sup-rs upgrade --rollback              undo the last upgrade, by restoring its snapshot
 
 A snapshot is saved first. Servers are upgraded one at a time, the leader last, and agents follow.
 Each node is drained, and the next one waits until the evicted pods are ready again. A node that
@@ -29,6 +31,10 @@ pub struct Args {
     /// built-in node also this binary]
     #[arg(long, value_name = "BINARY|VERSION|CHANNEL")]
     pub to: Option<String>,
+    /// Undo the last upgrade, or the last one from the release in --to. This stops the cluster, and
+    /// reverts all changes to its objects since then
+    #[arg(long, conflicts_with_all = ["no_snapshot", "allow_removed_apis"])]
+    rollback: bool,
     /// Do not save a snapshot first
     #[arg(long)]
     no_snapshot: bool,
@@ -44,6 +50,13 @@ pub struct Args {
 
 /// Validates the versions, asks for confirmation, and upgrades.
 pub async fn run(args: Args) -> Result<(), Failure> {
+    if args.rollback {
+        let outcome = undo_upgrade(&args.run.context(), args.to.as_deref()).await?;
+        let is_done = matches!(outcome, RestoreOutcome::Done { .. });
+        super::restore::show_outcome(outcome, args.run.output)?;
+        let advice = "\nIf the inventory names the newer version, change that back before the next `k3sup-rs up`.";
+        return if is_done { output::advice(args.run.output, advice) } else { Ok(()) };
+    }
     let switches = [
         (args.no_snapshot, "upgrade_snapshot=false"),
         (args.allow_removed_apis, "upgrade_check_apis=false"),

@@ -65,7 +65,12 @@ fn releases_dir(layout: &Layout) -> String {
 
 /// Returns the read of the link to the release that a host runs.
 pub(crate) fn current_release_read(layout: &Layout) -> Read {
-    Read::Path { path: format!("{}/current", releases_dir(layout)), follow: false, hash: false }
+    Read::Path { path: current_release_path(layout), follow: false, hash: false }
+}
+
+/// Returns the path of the link to the release that a host runs.
+pub fn current_release_path(layout: &Layout) -> String {
+    format!("{}/current", releases_dir(layout))
 }
 
 /// Returns whether a host with these variables runs Kubernetes.

@@ -152,7 +152,8 @@ impl SkewChecker<'_> {
             "{affected}, and {to} is older: downgrades are not supported{reason}"
         ))
         .hint(format!(
-            "{pin_version_hint}to downgrade, restore a snapshot that the older version took"
+            "{pin_version_hint}to undo an upgrade, with the changes to the cluster's objects since then, run \
+             `k3sup-rs upgrade --rollback --to {to}`"
         )))
     }
 
@@ -334,8 +335,8 @@ mod tests {
             // A patch downgrade is allowed if the etcd minor version stays the same.
             ("v1.33.6+k3s1", "v1.33.5+k3s1", ok),
             ("v1.33.13+k3s1", "v1.33.11+k3s1", ok),
-            ("v1.33.11+k3s1", "v1.33.10+k3s1", "restore a snapshot"),
-            ("v1.34.1+k3s1", "v1.33.10+k3s1", "restore a snapshot"),
+            ("v1.33.11+k3s1", "v1.33.10+k3s1", "upgrade --rollback --to v1.33.10+k3s1"),
+            ("v1.34.1+k3s1", "v1.33.10+k3s1", "upgrade --rollback --to v1.33.10+k3s1"),
             // etcd 3.6 can upgrade from 3.5.26 or later, and 3.7 from 3.6.11 or later.
             ("v1.32.11+k3s1", "v1.33.11+k3s1", "v1.33.7+k3s3"),
             ("v1.32.11+k3s3", "v1.33.11+k3s1", ok),

@@ -33,6 +33,12 @@ impl Version {
         Some(Self(major, minor, patch, build))
     }
 
+    /// Formats the version as a release of upstream Kubernetes.
+    #[doc(hidden)]
+    pub fn without_build(self) -> String {
+        format!("v{}.{}.{}", self.0, self.1, self.2)
+    }
+
     /// Returns the major and minor version.
     pub const fn major_minor(self) -> (u64, u64) {
         (self.0, self.1)

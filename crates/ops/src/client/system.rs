@@ -42,6 +42,12 @@ impl HostClient<'_> {
         expect_reply!(self, reply, ReadResult::Path(facts) => facts)
     }
 
+    /// Returns the target of the link at `path`, if there is one.
+    pub(crate) async fn read_link(&mut self, path: String) -> ClientResult<Option<String>> {
+        let reply = self.read(Read::Path { path, follow: false, hash: false }).await?;
+        expect_reply!(self, reply, ReadResult::Path(facts) => facts.and_then(|it| it.target))
+    }
+
     /// Returns the SHA-256 of a regular file, if it exists.
     pub(crate) async fn sha256(&mut self, path: String) -> ClientResult<Option<String>> {
         let reply = self.read(Read::Path { path, follow: true, hash: true }).await?;

@@ -2,11 +2,13 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::rolling::skew::SkewDatastore;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::Context;
+use crate::client::HostClient;
 use crate::upgrade::FollowUp;
 
 /// The result of resolving the version to upgrade to.
@@ -29,6 +31,20 @@ pub(crate) trait Upgrade {
         inventory: &mut Inventory,
         to: Option<&str>,
     ) -> Result<UpgradeTarget, Failure>;
+
+    /// Returns the release of Kubernetes or K3s that is installed on the host of `client`.
+    async fn installed_release(
+        &self,
+        client: &mut HostClient<'_>,
+        layout: &Layout,
+    ) -> Option<String>;
+
+    /// Returns the release that the servers run after a restore, if `installed` is the current one.
+    fn release_after_restore(
+        &self,
+        inventory: &Inventory,
+        installed: Option<&str>,
+    ) -> Option<String>;
 
     /// Returns the kind of datastore, which determines the allowed version skew.
     fn datastore(&self, inventory: &Inventory) -> SkewDatastore;

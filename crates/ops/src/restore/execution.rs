@@ -137,6 +137,18 @@ impl Execution<'_> {
         PlaybookRun::of(OperationSpec::RESTORE, "restore.yml").without_quorum_check()
     }
 
+    /// Validates the settings and downloads the release, with `variables` as extra variables.
+    pub(crate) async fn validate_installation(
+        &self,
+        variables: Option<String>,
+    ) -> Result<(), Failure> {
+        let mut context = self.playbook_context(self.participants_pattern(), variables);
+        // No task runs: starting the playbook does both.
+        context.options.skip_tags = vec!["all".to_owned()];
+        context.options.verbosity = 0;
+        self.run_playbook(&context, Self::install_playbook().validation_only()).await.map(drop)
+    }
+
     /// Executes steps until none remain.
     async fn run(
         &self,

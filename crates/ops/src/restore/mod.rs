@@ -17,6 +17,7 @@ mod join;
 mod loss;
 pub mod namespace;
 mod recovery;
+mod release;
 mod request;
 mod safety_snapshot;
 pub(crate) mod server;
@@ -31,6 +32,7 @@ use k3sup_rs_cluster::restore::{
     RestoreIntent, RestoreServerState, find_unfinished_intent, rollback_intent,
 };
 use k3sup_rs_core::error::{ExitCode, Failure};
+pub use release::undo_upgrade;
 pub use request::{RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 use servers::RestoreServers;
 
@@ -74,8 +76,16 @@ async fn restore_snapshot(
         notes.extend(s3_checks::before_restore(&job.inventory, &job.snapshots).await?);
     }
     notes.extend(Box::pin(volumes::plan(job, &mut snapshot, &intent.first)).await?);
+    let release = release::plan(job, &mut servers).await;
+    let changes_release = release.as_ref().is_some_and(|it| it.is_change);
+    notes.extend(release.map(|it| it.note));
     let views = || servers.connected.iter().filter_map(|server| server.view.as_ref());
-    if job.context.options.check && views().any(|view| view.leader_id.is_some()) {
+    if let (Some(age), true) = (snapshot.age(), views().next().is_some()) {
+        notes.push(format!("the restore reverts what was written in the last {age}"));
+    }
+    if (job.context.options.check || changes_release)
+        && views().any(|view| view.leader_id.is_some())
+    {
         notes.extend(loss::describe(job, &snapshot, &intent.first).await);
     }
     let question = format!(

@@ -40,6 +40,12 @@ pub(super) struct SelectedSnapshot {
 }
 
 impl SelectedSnapshot {
+    /// Returns the time since it was taken, if that is recorded.
+    pub(super) fn age(&self) -> Option<String> {
+        let taken = Some(self.view.created_unix_s).filter(|it| *it > 0)?;
+        Some(units::age(crate::journal::now_unix_s().saturating_sub(taken)))
+    }
+
     pub(super) fn describe(&self) -> String {
         let cluster = match self.view.cluster_id.as_str() {
             "" => String::new(),

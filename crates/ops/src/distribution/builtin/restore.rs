@@ -135,11 +135,15 @@ impl RestoreState for Builtin {
 impl RestoreSteps for Builtin {
     async fn prepare_restore(
         &self,
-        _execution: &Execution<'_>,
+        execution: &Execution<'_>,
         _servers: &mut RestoreServers<'_>,
         _states: &[RestoreServerState],
         _has_snapshot: bool,
     ) -> Result<(), Failure> {
+        // Only then does a restore change the version of Kubernetes.
+        if execution.job.inventory.extra.contains_key("kubernetes_version") {
+            execution.validate_installation(None).await?;
+        }
         Ok(())
     }
 

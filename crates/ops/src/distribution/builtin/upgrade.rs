@@ -4,12 +4,15 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_builtin::__private::current_release_path;
+use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::release::program_version;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::Builtin;
+use crate::client::HostClient;
 use crate::distribution::upgrade::{Upgrade, UpgradeTarget};
 use crate::upgrade::FollowUp;
 use crate::{Context, kubernetes};
@@ -42,6 +45,25 @@ impl Upgrade for Builtin {
         let follow_up = (version != own_version)
             .then(|| FollowUp::UpdateControlNode { version: version.clone() });
         Ok(UpgradeTarget { version: Some(version), kubernetes, follow_up })
+    }
+
+    async fn installed_release(
+        &self,
+        client: &mut HostClient<'_>,
+        layout: &Layout,
+    ) -> Option<String> {
+        let target = client.read_link(current_release_path(layout)).await.ok()?;
+        target.filter(|name| Version::parse(name).is_some())
+    }
+
+    fn release_after_restore(
+        &self,
+        inventory: &Inventory,
+        installed: Option<&str>,
+    ) -> Option<String> {
+        // The inventory may lag behind an upgrade.
+        let kept = installed.filter(|_| !inventory.extra.contains_key("kubernetes_version"));
+        kept.map(str::to_owned).or_else(|| kubernetes::version(inventory))
     }
 
     fn datastore(&self, _inventory: &Inventory) -> SkewDatastore {

@@ -5,6 +5,7 @@ use std::path::Path;
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::{Engine, TemplateError, Var};
+use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -15,6 +16,7 @@ use serde_json::Value as Json;
 
 use super::K3s;
 use crate::Context;
+use crate::client::HostClient;
 use crate::distribution::upgrade::{Upgrade, UpgradeTarget};
 use crate::membership::refused;
 use crate::preflight::{WarningSink, read_only_job};
@@ -47,6 +49,28 @@ impl Upgrade for K3s {
             version,
             follow_up: is_pinned.then_some(FollowUp::UpdateInventory),
         })
+    }
+
+    async fn installed_release(
+        &self,
+        client: &mut HostClient<'_>,
+        layout: &Layout,
+    ) -> Option<String> {
+        super::restore::versions::installed_version(client, layout).await
+    }
+
+    fn release_after_restore(
+        &self,
+        inventory: &Inventory,
+        installed: Option<&str>,
+    ) -> Option<String> {
+        let lookup =
+            |name: &str| eval_server_var(inventory, name).map_err(|error| error.to_string());
+        match pinned_k3s(lookup, std::env::consts::ARCH).ok()? {
+            PinnedK3s::File(version) => version,
+            PinnedK3s::Release(version) => Some(version),
+            PinnedK3s::Nothing => installed.map(str::to_owned),
+        }
     }
 
     fn datastore(&self, inventory: &Inventory) -> SkewDatastore {

@@ -12,7 +12,7 @@ mod nodes;
 mod peer_url;
 mod reset;
 mod shell;
-mod versions;
+pub(super) mod versions;
 
 use async_trait::async_trait;
 use credentials::backup_directory;
@@ -173,12 +173,7 @@ impl RestoreSteps for K3s {
         } else {
             None
         };
-        let mut context = execution
-            .playbook_context(execution.participants_pattern(), version.map(version_variables));
-        // No task runs: starting the playbook validates the settings and downloads K3s.
-        context.options.skip_tags = vec!["all".to_owned()];
-        context.options.verbosity = 0;
-        execution.run_playbook(&context, Execution::install_playbook().validation_only()).await?;
+        execution.validate_installation(version.map(version_variables)).await?;
         if has_snapshot {
             execution.stage_snapshot(servers.get(first)?).await?;
         }

@@ -5,6 +5,7 @@
 //! that each server keeps.
 
 use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::CommandSpec;
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::rolling::skew::{Version, takeover_refusal};
@@ -13,6 +14,7 @@ use k3sup_rs_k3s::{PinnedK3s, pinned_k3s};
 use serde_json::{Value as Json, json};
 
 use super::shell::COMMAND_MS;
+use crate::client::HostClient;
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
@@ -123,8 +125,16 @@ impl RestoreServers<'_> {
 impl RestoreServer {
     /// Returns the installed K3s version.
     pub(super) async fn k3s_version(&mut self) -> Option<String> {
-        let argv = vec![self.location.layout.binary.clone(), "--version".to_owned()];
-        let spec = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
-        k3sup_rs_core::version::k3s_binary_version(&self.client.command_output(spec).await.ok()?)
+        installed_version(&mut self.client, &self.location.layout).await
     }
+}
+
+/// Returns the version of the K3s binary on the host of `client`.
+pub(crate) async fn installed_version(
+    client: &mut HostClient<'_>,
+    layout: &Layout,
+) -> Option<String> {
+    let argv = vec![layout.binary.clone(), "--version".to_owned()];
+    let spec = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
+    k3sup_rs_core::version::k3s_binary_version(&client.command_output(spec).await.ok()?)
 }
