@@ -3,6 +3,7 @@
 //! clap supports only one heading for all subcommands, so the groups are rendered into the help
 //! template.
 
+pub(super) mod hints;
 mod options;
 #[cfg(test)]
 mod reference;

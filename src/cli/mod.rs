@@ -243,12 +243,17 @@ pub fn main() -> u8 {
         Err(error) => Err(error),
     };
     let outcome = parsed.and_then(|mut matches| {
+        let inventories = help::hints::inventory_arguments(&matches);
         let outcome = if matches.subcommand_name().is_some_and(ExtraCommand::has_subcommand) {
             ExtraCommand::from_arg_matches_mut(&mut matches).map(ExtraCommand::run)
         } else {
             Cli::from_arg_matches_mut(&mut matches).map(|cli| run(cli.command))
         };
-        let finish = |result: Result<(), Failure>| result.and_then(|()| output::finish());
+        let finish = |result: Result<(), Failure>| {
+            result
+                .and_then(|()| output::finish())
+                .map_err(|it| help::hints::complete(it, &inventories))
+        };
         outcome.map(finish).map_err(|error| error.format(&mut Cli::command()))
     });
     match outcome {
