@@ -1,6 +1,7 @@
 //! An upgrade of a real K3s to the next minor version, and its rollback.
 
 use crate::built_in_kubernetes::cluster::{Cluster, HOSTS, WEB, application};
+use crate::built_in_kubernetes::goals;
 use crate::k3s::{self, binary, older_binary};
 use crate::machines::NET;
 use crate::support::wait_for;
@@ -36,4 +37,13 @@ fn manual_real_k3s_is_upgraded_under_requests_and_rolled_back() {
         wait_for("the Service", || cluster.is_serving(host, WEB).then_some(()));
     }
     assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
+}
+
+#[test]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
+fn manual_real_k3s_commands_reach_their_goal_or_fail() {
+    let cluster = &mut Cluster { fleet: k3s::older_fleet(&HOSTS[..1]) };
+    cluster.fleet.common += "    manifests: [web.yaml]\n";
+    let [old, new] = [older_binary(), binary()].map(|it| k3s::version_of(&it));
+    goals::run_scenarios(cluster, &binary(), [&old, &new]);
 }

@@ -1,6 +1,7 @@
 //! The life of a Kubernetes cluster on the built-in node, with an application that must keep serving.
 
 pub mod cluster;
+pub mod goals;
 pub mod harm;
 mod health;
 mod removal;

@@ -1,0 +1,208 @@
+//! `up` answers for what it deploys, and an upgrade is undone by its advice.
+
+use serde_json::{Value as Json, json};
+
+use super::cluster::{Cluster, HOSTS};
+use crate::pods::IMAGE;
+use crate::support::kubernetes::{self, OLDER_VERSION, VERSION};
+
+const IMPATIENT: [&str; 2] = ["-e", "manifests_timeout=12"];
+
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
+fn commands_reach_their_goal_or_fail() {
+    let mut cluster = Cluster::boot(OLDER_VERSION, &HOSTS[..1]);
+    let programs = kubernetes::programs(VERSION);
+    run_scenarios(&mut cluster, programs.to_str().unwrap(), [OLDER_VERSION, VERSION]);
+}
+
+/// Runs the scenarios on one server, which is upgraded to `release` at the end. `versions` are those before and after.
+pub fn run_scenarios(cluster: &mut Cluster, release: &str, versions: [&str; 2]) {
+    crate::scenarios![
+        healthy_deployments_raise_no_alarm(cluster),
+        a_wrong_probe_fails_every_run_until_it_is_accepted(cluster),
+        a_corrected_image_replaces_the_pod_of_a_stateful_set(cluster),
+        a_failure_ends_with_its_exemption_or_its_manifest(cluster),
+        a_later_failure_is_only_counted(cluster),
+        the_advice_for_a_downgrade_undoes_the_upgrade(cluster, release, versions),
+    ];
+}
+
+fn object(version: &str, kind: &str, name: &str, spec: Json) -> Json {
+    let mut object = json!({ "apiVersion": version, "kind": kind, "metadata": { "name": name } });
+    object["spec"] = spec;
+    object
+}
+
+fn pod(script: &str) -> Json {
+    let container = json!({ "name": "app", "image": IMAGE, "command": ["sh", "-c", script] });
+    json!({ "terminationGracePeriodSeconds": 1, "containers": [container] })
+}
+
+/// Returns a web server with one replica, after `edit` has changed its `spec`.
+fn workload(kind: &str, name: &str, edit: impl FnOnce(&mut Json)) -> Json {
+    let (labels, mut pod) = (json!({ "app": name }), pod("httpd -f -p 8080 -h /"));
+    pod["containers"][0]["readinessProbe"] = json!({ "httpGet": { "path": "/index.html", "port": 8080 }, "periodSeconds": 1, "timeoutSeconds": 10 });
+    let template = json!({ "metadata": { "labels": labels }, "spec": pod });
+    let mut spec = json!({ "selector": { "matchLabels": labels }, "template": template });
+    edit(&mut spec);
+    object("apps/v1", kind, name, spec)
+}
+
+fn container(spec: &mut Json) -> &mut Json {
+    &mut spec["template"]["spec"]["containers"][0]
+}
+
+fn lose_image(spec: &mut Json) {
+    container(spec)["image"] = json!("k3sup.test/missing:1");
+    container(spec)["imagePullPolicy"] = json!("Never");
+}
+
+fn service(name: &str, target: u16) -> Json {
+    let ports = json!([{ "port": 80, "targetPort": target }]);
+    object("v1", "Service", name, json!({ "selector": { "app": name }, "ports": ports }))
+}
+
+/// Runs `up` with `objects` as the manifests, and returns its output.
+#[track_caller]
+fn up(cluster: &mut Cluster, objects: &[Json], options: &[&str], code: i32) -> String {
+    let list = json!({ "apiVersion": "v1", "kind": "List", "items": objects });
+    std::fs::write(cluster.file("web.yaml"), list.to_string()).unwrap();
+    let (actual, output) = cluster.run("up", options);
+    assert_eq!(actual, Some(code), "{output}");
+    output
+}
+
+#[track_caller]
+fn assert_has(output: &str, expected: &str) {
+    assert!(output.contains(expected), "expected `{expected}` in {output}");
+}
+
+fn healthy_deployments_raise_no_alarm(cluster: &mut Cluster) {
+    let objects = |revision: &str| {
+        let of = |kind, name, edit: &dyn Fn(&mut Json)| {
+            workload(kind, name, |spec| {
+                spec["template"]["metadata"]["annotations"] = json!({ "revision": revision });
+                edit(spec);
+            })
+        };
+        let job = |script| {
+            let mut pod = pod(script);
+            pod["restartPolicy"] = json!("Never");
+            json!({ "template": { "spec": pod } })
+        };
+        let target = json!({ "apiVersion": "apps/v1", "kind": "Deployment", "name": "scaled" });
+        let scaling = json!({ "scaleTargetRef": target, "minReplicas": 2, "maxReplicas": 3 });
+        let schedule = json!({ "schedule": "* * * * *", "suspend": true, "jobTemplate": { "spec": job("true") } });
+        vec![
+            of("Deployment", "slow", &|it| {
+                container(it)["command"][2] = json!("sleep 15; httpd -f -p 8080 -h /");
+            }),
+            service("slow", 8080),
+            of("Deployment", "zero", &|it| it["replicas"] = json!(0)),
+            service("zero", 8080),
+            of("Deployment", "scaled", &|_| {}),
+            object("autoscaling/v2", "HorizontalPodAutoscaler", "scaled", scaling),
+            object("batch/v1", "CronJob", "suspended", schedule),
+            of("Deployment", "paused", &|it| it["paused"] = json!(true)),
+            of("StatefulSet", "manual", &|it| it["updateStrategy"] = json!({ "type": "OnDelete" })),
+            of("StatefulSet", "canary", &|it| {
+                it["updateStrategy"] = json!({ "rollingUpdate": { "partition": 1 } });
+            }),
+            service("operator", 8080),
+            object(
+                "v1",
+                "Service",
+                "outside",
+                json!({ "type": "ExternalName", "externalName": "a.test" }),
+            ),
+            of("DaemonSet", "everywhere", &|_| {}),
+            of("DaemonSet", "nowhere", &|it| {
+                it["template"]["spec"]["nodeSelector"] = json!({ "gpu": "yes" });
+            }),
+            object("batch/v1", "Job", "short", job("true")),
+            object("batch/v1", "Job", "long", job("sleep 3600")),
+        ]
+    };
+    for revision in ["1", "2"] {
+        let output = up(cluster, &objects(revision), &[], 0);
+        assert_has(&output, "applications serve (not Deployment default/paused).");
+        assert_eq!(
+            cluster.kubectl(
+                "get deployment slow -o jsonpath={.status.replicas}{.status.readyReplicas}"
+            ),
+            "11"
+        );
+        assert_eq!(
+            cluster.kubectl("-n kube-system get configmap k3sup-rs-rollouts --ignore-not-found"),
+            ""
+        );
+    }
+}
+
+fn a_wrong_probe_fails_every_run_until_it_is_accepted(cluster: &mut Cluster) {
+    up(cluster, &[workload("Deployment", "web", |_| {})], &[], 0);
+    let wrong = [workload("Deployment", "web", |it| {
+        container(it)["readinessProbe"]["httpGet"]["path"] = json!("/wrong");
+    })];
+    for _ in 0..2 {
+        let output = up(cluster, &wrong, &IMPATIENT, 2);
+        assert_has(&output, "Deployment default/web still runs its previous revision");
+        assert_has(&output, "statuscode: 404");
+    }
+    assert_has(&up(cluster, &wrong, &["--check"], 0), "a rollout is unfinished");
+    assert_has(&up(cluster, &wrong, &["--keep-changes"], 0), "the change is kept");
+    up(cluster, &wrong, &[], 0);
+}
+
+fn a_corrected_image_replaces_the_pod_of_a_stateful_set(cluster: &mut Cluster) {
+    let output = up(cluster, &[workload("StatefulSet", "db", lose_image)], &IMPATIENT, 2);
+    assert_has(&output, "StatefulSet default/db has no ready pod (ErrImageNeverPull");
+    let output = up(cluster, &[workload("StatefulSet", "db", |_| {})], &[], 0);
+    assert_has(&output, "deleted the pod db-0");
+    assert_eq!(cluster.kubectl("get statefulset db -o jsonpath={.status.readyReplicas}"), "1");
+}
+
+fn a_failure_ends_with_its_exemption_or_its_manifest(cluster: &mut Cluster) {
+    let db = workload("StatefulSet", "db", |_| {});
+    let objects = [db.clone(), service("db", 8081), workload("Deployment", "later", lose_image)];
+    let output = up(cluster, &objects, &IMPATIENT, 2);
+    assert_has(&output, "Service default/db accepts no connection");
+    assert_has(&output, "`manifests_no_wait: [default/db, default/later]`");
+    let objects = [db, workload("Deployment", "later", lose_image)];
+    let output = up(cluster, &objects, &["-e", "manifests_no_wait=default/later"], 0);
+    assert_has(&output, "(not Deployment default/later).");
+}
+
+fn a_later_failure_is_only_counted(cluster: &mut Cluster) {
+    let objects = [workload("StatefulSet", "db", |_| {})];
+    up(cluster, &objects, &[], 0);
+    cluster.kubectl("exec db-0 -- /busybox mv /index.html /tmp");
+    cluster.wait_for_output("get statefulset db -o jsonpath={.status.readyReplicas}", "");
+    assert_has(&up(cluster, &objects, &[], 0), "(not StatefulSet default/db).");
+    cluster.kubectl("exec db-0 -- /busybox mv /tmp/index.html /");
+    cluster.wait_for_output("get statefulset db -o jsonpath={.status.readyReplicas}", "1");
+}
+
+fn the_advice_for_a_downgrade_undoes_the_upgrade(
+    cluster: &mut Cluster,
+    release: &str,
+    [old, new]: [&str; 2],
+) {
+    let output = cluster.ok("upgrade", &["--to", release, "--yes"]);
+    assert_has(&output, &format!("Upgraded 1 node from {old} to {new}; "));
+    cluster.kubectl("create configmap late");
+    let (_, refusal) = cluster.run("up", &[]);
+    let advice = refusal.split('`').find_map(|it| it.strip_prefix("k3sup-rs upgrade "));
+    let mut words = shell_words::split(advice.expect(&refusal)).unwrap();
+    // The test adds the inventory itself.
+    words.truncate(words.iter().position(|it| it == "-i").unwrap());
+    let words: Vec<&str> = words.iter().map(String::as_str).chain(["--yes"]).collect();
+    let output = cluster.ok("upgrade", &words);
+    assert_has(&output, &format!("the nodes will run {old} instead of {new}"));
+    assert_has(&output, "created since the snapshot, and would be lost");
+    assert_has(&output, &format!("Restored the cluster with {old}"));
+    assert_eq!(cluster.kubectl("get nodes -o jsonpath={..kubeletVersion}"), old);
+    cluster.ok("up", &[]);
+    assert_eq!(cluster.run("upgrade", &["--rollback", "--yes"]).0, Some(6));
+}
