@@ -103,10 +103,9 @@ fn a_running_store_becomes_a_control_plane_that_the_inventory_owns() {
     a_damaged_copy_of_the_running_release_replaces_nothing(&lab);
     lab.operate_ok(&["certificate", "rotate"]);
     assert_eq!(kubectl(&lab, "get secret login -o jsonpath={.data.password}"), "aHVudGVyMg==");
-    assert!(
-        lab.refused("up", &["-e", "kubernetes_version="], 5)
-            .contains("only `k3sup-rs reset` removes Kubernetes")
-    );
+    let refusal = lab.refused("up", &["-e", "kubernetes_version="], 5);
+    let hint = format!("only `k3sup-rs reset -i {}` removes Kubernetes", lab.inventory_path());
+    assert!(refusal.contains(&hint), "{refusal}");
     upgrade_refuses_an_api_in_use(&lab);
 }
 

@@ -24,7 +24,7 @@ fn up_moves_a_minority_and_recover_moves_all() {
 
     move_hosts(&lab, &[("server1", 31, 41), ("server2", 12, 42), ("server3", 13, 43)]);
     let refusal = lab.refused("up", &[], 6);
-    assert!(refusal.contains("`k3sup-rs recover`"), "{refusal}");
+    assert!(refusal.contains("`k3sup-rs recover -i "), "{refusal}");
     std::fs::write(lab.host_dir("server3").join("fake-k3s-reset-fails"), "renamed").unwrap();
     let failure = lab.refused("recover", &[], 2);
     assert!(failure.contains("if the data of server3 is damaged"), "{failure}");
