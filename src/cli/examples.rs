@@ -1,4 +1,4 @@
-//! Tests that every command line in the docs and in `--help` parses.
+//! Tests that every command line in the docs, in `--help` and in advice parses.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -85,6 +85,50 @@ fn examples_in_the_help_parse() {
     let mut errors = Vec::new();
     check_examples(&mut Cli::command(), &mut errors);
     assert!(errors.is_empty(), "{}", errors.join("\n"));
+}
+
+/// Advice must not name a command or an option that does not exist. Values are known only at run time.
+#[test]
+fn commands_in_advice_parse() {
+    let [quoted, continuation, value] = [
+        r#"`(k3sup-rs [a-z][^`"\n]*)`|Remedy::run\(&?(?:format!\()?"([^"]*)""#,
+        r"\\\n\s*",
+        r"\{+[^}]*\}+|[A-Z]{3,}",
+    ]
+    .map(|pattern| regex::Regex::new(pattern).unwrap());
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut paths = Vec::from(["crates", "playbooks", "src"].map(|name| root.join(name)));
+    let (mut count, mut errors) = (0, Vec::new());
+    while let Some(path) = paths.pop() {
+        paths.extend(fs::read_dir(&path).into_iter().flatten().map(|entry| entry.unwrap().path()));
+        if !path.extension().is_some_and(|kind| kind == "rs" || kind == "yml") {
+            continue;
+        }
+        let text = fs::read_to_string(&path).unwrap();
+        for found in quoted.captures_iter(&continuation.replace_all(&text, "")) {
+            let line = found
+                .get(1)
+                .map_or_else(|| format!("k3sup-rs {}", &found[2]), |it| it.as_str().to_owned());
+            let line = value.replace_all(&line, "VALUE");
+            let Some(arguments) = command(&line) else { continue };
+            let Err(error) = Cli::command().try_get_matches_from(arguments) else {
+                count += 1;
+                continue;
+            };
+            let kinds = [
+                ErrorKind::UnknownArgument,
+                ErrorKind::InvalidSubcommand,
+                ErrorKind::ArgumentConflict,
+            ];
+            let message = error.to_string();
+            let message = message.lines().next().unwrap_or_default();
+            if kinds.contains(&error.kind()) && !message.contains("VALUE") {
+                errors.push(format!("{}: {line}: {message}", path.display()));
+            }
+        }
+    }
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+    assert!(count > 200, "only {count} found");
 }
 
 /// clap wraps longer lines, which breaks the columns of examples and leaves single words on a line.
