@@ -17,6 +17,11 @@ pub(super) fn check(
     let mut findings = Vec::from_iter(check_name(cluster, host, inspection));
     findings.extend(inspection.file_faults.iter().map(|it| file_finding(host, inspection, it)));
     findings.extend(check_credentials(cluster, host, inspection));
+    findings.extend(inspection.overrides.iter().map(|message| {
+        let remedy =
+            Remedy::manual("delete the key from that file").then(Remedy::restart(&host.name));
+        Finding::warning(Check::Node, "overridden", message).with_remedy(remedy)
+    }));
     let is_disabled = host.service.as_ref().is_some_and(|it| it.exists && !it.enabled);
     if is_disabled && inspection.file_faults.is_empty() && inspection.fence.is_none() {
         findings.push(disabled_finding(Check::Node, &host.service_name));

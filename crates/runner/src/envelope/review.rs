@@ -22,6 +22,7 @@ use crate::cluster_variables::complete_cluster_variables;
 use crate::hosts::host::HostRun;
 use crate::operator::owner;
 use crate::phases::repair::gets_release;
+use crate::survey::inspection::find_overrides;
 use crate::transaction::drains;
 use crate::workloads::prepare_workloads;
 use crate::{Phase, Run};
@@ -90,6 +91,7 @@ pub(super) async fn review(
     }
     if let Some(restarting) = plan.nodes.get("restart") {
         restarts::check(run, envelope.spec.restarts, restarting).await?;
+        warn_about_overrides(run, restarting).await;
     }
     crate::phases::shared_settings::plan(run, &shared_setting_hosts)?;
     warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;
@@ -97,6 +99,15 @@ pub(super) async fn review(
     (state.inputs, state.plan) = (Some(current), plan);
     state.forecast_applications = applications;
     Ok(())
+}
+
+/// Names the settings that the `restarting` nodes will not use.
+async fn warn_about_overrides(run: &mut Run<'_>, restarting: &[String]) {
+    for (host, overrides) in find_overrides(run, restarting).await {
+        for text in overrides {
+            run.context.warn(format!("{host}: {text}; delete the key from that file"));
+        }
+    }
 }
 
 /// Refuses a plan whose drains cannot complete. Of the `restarting` nodes, those with a new release are drained.

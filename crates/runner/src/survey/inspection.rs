@@ -2,6 +2,7 @@
 //!
 //! The functions here ask a [`Reader`] for what they need, and are run again once it has been read.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use k3sup_rs_ansible::modules::HostState;
@@ -18,7 +19,7 @@ use k3sup_rs_distribution::settings::eval_host_var;
 use super::balancer::inspect_balancer;
 use super::reader::Reader;
 use super::system::{inspect_firewall, inspect_kubelet};
-use super::{SurveyDepth, location_of, survey_all};
+use super::{SurveyDepth, drop_ins, location_of, survey_all};
 use crate::Run;
 use crate::address::NodeLocation;
 use crate::cluster::ClusterState;
@@ -31,27 +32,52 @@ use crate::hosts::initial_reads::fence_read;
 const NETWORKS: [(&str, &str); 2] =
     [("cluster-cidr", "10.42.0.0/16"), ("service-cidr", "10.43.0.0/16")];
 
-/// The drop-ins of the configuration that `up` writes.
-const OWN_DROP_INS: [&str; 4] =
-    ["bootstrap.yaml", "labels.yaml", "loadbalancer.yaml", "snapshot-s3.yaml"];
-
 /// The drop-in of the unit that `playbooks/k3s/passwd-file.yml` writes.
 const PASSWD_DROP_IN: &str = "k3sup-passwd.conf";
 
 /// Inspects each host according to its entry in `depths`.
 pub(crate) async fn inspect_hosts(run: &mut Run<'_>, depths: &[SurveyDepth]) -> Inspections {
+    let inspect =
+        |run: &Run<'_>, index: usize, location: &NodeLocation, reader: &mut Reader<'_>| {
+            let depth = depths.get(index).filter(|depth| depth.basics)?;
+            let mut inspection = inspect_host(run, run.hosts.get(index)?, location, *depth, reader);
+            inspection.unread = std::mem::take(&mut reader.errors);
+            Some(inspection)
+        };
+    read_until_known(run, inspect).await
+}
+
+/// Describes the settings of the inventory that a local file replaces, for each of the hosts `names`.
+/// On an adopted host, the inventory's settings are in the last file.
+pub(crate) async fn find_overrides(
+    run: &mut Run<'_>,
+    names: &[String],
+) -> BTreeMap<String, Vec<String>> {
+    let inspect =
+        |run: &Run<'_>, index: usize, location: &NodeLocation, reader: &mut Reader<'_>| {
+            let host =
+                run.hosts.get(index).filter(|host| names.iter().any(|it| it == host.name()))?;
+            let adopted =
+                external_installation(run.fleet.distribution, host.fleet.role?, host.facts()?);
+            adopted.is_none().then(|| drop_ins::overrides(run, host, &location.layout, reader))
+        };
+    read_until_known(run, inspect).await
+}
+
+/// Calls `inspect` with the index of each reachable host, and again after each round of its reads.
+async fn read_until_known<T>(
+    run: &mut Run<'_>,
+    inspect: impl Fn(&Run<'_>, usize, &NodeLocation, &mut Reader<'_>) -> Option<T>,
+) -> BTreeMap<String, T> {
     let mut states: Vec<HostState> = run.hosts.iter().map(|_| HostState::default()).collect();
     loop {
-        let mut inspections = Inspections::new();
+        let mut inspections = BTreeMap::new();
         let mut wanted = Vec::new();
-        for ((host, depth), state) in run.hosts.iter().zip(depths).zip(&states) {
+        for ((index, host), state) in run.hosts.iter().enumerate().zip(&states) {
             let mut reader = Reader::new(state);
-            if let Some(location) = location_of(&run.cluster, host)
-                && depth.basics
-                && !host.is_out
+            if let Some(location) = location_of(&run.cluster, host).filter(|_| !host.is_out)
+                && let Some(inspection) = inspect(run, index, location, &mut reader)
             {
-                let mut inspection = inspect_host(run, host, location, *depth, &mut reader);
-                inspection.unread = reader.errors;
                 inspections.insert(host.name().to_owned(), inspection);
             }
             wanted.push(reader.wanted);
@@ -230,14 +256,13 @@ fn inspect_files(
     let adopted = external_installation(run.fleet.distribution, role, facts);
     inspection.is_adopted = adopted.is_some();
     inspection.frozen_pid = reader.frozen_pid(&layout.service);
-    let drop_ins = reader.files_in(&format!("{}.d", layout.config_file), &[".yaml", ".yml"]);
+    let drop_ins = drop_ins::of_configuration(layout, reader);
     let unit_drop_ins = reader.files_in(&format!("{}.d", layout.unit_file), &[".conf"]);
-    let is_foreign = |path: &&String| {
-        let name = path.rsplit('/').next().unwrap_or_default();
-        !OWN_DROP_INS.contains(&name) && !name.contains("k3sup")
-    };
-    inspection.foreign_drop_ins =
-        drop_ins.iter().chain(&unit_drop_ins).filter(is_foreign).cloned().collect();
+    let all = drop_ins.iter().chain(&unit_drop_ins);
+    inspection.foreign_drop_ins = all.filter(|path| drop_ins::is_foreign(path)).cloned().collect();
+    if adopted.is_none() {
+        inspection.overrides = drop_ins::overrides(run, host, layout, reader);
+    }
     let mut required =
         vec![(&layout.binary, FileKind::Binary), (&layout.unit_file, FileKind::Unit)];
     if adopted.is_none() {

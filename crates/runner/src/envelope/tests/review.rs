@@ -37,6 +37,22 @@ fn the_plan_names_the_setting_its_effect_and_exactly_the_nodes_that_restart() {
 }
 
 #[test]
+fn a_setting_that_a_file_on_the_host_overrides_is_reported() {
+    for distribution in DISTRIBUTIONS {
+        let mut project = Project::running(distribution, &["s1"], "");
+        let dir = format!("{}.d", project.world().layout("s1").config_file);
+        let file =
+            |text: Option<&'static str>| FakeFile { content: text.map(Into::into), mode: 0o600 };
+        let local = (format!("{dir}/local.yaml"), file(Some("debug: false")));
+        project.world().host("s1").files.extend([local, (dir, file(None))]);
+        project.write(SITE, "config: {debug: true}");
+        project.options.check = true;
+        project.up().unwrap();
+        assert!(project.has_warning("local.yaml overrides `debug`"), "{distribution:?}");
+    }
+}
+
+#[test]
 fn a_new_endpoint_comes_with_advice_for_kubeconfigs() {
     let mut project = Project::running(Distribution::K3s, &["s1"], "api_endpoint: a.test");
     project.edit(SITE, "a.test", "b.test");

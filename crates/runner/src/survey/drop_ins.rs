@@ -1,0 +1,91 @@
+//! Finds the drop-in files on a host that replace settings of the inventory.
+
+use k3sup_rs_cluster::layout::Layout;
+use k3sup_rs_core::yaml;
+use k3sup_rs_distribution::settings::eval_host_var;
+use serde_json::Value as Json;
+
+use super::reader::Reader;
+use crate::Run;
+use crate::hosts::host::HostRun;
+
+/// The drop-ins of the configuration that `up` writes.
+const OWN_DROP_INS: [&str; 4] =
+    ["bootstrap.yaml", "labels.yaml", "loadbalancer.yaml", "snapshot-s3.yaml"];
+
+/// Returns the drop-ins of the configuration, in the order in which the node reads them.
+pub(super) fn of_configuration(layout: &Layout, reader: &mut Reader<'_>) -> Vec<String> {
+    let mut paths = reader.files_in(&format!("{}.d", layout.config_file), &[".yaml", ".yml"]);
+    paths.sort();
+    paths
+}
+
+/// Returns whether `up` neither writes nor removes the drop-in at `path`.
+pub(super) fn is_foreign(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    !OWN_DROP_INS.contains(&name) && !name.contains("k3sup")
+}
+
+/// Describes each key of the host's `config` to which a later file gives another value.
+pub(super) fn overrides(
+    run: &Run<'_>,
+    host: &HostRun,
+    layout: &Layout,
+    reader: &mut Reader<'_>,
+) -> Vec<String> {
+    let paths = of_configuration(layout, reader);
+    if !paths.iter().any(|path| is_foreign(path)) {
+        return Vec::new();
+    }
+    let files: Vec<_> =
+        paths.into_iter().filter_map(|path| Some((reader.text(&path)?, path))).collect();
+    let config = "config | default({}, true) | to_json";
+    let config = eval_host_var(&run.context.engine, &host.fleet.vars, config).unwrap_or_default();
+    compare(&serde_json::from_str(&config).unwrap_or_default(), &files)
+}
+
+/// `files` has the text and the path of each drop-in. A key that ends in `+` appends, so it replaces nothing.
+fn compare(config: &Json, files: &[(String, String)]) -> Vec<String> {
+    let parse = |(text, path): &(String, String)| {
+        Some((yaml::parse(path, text).ok()?.root().to_json(), path.clone()))
+    };
+    let files: Vec<(Json, String)> = files.iter().filter_map(parse).collect();
+    let describe = |(key, wanted): (&String, &Json)| {
+        let (actual, path) =
+            files.iter().rev().find_map(|(it, path)| Some((it.get(key)?, path)))?;
+        (is_foreign(path) && !wanted.is_null() && arguments(actual) != arguments(wanted))
+            .then(|| format!("{path} overrides `{key}`, so the inventory's value has no effect"))
+    };
+    config.as_object().into_iter().flatten().filter_map(describe).collect()
+}
+
+/// Returns a value as the node passes it on: `1`, `"1"` and `[1]` are the same.
+fn arguments(value: &Json) -> Vec<String> {
+    match value {
+        Json::Array(items) => items.iter().flat_map(arguments).collect(),
+        Json::String(text) => vec![text.clone()],
+        other => vec![other.to_string()],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_last_file_that_replaces_a_value_overrides_it() {
+        let config = json!({ "kubelet-arg": ["v=2"] });
+        for (first, (last, name), expected) in [
+            ("kubelet-arg: [v=4]", ("debug: true", "b.yaml"), 1),
+            ("kubelet-arg: [v=4]", ("kubelet-arg: v=2", "b.yaml"), 0),
+            ("kubelet-arg+: [v=4]", ("[", "b.yaml"), 0),
+            ("kubelet-arg: [v=4]", ("kubelet-arg: [v=2, x=1]", "zz-k3sup-rs.yaml"), 0),
+        ] {
+            let files = [(first, "a.yaml"), (last, name)];
+            let files = files.map(|(text, path)| (text.to_owned(), path.to_owned()));
+            assert_eq!(compare(&config, &files).len(), expected, "{files:?}");
+        }
+    }
+}
