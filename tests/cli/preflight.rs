@@ -200,6 +200,9 @@ fn doctor_passes_a_healthy_cluster_and_diagnoses_faults() {
         findings_for(&found, "certificates", "server2")[0]["message"].as_str().unwrap().to_owned();
     assert!(message.ends_with("etcd/server-client.crt expires in 5 days"), "{message}");
     assert_eq!(findings_for(&found, "certificates", "server2")[0]["severity"], "warning");
+    let acknowledged = ["-e", "{doctor_acknowledged: [cpus, certificates expires in]}"];
+    let text = shown(&run(&lab, "doctor", &acknowledged));
+    assert!(text.contains(" acknowledged") && !text.contains("expires in 5 days"), "{text}");
     set_certificate_expiry(&lab, "server2", -3);
     let found = doctor_findings(&lab);
     assert_eq!(findings_for(&found, "certificates", "server2")[0]["severity"], "bad");

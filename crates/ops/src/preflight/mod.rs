@@ -105,14 +105,12 @@ fn acknowledge_warnings(context: &Context, inventory: &Inventory, findings: &mut
         let Some(host) = host.filter(|it| it.vars.get("doctor_acknowledged").is_some()) else {
             continue;
         };
-        let entries = eval_host_var(
-            &engine,
-            &host.vars,
-            "doctor_acknowledged | default([], true) | join('\\n')",
-        )
-        .unwrap_or_default();
-        problems.extend(entries.lines().filter_map(acknowledgement_problem));
-        acknowledge(finding, entries.lines());
+        let list =
+            "[doctor_acknowledged | default([], true)] | flatten | map('string') | list | to_json";
+        let list = eval_host_var(&engine, &host.vars, list).unwrap_or_default();
+        let entries: Vec<String> = serde_json::from_str(&list).unwrap_or_default();
+        problems.extend(entries.iter().filter_map(|entry| acknowledgement_problem(entry)));
+        acknowledge(finding, entries.iter().map(String::as_str));
     }
     for problem in problems {
         context.warning(&format!("warning: `doctor_acknowledged`: {problem}"));
