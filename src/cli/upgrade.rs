@@ -31,8 +31,8 @@ pub struct Args {
     /// built-in node also this binary]
     #[arg(long, value_name = "BINARY|VERSION|CHANNEL")]
     pub to: Option<String>,
-    /// Undo the last upgrade, or the last one from the release in --to. This stops the cluster, and
-    /// reverts all changes to its objects since then
+    /// Undo the last upgrade, or the last one from the release in --to. This interrupts the applications, and
+    /// reverts all changes to the cluster's objects since then
     #[arg(long, conflicts_with_all = ["no_snapshot", "allow_removed_apis"])]
     rollback: bool,
     /// Do not save a snapshot first

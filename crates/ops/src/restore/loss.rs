@@ -38,6 +38,18 @@ pub(super) async fn describe(
     let mut notes: Vec<_> = effects
         .map(|(change, effect)| format!("{effect}: {}", count_by_kind(&diff, change)))
         .collect();
+    // A kubelet stops the pods that the API does not have, whatever their budget says.
+    if diff
+        .objects
+        .iter()
+        .any(|it| it.change == Change::Added && it.object.kind.to_string() == "Pod")
+    {
+        notes.push(
+            "the pods that were created since the snapshot stop at once: their applications are \
+             interrupted until new pods are ready"
+                .to_owned(),
+        );
+    }
     notes.push(if notes.is_empty() {
         "nothing has changed since the snapshot, apart from Leases, Events and status".to_owned()
     } else {
