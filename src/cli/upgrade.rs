@@ -70,7 +70,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let follow_up = upgrade(&context, &UpgradeRequest { to: args.to }).await?;
     match follow_up.filter(|_| args.run.output == Format::Text) {
         Some(FollowUp::UpdateInventory) => output::line(
-            "\nUpdate the inventory too (k3s_version, k3s_binary or kubernetes_version), because \
+            "\nUpdate the inventory too (k3s_version, k3s_binary, kubernetes_version or kubernetes_bin_dir), because \
                  `k3sup-rs up` expects the version set there.",
         ),
         Some(FollowUp::UpdateControlNode { version }) => output::line(&format!(

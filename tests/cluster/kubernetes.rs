@@ -177,6 +177,8 @@ fn upgrade_refuses_an_api_in_use(lab: &Lab) {
         "get --raw /apis/admissionregistration.k8s.io/v1beta1/validatingadmissionpolicies",
     );
     let programs = kubernetes::programs(VERSION);
+    let output = lab.refused("upgrade", &["--to", VERSION, "--check"], 5);
+    assert!(output.contains(&format!("has the programs of {OLDER_VERSION}")), "{output}");
     let upgrade = ["--to", programs.to_str().unwrap()];
     let output = lab.refused("upgrade", &upgrade, 6);
     assert!(output.contains("validatingadmissionpolicies"), "{output}");

@@ -4,11 +4,13 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_builtin::__private::current_release_path;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::release::program_version;
+use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::Builtin;
@@ -100,7 +102,24 @@ fn select_kubernetes(inventory: &mut Inventory, to: &str) -> Result<String, Fail
         )));
     };
     inventory.set_extra("kubernetes_version", version.as_str());
+    if let Some(other) = local_version(inventory).filter(|it| *it != version) {
+        return Err(bad_input(format!(
+            "`kubernetes_bin_dir` has the programs of {other}, not {version}"
+        ))
+        .hint(format!("pass the directory that has {version} to --to"))
+        .hint("to download the programs instead, add `-e '{kubernetes_bin_dir: null}'`"));
+    }
     Ok(version)
+}
+
+/// Returns the version in the first server's `kubernetes_bin_dir`, if its programs run on this machine.
+fn local_version(inventory: &Inventory) -> Option<String> {
+    let mut vars = inventory.servers().next()?.vars.clone();
+    vars.push(inventory.extra.clone());
+    let dir = eval_host_var(&Engine::new(), &vars, "kubernetes_bin_dir | default('', true)")?;
+    Path::new(&dir)
+        .is_absolute()
+        .then(|| program_version(&Path::new(&dir).join("kube-apiserver")))?
 }
 
 /// Makes the playbook install the build at the path `to`, and returns its version.
