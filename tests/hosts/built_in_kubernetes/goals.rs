@@ -23,6 +23,7 @@ pub fn run_scenarios(cluster: &mut Cluster, release: &str, versions: [&str; 2]) 
         a_wrong_probe_fails_every_run_until_it_is_accepted(cluster),
         a_corrected_image_replaces_the_pod_of_a_stateful_set(cluster),
         a_failure_ends_with_its_exemption_or_its_manifest(cluster),
+        a_port_that_no_longer_matches_its_service_fails(cluster),
         a_later_failure_is_only_counted(cluster),
         the_advice_for_a_downgrade_undoes_the_upgrade(cluster, release, versions),
     ];
@@ -172,6 +173,26 @@ fn a_failure_ends_with_its_exemption_or_its_manifest(cluster: &mut Cluster) {
     let objects = [db, workload("Deployment", "later", lose_image)];
     let output = up(cluster, &objects, &["-e", "manifests_no_wait=default/later"], 0);
     assert_has(&output, "(not Deployment default/later).");
+}
+
+fn a_port_that_no_longer_matches_its_service_fails(cluster: &mut Cluster) {
+    let objects = |name: &str, port: u16| {
+        let mut blog = workload("Deployment", "blog", |it| {
+            container(it)["command"][2] = json!(format!("httpd -f -p {port} -h /"));
+            container(it)["readinessProbe"]["httpGet"]["port"] = json!(port);
+        });
+        blog["metadata"]["name"] = json!(name);
+        [blog, service("blog", 8080)]
+    };
+    up(cluster, &objects("old", 8080), &[], 0);
+    let output = up(cluster, &objects("new", 9090), &IMPATIENT, 2);
+    assert_has(&output, "the new Deployment default/new accepts no connection for port 80");
+    assert_eq!(cluster.kubectl("get deployment old -o jsonpath={.status.readyReplicas}"), "1");
+    up(cluster, &objects("new", 8080), &[], 0);
+    for _ in 0..2 {
+        let output = up(cluster, &objects("new", 9090), &IMPATIENT, 2);
+        assert_has(&output, "Service default/blog accepts no connection");
+    }
 }
 
 fn a_later_failure_is_only_counted(cluster: &mut Cluster) {

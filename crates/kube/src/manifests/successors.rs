@@ -3,26 +3,33 @@
 
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::{Value as Json, json};
+use tokio::net::TcpStream;
 
 use super::pruning::{StaleObject, postpone_deletions};
 use super::{Desired, text};
 use crate::client::retry;
 use crate::discovery::ObjectName;
-use crate::objects::Pod;
+use crate::objects::{Pod, ServicePort};
 use crate::watch::{PODS, Watch};
 use crate::{Client, escape, workloads};
 
 /// The time that a successor gets despite a known cause.
 const FAILURE_TIME: Duration = Duration::from_secs(30);
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
 const SELECTOR: &str = "/spec/selector";
 const POD_LABELS: &str = "/spec/template/metadata/labels";
 
 /// Waits up to `timeout` for the successors of the `stale` workloads. Unless they become ready,
 /// nothing is deleted.
+///
+/// # Errors
+/// Fails if a successor is ready, but does not open a port on which the old pods serve.
 pub(super) async fn wait(
     client: &Client,
     desired: &[Desired<'_>],
@@ -53,11 +60,58 @@ pub(super) async fn wait(
             let advice =
                 "if it needs the place of the old pods, delete their workload with kubectl";
             postpone_deletions(stale, &format!("the new {new}; {advice}"));
-            break;
+            return Ok(());
+        }
+        pods.changed().await;
+    }
+    while let Some(reason) = closed_port(client, &pairs).await? {
+        if started_at.elapsed() >= timeout {
+            return Err(ApiError::other(format!(
+                "nothing is pruned, because {reason}. Correct that and run the command again; to \
+                 switch anyway, delete the old workload with kubectl"
+            )));
         }
         pods.changed().await;
     }
     Ok(())
+}
+
+/// Describes a port of a Service that only the old workloads of `pairs` serve. A pod without a probe
+/// is ready whether it listens or not.
+async fn closed_port(
+    client: &Client,
+    pairs: &[(String, String)],
+) -> Result<Option<String>, ApiError> {
+    let (_, mut pods, services) = retry(|| workloads::read_objects(client)).await?;
+    pods.retain(|pod| pod.is_ready() && pod.metadata.deletion_timestamp.is_none());
+    let is_old = |pod: &&Pod| {
+        workloads::name_of(pod).is_some_and(|name| pairs.iter().any(|(old, _)| *old == name))
+    };
+    for service in &services {
+        let (old, new): (Vec<_>, Vec<_>) =
+            service.pods(&pods).into_iter().flatten().partition(is_old);
+        let Some(successor) = new.iter().find_map(|pod| workloads::name_of(pod)) else { continue };
+        for port in service.spec.ports.iter().filter(|port| port.protocol == "TCP") {
+            if accepts(&old, port).await && !accepts(&new, port).await {
+                return Ok(Some(format!(
+                    "the new {successor} accepts no connection for port {} of Service {}",
+                    port.port,
+                    service.metadata.qualified_name()
+                )));
+            }
+        }
+    }
+    Ok(None)
+}
+
+async fn accepts(pods: &[&Pod], port: &ServicePort) -> bool {
+    let connect = async |address| {
+        matches!(
+            tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await,
+            Ok(Ok(_))
+        )
+    };
+    join_all(pods.iter().filter_map(|pod| port.target(pod)).map(connect)).await.contains(&true)
 }
 
 /// Fails while the new selector of `service` would leave it without the ready pods that it has. The

@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 pub(crate) use self::controllers::{Controller, Event, Job, Lease};
 pub(crate) use self::extensions::{ApiService, Webhook, WebhookConfiguration};
-pub(crate) use self::services::{Endpoints, Service, TargetPort};
+pub(crate) use self::services::{Endpoints, Service, ServicePort, TargetPort};
 pub(crate) use self::storage::{Claim, PersistentVolume, StorageClass};
 
 /// The labels or annotations of an object.

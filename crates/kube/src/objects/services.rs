@@ -34,6 +34,19 @@ pub(crate) struct ServicePort {
     pub(crate) target_port: Option<TargetPort>,
 }
 
+impl ServicePort {
+    /// Returns the address to which this port leads in `pod`.
+    pub(crate) fn target(&self, pod: &Pod) -> Option<SocketAddr> {
+        let mut declared = pod.spec.containers.iter().flat_map(|it| &it.ports);
+        let port = match &self.target_port {
+            Some(TargetPort::Name(name)) => declared.find(|it| it.name == *name)?.container_port,
+            Some(TargetPort::Number(number)) => *number,
+            None => self.port,
+        };
+        Some(SocketAddr::new(pod.status.pod_ip.parse().ok()?, port))
+    }
+}
+
 /// The port of a pod.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged)]

@@ -124,7 +124,20 @@ impl Situation<'_> {
         let mut pods = service.pods(self.pods).unwrap_or_default();
         pods.retain(|pod| is_live(pod));
         let serves = pods.iter().any(|pod| pod.is_ready());
-        let state = if serves || pods.is_empty() || service.spec.publish_not_ready_addresses {
+        let suffix = format!(" {}", service.metadata.qualified_name());
+        let namesake = self
+            .pods
+            .iter()
+            .filter(|pod| is_live(pod))
+            .filter_map(name_of)
+            .find(|it| it.ends_with(&suffix));
+        let state = if let Some(workload) =
+            namesake.filter(|_| pods.is_empty() && !service.spec.selector.is_empty())
+        {
+            RolloutState::Degraded(format!(
+                "selects no pod, not even those of {workload}; check its `selector`"
+            ))
+        } else if serves || pods.is_empty() || service.spec.publish_not_ready_addresses {
             RolloutState::Complete
         } else {
             RolloutState::Pending(with_reason("has no ready pod", self.problem(&pods).as_ref()))

@@ -135,4 +135,9 @@ fn a_service_needs_a_ready_pod_only_if_it_selects_any() {
     assert_eq!(rollout(&[]).state, RolloutState::Complete);
     assert!(matches!(rollout(&[("new", CRASHING)]).state, RolloutState::Pending(_)));
     assert_eq!(rollout(&[("new", "ready")]).ports.into_values().collect::<Vec<_>>(), [true]);
+    let (mut pods, nodes) = (pods(&[("new", "ready")]), &[node("a").state()]);
+    pods[0].metadata.labels.insert("app".to_owned(), "bd".to_owned());
+    let situation = Situation { nodes, pods: &pods, services, ..Situation::default() };
+    let state = situation.object("Service", "shop", "db").unwrap().state;
+    assert!(matches!(state, RolloutState::Degraded(_)), "{state:?}");
 }

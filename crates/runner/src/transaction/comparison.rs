@@ -189,6 +189,8 @@ pub(crate) struct Comparison {
     pub(crate) has_settled: bool,
     /// The workloads because of which it has failed.
     pub(crate) lost: BTreeSet<String>,
+    /// The Services that have a ready pod, and a port that has closed.
+    pub(crate) closed: BTreeSet<String>,
 }
 
 /// Names what served `before` and does not serve now.
@@ -218,11 +220,10 @@ pub(crate) async fn compare(
     };
     let Losses { mut failed, starting, mut others, .. } = Losses::between(before, &after);
     if let Some(index) = client(run) {
-        others.extend(
-            ports::closed(run, index, &ports::of(before, None), ports::of(&after, None))
-                .await
-                .into_values(),
-        );
+        let open = ports::of(before, None);
+        let closed = ports::closed(run, index, &open, ports::of(&after, None)).await;
+        comparison.closed = closed.keys().filter_map(|port| open.get(port)).cloned().collect();
+        others.extend(closed.into_values());
     }
     let fatal = if is_strict { std::mem::take(&mut failed) } else { Vec::new() };
     warn(run, &[failed, starting, others].concat());

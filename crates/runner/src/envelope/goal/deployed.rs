@@ -111,7 +111,7 @@ pub(in crate::envelope) async fn observe(
         let hosts = run.hosts.iter().filter(|it| it.is_server() && !it.is_out).take(1);
         let hosts = hosts.map(|host| host.name().to_owned()).collect();
         run.context.emit(&Event::Play { name: "Check the applications".to_owned(), hosts });
-        let scope = Scope::of(run, envelope);
+        let mut scope = Scope::of(run, envelope);
         before.retain(|it| !scope.is_exempt(&it.name));
         if has_rollouts && let Err(failure) = finish_rollouts(run, envelope, &scope).await {
             before.retain(|it| !failure.message.contains(&format!("{} ", it.name)));
@@ -124,6 +124,12 @@ pub(in crate::envelope) async fn observe(
         let result = compare(run, &before, &mut comparison).await;
         record(run, &comparison.lost & &scope.entries, BTreeSet::new()).await?;
         result?;
+        // An edited workload may no longer listen where its Service expects, or may still be starting.
+        if scope.is_binding && !comparison.closed.is_empty() {
+            scope.entries.extend(comparison.closed.iter().cloned());
+            record(run, comparison.closed, BTreeSet::new()).await?;
+            finish_rollouts(run, envelope, &scope).await?;
+        }
         applications = api::applications(run).await.ok();
     }
     let counts = applications.as_ref().and_then(describe_applications);
