@@ -231,6 +231,9 @@ fn new_cas_reach_all_nodes_and_their_tokens_also_when_it_is_killed() {
     // Kill the run after the CAs, three tokens, the datastore and one restart, when the servers
     // have different CAs.
     killed_after(&lab, &rotate, 6);
+    let refusal = lab.refused("up", &["--check"], 6);
+    assert!(refusal.contains("hint: `certificate rotate-ca` is unfinished"), "{refusal}");
+    assert!(!refusal.contains("k3sup-rs reset"), "{refusal}");
     lab.ok(rotate);
     assert_eq!(state(&lab)["first_ca"].as_object().unwrap().len(), 1, "the CAs are generated once");
     let new = read("server1", "var/lib/rancher/k3s/server/token");

@@ -213,7 +213,7 @@ pub(super) async fn admit(
     state.cluster = identity_to_record(run, envelope, &comparison);
     // A fence refuses a playbook with the same advice.
     let others = others.iter().filter(|it| it.spec.resume != Resume::Fence);
-    state.unfinished = others.map(ToString::to_string).collect();
+    state.unfinished = others.cloned().collect();
     (state.history, state.strangers) = (history, strangers);
     state.digest_key = digest_key.unwrap_or_default();
     Ok(comparison.discrepancies)

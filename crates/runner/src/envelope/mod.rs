@@ -105,7 +105,7 @@ struct State {
     history: History,
     digest_key: DigestKey,
     /// The advice for the unfinished runs of other commands.
-    unfinished: Vec<String>,
+    unfinished: Vec<unfinished::Unfinished>,
     /// The inventory's inputs, once they have passed the review.
     inputs: Option<AppliedRecord>,
     plan: ChangePlan,
@@ -185,9 +185,15 @@ impl Envelope {
     /// Adds the advice for unfinished operations, which may be the cause of `failure`.
     fn explain(&self, mut failure: Failure) -> Failure {
         if failure.code != k3sup_rs_core::error::ExitCode::WouldChange {
-            failure.hints.extend(self.state.lock().unfinished.iter().cloned());
+            failure.hints.extend(self.state.lock().unfinished.iter().map(ToString::to_string));
         }
         failure
+    }
+
+    /// Returns whether another run has left a rotation of the CAs unfinished.
+    pub(crate) fn follows_unfinished_ca_rotation(&self) -> bool {
+        let command = OperationSpec::ROTATE_CA.command;
+        self.state.lock().unfinished.iter().any(|it| it.spec.command == command)
     }
 }
 
