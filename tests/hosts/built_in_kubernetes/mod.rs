@@ -219,7 +219,7 @@ fn no_pod_is_evicted_that_could_not_be_replaced(cluster: &mut Cluster) {
     let (code, output) =
         cluster.run("reboot", &["--all", "--yes", "--drain-selector", "app=web", "--limit", &node]);
     cluster.kubectl("label namespace default pod-security.kubernetes.io/enforce-");
-    assert!(code != Some(0) && output.contains("No pod was evicted"), "{output}");
+    assert!(code == Some(6) && output.contains("no pod was evicted"), "{output}");
     assert!(output.contains("violates PodSecurity"), "{output}");
     assert_eq!(cluster.kubectl(pods), before);
 }

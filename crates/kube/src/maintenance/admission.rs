@@ -19,7 +19,21 @@ const RECOVERY_TIME: Duration = Duration::from_secs(20);
 
 /// Describes those of `workloads` that could not create a pod now.
 pub(super) async fn rejections(client: &Client, workloads: &[Workload]) -> Vec<String> {
-    join_all(workloads.iter().map(|it| rejection(client, it))).await.into_iter().flatten().collect()
+    describe(client, workloads, is_lasting).await
+}
+
+/// Like [`rejections`], without the webhooks that are down and may come back.
+pub(super) async fn prohibitions(client: &Client, workloads: &[Workload]) -> Vec<String> {
+    describe(client, workloads, |error| error.is("Forbidden") && is_lasting(error)).await
+}
+
+async fn describe(
+    client: &Client,
+    workloads: &[Workload],
+    counts: fn(&ApiError) -> bool,
+) -> Vec<String> {
+    let rejections = workloads.iter().map(|it| rejection(client, it, counts));
+    join_all(rejections).await.into_iter().flatten().collect()
 }
 
 /// Fails if one of `workloads` remains unable to create a pod.
@@ -37,7 +51,11 @@ pub(super) async fn require(client: &Client, workloads: &[Workload]) -> Result<(
     }
 }
 
-async fn rejection(client: &Client, workload: &Workload) -> Option<String> {
+async fn rejection(
+    client: &Client,
+    workload: &Workload,
+    counts: fn(&ApiError) -> bool,
+) -> Option<String> {
     let (controller, namespace) = (workload.controller(), escape(&workload.namespace));
     // An operator's template need not be the pod that it creates.
     let resource = match (controller.api_version.as_str(), controller.kind.as_str()) {
@@ -49,7 +67,7 @@ async fn rejection(client: &Client, workload: &Workload) -> Option<String> {
         format!("/apis/apps/v1/namespaces/{namespace}/{resource}/{}", escape(&controller.name));
     let pod = new_pod(&client.get(&path).await.ok()?)?;
     let path = format!("/api/v1/namespaces/{namespace}/pods?dryRun=All");
-    let error = client.write(ApiVerb::Create, &path, &pod).await.err().filter(is_lasting)?;
+    let error = client.write(ApiVerb::Create, &path, &pod).await.err().filter(counts)?;
     Some(format!("{} could not replace an evicted pod: {}", workload.name, error.message))
 }
 

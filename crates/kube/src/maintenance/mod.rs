@@ -91,7 +91,12 @@ pub(crate) async fn obstacles(
     client: &Client,
     request: &Maintenance,
 ) -> Result<Vec<String>, ApiError> {
-    Ok(Surroundings::read(client, request).await?.lasting_obstacles(request))
+    let surroundings = Surroundings::read(client, request).await?;
+    let mut obstacles = surroundings.lasting_obstacles(request);
+    if request.drain.is_some() && surroundings.obstacle(&request.node).is_none() {
+        obstacles.extend(admission::prohibitions(client, &surroundings.workloads()).await);
+    }
+    Ok(obstacles)
 }
 
 /// Records the node's workloads, and drains it if that is requested. A failed drain is undone.

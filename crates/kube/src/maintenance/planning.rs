@@ -7,7 +7,8 @@ use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
 use super::Record;
 use super::recovery::Workload;
 use crate::objects::{DisruptionBudget, Node, PersistentVolume, Pod};
-use crate::workloads::placement::fits_without_cordon;
+use crate::workloads::name_of;
+use crate::workloads::placement::{fits_without_cordon, selects};
 use crate::{Client, escape};
 
 /// The objects that bear on the maintenance of one node.
@@ -146,6 +147,13 @@ impl Surroundings {
                 ));
             }
             obstacles.extend(self.lasting_budget(pod));
+            // A pod outlives the label that it was scheduled for.
+            let has_node = self.nodes.iter().any(|node| selects(pod, node));
+            if let Some(workload) = name_of(pod).filter(|_| pod.is_ready() && !has_node) {
+                obstacles.insert(format!(
+                    "no node matches the selector or affinity of {workload}, so its pods would not return; label a node, or correct the workload"
+                ));
+            }
         }
         obstacles.into_iter().collect()
     }
@@ -350,6 +358,25 @@ mod tests {
         } }));
         assert!(problem(Vec::new()).is_some());
         assert_eq!(problem(vec![local]), None);
+    }
+
+    #[test]
+    fn a_pod_that_no_node_would_take_again_is_an_obstacle() {
+        let obstacles = |label_on_b: bool| {
+            let (mut db, mut nodes) =
+                (pod("db-0", "a", Some("StatefulSet")), vec![node("a"), node("b")]);
+            db.spec.node_selector = parse(json!({ "disk": "ssd" }));
+            nodes[1]
+                .metadata
+                .labels
+                .extend(db.spec.node_selector.clone().into_iter().filter(|_| label_on_b));
+            let request =
+                Maintenance { node: "a".to_owned(), drain: Some(DrainOptions::default()) };
+            Surroundings { nodes, pods: vec![db], ..Surroundings::default() }
+                .lasting_obstacles(&request)
+        };
+        assert!(obstacles(false)[0].contains("StatefulSet shop/db"));
+        assert!(obstacles(true).is_empty());
     }
 
     #[test]

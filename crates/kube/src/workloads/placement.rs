@@ -96,7 +96,8 @@ fn tolerates_all(pod: &Pod, node: &Node, effect: &str) -> bool {
     taints.all(|taint| pod.spec.tolerations.iter().any(|it| tolerates(it, taint)))
 }
 
-fn selects(pod: &Pod, node: &Node) -> bool {
+/// Returns whether the selector and the required affinity of `pod` admit `node`.
+pub(crate) fn selects(pod: &Pod, node: &Node) -> bool {
     has_labels(&node.metadata.labels, &pod.spec.node_selector)
         && pod.spec.affinity.node_affinity.required.admits(node)
 }
