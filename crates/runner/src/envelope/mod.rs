@@ -16,6 +16,7 @@
 
 mod agent_settings;
 mod applied;
+mod components;
 mod forecast;
 mod git;
 mod goal;

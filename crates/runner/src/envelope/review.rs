@@ -17,7 +17,7 @@ use super::observation::{Depth, Observation, observe};
 use super::plan::{ChangePlan, list};
 use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
-use super::{Envelope, agent_settings, project, restarts};
+use super::{Envelope, agent_settings, components, project, restarts};
 use crate::cluster_variables::complete_cluster_variables;
 use crate::hosts::host::HostRun;
 use crate::operator::owner;
@@ -78,6 +78,10 @@ pub(super) async fn review(
         crate::transaction::check_metadata(run, !others.is_empty()).await?;
     }
     agent_restarts?;
+    let must_keep_components = !envelope.keeps_changes && run.context.options.tags.is_empty();
+    if let Some(applications) = applications.as_ref().filter(|_| must_keep_components) {
+        components::check(run, &plan.settings, &applications.workloads).await?;
+    }
     if plan.nodes.contains_key("restart")
         && plan.settings.iter().any(|it| it.name == "config.cluster-domain")
     {

@@ -350,6 +350,15 @@ fn a_new_port_needs_consent_and_then_restarts_the_agents() {
 }
 
 #[test]
+fn turning_off_kube_proxy_under_an_application_needs_consent() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2", "a1"]);
+    project.write(SITE, "config: {disable-kube-proxy: true}");
+    project.assert_refused("without kube-proxy, each Service would stop working");
+    project.keeps_changes = true;
+    project.up().unwrap();
+}
+
+#[test]
 fn agents_restart_after_the_servers_for_a_setting_that_they_fetch() {
     let cluster = serving(Distribution::K3s, &["s1", "s2", "a1"]);
     for (edit, needs_consent, restarts_agent) in [

@@ -1,0 +1,163 @@
+//! Refuses to turn off a packaged component that applications use, while nothing replaces it.
+//!
+//! The verification of a node cannot notice this: it no longer expects a component that is turned off,
+//! and the rules of kube-proxy keep working until a pod moves.
+
+use k3sup_rs_cluster::health::WorkloadState;
+use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery};
+use k3sup_rs_core::error::{ExitCode, Failure};
+
+use super::plan::SettingChange;
+use crate::Run;
+use crate::transaction::api;
+
+/// A part of a distribution on which the traffic of applications depends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Component {
+    CoreDns,
+    KubeProxy,
+    Traefik,
+    ServiceLb,
+}
+
+impl Component {
+    const ALL: [Self; 4] = [Self::CoreDns, Self::KubeProxy, Self::Traefik, Self::ServiceLb];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::CoreDns => "coredns",
+            Self::KubeProxy => "kube-proxy",
+            Self::Traefik => "traefik",
+            Self::ServiceLb => "servicelb",
+        }
+    }
+
+    fn effect(self) -> &'static str {
+        match self {
+            Self::CoreDns => "pods would resolve no names",
+            Self::KubeProxy => "each Service would stop working when its pods change",
+            Self::Traefik => "the Ingresses would get no requests",
+            Self::ServiceLb => "the Services of type LoadBalancer would lose their addresses",
+        }
+    }
+
+    /// Returns parts of the names of the workloads that commonly do its job.
+    fn replacements(self) -> &'static [&'static str] {
+        match self {
+            Self::CoreDns => &["coredns", "kube-dns"],
+            Self::KubeProxy => &["cilium", "calico", "kube-router", "kube-proxy", "antrea", "ovn"],
+            Self::Traefik => &["ingress", "traefik", "gateway", "envoy", "haproxy", "cilium"],
+            Self::ServiceLb => &["metallb", "purelb", "kube-vip", "cilium", "loxilb"],
+        }
+    }
+
+    /// Returns whether `workload` is a part of the component itself.
+    fn owns(self, workload: &str) -> bool {
+        match self {
+            Self::CoreDns => workload == "Deployment kube-system/coredns",
+            Self::KubeProxy => false,
+            Self::Traefik => workload == "Deployment kube-system/traefik",
+            Self::ServiceLb => workload.starts_with("DaemonSet kube-system/svclb-"),
+        }
+    }
+
+    fn is_turned_off_by(self, change: &SettingChange) -> bool {
+        let (setting, word) = match self {
+            Self::KubeProxy => ("config.disable-kube-proxy", "true"),
+            _ => ("config.disable", self.name()),
+        };
+        let has_word = |value: &Option<String>| {
+            let mut words = value.iter().flat_map(|it| it.split(|c: char| !c.is_alphanumeric()));
+            words.any(|it| it.eq_ignore_ascii_case(word))
+        };
+        change.name == setting && has_word(&change.after) && !has_word(&change.before)
+    }
+
+    /// Returns whether applications depend on it, if the workloads called `serving` have a ready pod.
+    fn is_needed(self, serving: &[&str], has_ingresses: bool) -> bool {
+        let mut applications = serving.iter().filter(|it| !it.contains(" kube-system/"));
+        let mut parts = serving.iter().filter(|it| self.owns(it));
+        let is_used = match self {
+            Self::CoreDns => parts.next().is_some() && applications.next().is_some(),
+            Self::KubeProxy => applications.next().is_some(),
+            Self::Traefik => parts.next().is_some() && has_ingresses,
+            Self::ServiceLb => parts.any(|it| has_ingresses || !it.contains("/svclb-traefik")),
+        };
+        let replaces = |name: &&str| {
+            !name.starts_with("Service ")
+                && !self.owns(name)
+                && !Self::ServiceLb.owns(name)
+                && self.replacements().iter().any(|part| name.contains(part))
+        };
+        is_used && !serving.iter().any(replaces)
+    }
+}
+
+/// Fails if one of `changes` turns off a component that `workloads` need.
+pub(super) async fn check(
+    run: &mut Run<'_>,
+    changes: &[SettingChange],
+    workloads: &[WorkloadState],
+) -> Result<(), Failure> {
+    let is_leaving = |it: &Component| changes.iter().any(|change| it.is_turned_off_by(change));
+    let mut leaving: Vec<Component> = Component::ALL.into_iter().filter(is_leaving).collect();
+    if leaving.is_empty() {
+        return Ok(());
+    }
+    let serving = workloads.iter().filter(|it| !it.ready_on.is_empty());
+    let serving: Vec<&str> = serving.map(|it| it.name.as_str()).collect();
+    let has_ingresses = has_ingresses(run).await;
+    leaving.retain(|it| it.is_needed(&serving, has_ingresses));
+    if leaving.is_empty() {
+        return Ok(());
+    }
+    let lines = leaving.iter().map(|it| format!("without {}, {}", it.name(), it.effect()));
+    let message = format!(
+        "the inventory turns off components that applications use, and no known replacement runs\n{}",
+        lines.collect::<Vec<_>>().join("\n")
+    );
+    Err(Failure::new(ExitCode::Refused, message)
+        .hint("nothing was changed; deploy the replacement first, for example with `k3sup-rs up --tags workloads`")
+        .hint("if you have another replacement, or accept the interruption, add --keep-changes"))
+}
+
+async fn has_ingresses(run: &mut Run<'_>) -> bool {
+    let query = ApiQuery::Get("/apis/networking.k8s.io/v1/ingresses?limit=1".to_owned());
+    let Ok(ApiAnswer::Response(Ok(body))) = api::ask(run, query).await else { return false };
+    serde_json::from_str::<serde_json::Value>(&body.0)
+        .is_ok_and(|it| it.pointer("/items/0").is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_component_is_needed_only_if_it_is_used_and_has_no_replacement() {
+        use Component::{CoreDns, KubeProxy, ServiceLb, Traefik};
+        let packaged = [
+            "Deployment kube-system/coredns",
+            "Service kube-system/kube-dns",
+            "Deployment kube-system/traefik",
+            "DaemonSet kube-system/svclb-traefik-1a",
+        ];
+        let web = "Deployment shop/web";
+        for (others, has_ingresses, expected) in [
+            (&[][..], false, &[][..]),
+            (&[web], false, &[CoreDns, KubeProxy]),
+            (&[web], true, &[CoreDns, KubeProxy, Traefik, ServiceLb]),
+            (&["DaemonSet kube-system/svclb-web-2b"], false, &[ServiceLb]),
+            (&[web, "DaemonSet kube-system/cilium"], true, &[CoreDns]),
+            (
+                &[web, "Deployment dns/coredns", "DaemonSet metallb-system/speaker"],
+                true,
+                &[KubeProxy, Traefik],
+            ),
+        ] {
+            let serving = [&packaged[..], others].concat();
+            let needed =
+                Component::ALL.into_iter().filter(|it| it.is_needed(&serving, has_ingresses));
+            assert_eq!(needed.collect::<Vec<_>>(), expected, "{others:?}");
+        }
+    }
+}
