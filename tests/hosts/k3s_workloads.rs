@@ -77,8 +77,15 @@ fn manual_real_k3s_judges_edits_by_the_application() {
     cluster.fleet.common += "    manifests: [manifests]\n";
     // The first two are for the built-in node, and K3s chooses the cgroup driver itself. It reaches its
     // kubelets through a tunnel, and this cluster has no DNS that could be harmed.
-    let skipped =
-        ["kubernetes_images", "service_environment", "cgroupDriver", "[address=", "cluster-d"];
+    // A new port alone is harmless only on the built-in node.
+    let skipped = [
+        "kubernetes_images",
+        "service_environment",
+        "cgroupDriver",
+        "[address=",
+        "cluster-d",
+        "{https-listen-port",
+    ];
     harm::judge_edits(&mut cluster, &skipped);
 }
 

@@ -31,3 +31,12 @@ fn up_moves_a_minority_and_recover_moves_all() {
     lab.operate_ok(&["recover", "--from", "server2"]);
     assert_members_at(&lab, [41, 42, 43]);
 }
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_working_server_keeps_its_port() {
+    let lab = k3s::lab(1, 0, "");
+    lab.up(&[]);
+    let refusal = lab.refused("up", &["-e", "{config: {https-listen-port: 7443}}"], 6);
+    assert!(refusal.contains("cannot change from 6443 to 7443"), "{refusal}");
+}

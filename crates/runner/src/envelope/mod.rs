@@ -32,6 +32,7 @@ mod recording;
 mod records;
 mod restarts;
 mod review;
+mod server_port;
 mod spec;
 mod supervisor;
 #[cfg(test)]
