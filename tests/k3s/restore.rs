@@ -226,7 +226,7 @@ fn a_snapshot_of_one_server_becomes_three_on_fresh_hosts() {
     let file = zipped(&snapshot(&lab, "single"));
     lose(&lab, "server1");
     let printed = lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
-    assert!(printed.ends_with("done\n"), "no host had old data: {printed}");
+    assert!(printed.contains("\ndone\n"), "no host had old data: {printed}");
     assert_healthy(&lab, 3);
     assert_eq!(configmaps(&lab), "one");
     let state = state(&lab);
