@@ -105,6 +105,10 @@ fn is_fatal(line: &str) -> bool {
         "Failed to run kubelet",
         "\"Leaderelection lost\"",
     ];
+    // A program that K3s embeds has returned an error. The built-in node would put its name first.
+    if text.starts_with('E') && text.contains("\"command failed\" err=") {
+        return true;
+    }
     // Kubernetes' own fatal lines begin with `F`, month and day.
     let date = text.strip_prefix('F').and_then(|rest| rest.get(..4));
     prefixes.iter().any(|prefix| text.starts_with(prefix))
@@ -153,6 +157,14 @@ mod tests {
         ];
         let noise = vec!["level=info msg=\"Waiting for the API server\""; 400];
         [&[STARTING, PANIC], trace.repeat(500).as_slice(), &[STARTING], &noise].concat()
+    }
+
+    #[test]
+    fn the_error_of_an_embedded_program_precedes_the_shutdown_that_it_causes() {
+        let cause =
+            r#"E0101 05:53:10.2 42 run.go:72] "command failed" err="loading audit policy file""#;
+        let log = journal(&[STARTING, cause, r#"level=fatal msg="context canceled""#]);
+        assert_eq!(failure_message(&log), Some(cause));
     }
 
     #[test]
