@@ -3,13 +3,14 @@
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::playbook::Setting;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_cluster::protocol::ApiAction;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::{Value as Json, json};
 
 use super::judge::{self, Subject, Verified};
 use super::node::{Kind, Node, Setback};
 use super::stage::{Stage, StepFailure};
-use super::{adapter, applies, drains, metadata, rollout, steps};
+use super::{adapter, api, applies, batches, drains, metadata, rollout, steps};
 use crate::Run;
 use crate::envelope::progress;
 use crate::event::Event;
@@ -148,6 +149,7 @@ impl Driver<'_, '_, '_> {
         if self.kind == Kind::Release {
             adapter::finish_release(self).await?;
         }
+        self.uncordon_batch().await;
         let file = "maintenance-finish.yml";
         self.attempt_file(Node::returns_to_service, file, json!({}), Setback::NotReturned).await?;
         if self.kind == Kind::Reboot {
@@ -156,6 +158,25 @@ impl Driver<'_, '_, '_> {
                 .await?;
         }
         Ok(())
+    }
+
+    /// The workloads of one node may need another node of its batch, so none waits beside a cordon.
+    async fn uncordon_batch(&mut self) {
+        let is_drained =
+            |node: &&Node| node.is_on_track() && node.is_out_of_service && node.request.drain;
+        let run = &mut *self.stage.run;
+        let drained = self.nodes.iter().filter(is_drained);
+        let drained = drained.filter(|node| run.cluster.has_kubelet(&node.name));
+        let names: Vec<String> =
+            drained.map(|node| run.cluster.node_name(&node.name).to_owned()).collect();
+        if names.len() < 2 || run.context.options.check {
+            return;
+        }
+        for node in names {
+            let action = ApiAction::FinishMaintenance { node, uncordon: false, timeout_ms: None };
+            // The next step repeats this, and reports a failure.
+            drop(api::perform(run, action).await);
+        }
     }
 
     /// Judges the nodes together. Returns `None` if they are harmed.
@@ -266,17 +287,28 @@ pub(crate) fn drive<'a>(
         }
         let name = run.display_name(step, &play_state.vars, &hosts);
         let mut jobs = run.prepare(step, &play_state.vars, &hosts);
-        let mut nodes: Vec<Node> = jobs.iter_mut().filter_map(|job| Node::of(run, job)).collect();
-        let mut stop = None;
-        if let Some(kind) = nodes.first().map(|node| node.kind) {
+        let batch = jobs.iter_mut().filter_map(|job| Node::of(run, job)).collect();
+        let (mut nodes, mut stop) = (Vec::<Node>::new(), None);
+        for group in batches::divide(run, batch).await {
+            if let Some(failed) = nodes.iter().find(|node| node.has_failed()) {
+                let message =
+                    format!("{} has failed, so the rest of its batch is unchanged", failed.name);
+                let failure = Failure::new(ExitCode::HostFailed, message);
+                stop = stop
+                    .or(Some(failure.hint("fix the errors above and run the same command again")));
+            }
+            let Some(kind) = group.first().map(|node| node.kind).filter(|_| stop.is_none()) else {
+                break;
+            };
             let stage = Stage { run, play_state, caller: step, is_handler };
-            let mut driver = Driver { stage, kind, nodes, stop: None };
+            let mut driver = Driver { stage, kind, nodes: group, stop: None };
             if kind == Kind::Rollback {
                 driver.roll_back_repairs().await?;
             } else {
                 driver.disrupt().await?;
             }
-            (nodes, stop) = (driver.nodes, driver.stop);
+            nodes.extend(driver.nodes);
+            stop = driver.stop;
         }
         if stop.is_some() {
             jobs.retain(|job| nodes.iter().any(|it| it.index == job.owner && it.has_failed()));

@@ -15,6 +15,7 @@
 
 mod adapter;
 pub(crate) mod api;
+mod batches;
 mod comparison;
 mod domain;
 pub(crate) mod drains;

@@ -276,6 +276,24 @@ fn a_release_that_fails_on_one_agent_reaches_no_further_batch() {
 }
 
 #[test]
+fn a_batch_that_has_all_replicas_is_drained_one_node_at_a_time() {
+    for first_fails in [false, true] {
+        let mut project = serving(Distribution::K3s, &["s1", "a1", "a2"]);
+        project.write(SITE, "agent_batch: 2");
+        project.write("k3s", "v1.35.7+k3s1");
+        let mut world = project.world();
+        let application = world.application.as_mut().unwrap();
+        (application.ready_on, application.replicas) = (["a1", "a2"].map(String::from).into(), 2);
+        world.host("a1").crashes_left = if first_fails { 9 } else { 0 };
+        drop(world);
+        project.take_started();
+        assert_eq!(project.succeeds(), !first_fails, "{:#?}", project.screen.warnings);
+        assert!(project.has_warning("a1, a2 are drained one at a time"));
+        assert_eq!(project.take_started().contains("a2"), !first_fails);
+    }
+}
+
+#[test]
 fn the_only_server_is_judged_through_its_own_api_after_its_repair() {
     let mut project = serving(Distribution::K3s, &["s1", "a1"]);
     project.world().application.as_mut().unwrap().ready_on = vec!["s1".into(), "a1".into()];
