@@ -1,6 +1,7 @@
 //! Determines which pods a disruption of a node affects, and what would block a drain.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
 
@@ -9,7 +10,12 @@ use super::recovery::Workload;
 use crate::objects::{DisruptionBudget, Node, PersistentVolume, Pod};
 use crate::workloads::name_of;
 use crate::workloads::placement::{fits_without_cordon, selects};
+use crate::workloads::problems::has_crashed;
 use crate::{Client, escape};
+
+/// The host paths that every node has for itself.
+const SYSTEM_DIRECTORIES: [&str; 9] =
+    ["/dev", "/etc", "/lib", "/proc", "/run", "/sys", "/usr", "/var/log", "/var/run"];
 
 /// The objects that bear on the maintenance of one node.
 #[derive(Default)]
@@ -134,6 +140,25 @@ impl Surroundings {
         })
     }
 
+    /// Describes the directory that `workload` leaves behind, because nothing ties its pods to `node`.
+    fn local_files(&self, node: &str, workload: &Workload) -> Option<String> {
+        let pod = self.pods.iter().find(|pod| workload.owns(pod))?;
+        let is_data =
+            |path: &&String| !SYSTEM_DIRECTORIES.iter().any(|it| Path::new(path).starts_with(it));
+        let path = pod
+            .spec
+            .volumes
+            .iter()
+            .filter_map(|it| Some(&it.host_path.as_ref()?.path))
+            .find(is_data)?;
+        (!self.places(node, workload).is_empty()).then(|| {
+            format!(
+                "{} moves to another node, but its hostPath {path} stays on {node}; give it a `nodeSelector`, or leave it out with --drain-selector",
+                workload.name
+            )
+        })
+    }
+
     /// Describes what blocks the drain however long it waits.
     pub(super) fn lasting_obstacles(&self, request: &Maintenance) -> Vec<String> {
         let drain = request.drain.as_ref().filter(|_| self.obstacle(&request.node).is_none());
@@ -155,7 +180,18 @@ impl Surroundings {
                 ));
             }
         }
+        obstacles.extend(self.confined().iter().filter_map(|it| self.failing_replica(it)));
         obstacles.into_iter().collect()
+    }
+
+    /// Describes a replica of `workload` that shows how the replacement of its steady pods would fail.
+    fn failing_replica(&self, workload: &Workload) -> Option<String> {
+        let mut ready = self.pods.iter().filter(|pod| workload.owns(pod) && pod.is_ready());
+        let failure = workload.failure(&self.neighbours).filter(|_| !ready.all(has_crashed))?;
+        Some(format!(
+            "it has the last ready pod of {}, and {failure}; repair that first",
+            workload.name
+        ))
     }
 
     /// Describes the budgets that can never allow the eviction of `pod`.
@@ -213,6 +249,7 @@ impl Surroundings {
         }
         plan.blocking_budgets = blocking_budgets(&self.budgets, &self.pods);
         plan.warnings.extend(self.cordon_problem(node));
+        plan.warnings.extend(self.confined().iter().filter_map(|it| self.local_files(node, it)));
         let mut interrupted = self.confined();
         interrupted.retain(|it| it.ready == 1 || self.places(node, it).is_empty());
         let interrupted: Vec<&str> = interrupted.iter().map(|it| it.name.as_str()).collect();
@@ -377,6 +414,43 @@ mod tests {
         };
         assert!(obstacles(false)[0].contains("StatefulSet shop/db"));
         assert!(obstacles(true).is_empty());
+    }
+
+    #[test]
+    fn the_last_ready_pod_is_an_obstacle_while_another_cannot_start() {
+        let obstacles = |reason: &str| {
+            let [last, mut other] = [("web-1", "a"), ("web-2", "b")]
+                .map(|(name, node)| pod(name, node, Some("ReplicaSet")));
+            other.status = parse(
+                json!({ "containerStatuses": [{ "state": { "waiting": { "reason": reason } } }] }),
+            );
+            let request =
+                Maintenance { node: "a".to_owned(), drain: Some(DrainOptions::default()) };
+            let (nodes, pods) = (vec![node("a"), node("b")], vec![last.clone()]);
+            Surroundings { nodes, pods, neighbours: vec![last, other], ..Surroundings::default() }
+                .lasting_obstacles(&request)
+        };
+        assert!(obstacles("CreateContainerConfigError")[0].contains("web-2 does not start on b"));
+        assert!(obstacles("ContainerCreating").is_empty());
+    }
+
+    #[test]
+    fn a_pod_that_moves_away_from_its_host_path_is_named() {
+        for (path, may_move, is_named) in
+            [("/srv/db", true, true), ("/etc/localtime", true, false), ("/srv/db", false, false)]
+        {
+            let (mut db, mut nodes) =
+                (pod("db-0", "a", Some("StatefulSet")), vec![node("a"), node("b")]);
+            db.spec.volumes = parse(json!([{ "hostPath": { "path": path } }]));
+            nodes.truncate(if may_move { 2 } else { 1 });
+            let all = Surroundings {
+                nodes,
+                pods: vec![db.clone()],
+                neighbours: vec![db],
+                ..Surroundings::default()
+            };
+            assert_eq!(all.local_files("a", &all.confined()[0]).is_some(), is_named, "{path}");
+        }
     }
 
     #[test]

@@ -255,6 +255,13 @@ pub(crate) struct Toleration {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct PodVolume {
     pub(crate) persistent_volume_claim: ClaimReference,
+    pub(crate) host_path: Option<HostPath>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct HostPath {
+    pub(crate) path: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
