@@ -94,7 +94,7 @@ fn rollouts_under_requests(cluster: &mut Cluster) -> Figures {
     cluster.fleet.common += "    tls_san: [harmless.example]\n";
     let setting = seconds(|| {
         let output = cluster.fleet.ok("up", &[]);
-        assert_eq!(output.matches("Restart the service").count(), 3, "{output}");
+        assert!(output.contains("restart server1, server2, server3"), "{output}");
     });
     cluster.assert_no_call_failed("the rollouts");
     cluster.stop_clients();
