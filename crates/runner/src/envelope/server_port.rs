@@ -30,6 +30,5 @@ pub(super) fn check(run: &Run<'_>, changes: &[SettingChange]) -> Result<(), Fail
         "`{KEY}` cannot change from {port} to {wanted}: an existing server of K3s does not start with another port"
     );
     Err(Failure::new(ExitCode::Refused, message)
-        .hint(format!("nothing was changed; set it to {port} again"))
-        .hint("to try it anyway, add --keep-changes"))
+        .hint(format!("nothing was changed; set it to {port} again")))
 }
