@@ -83,7 +83,7 @@ async fn closed_port(
     pairs: &[(String, String)],
 ) -> Result<Option<String>, ApiError> {
     let (_, mut pods, services) = retry(|| workloads::read_objects(client)).await?;
-    pods.retain(|pod| pod.is_ready() && pod.metadata.deletion_timestamp.is_none());
+    pods.retain(Pod::is_ready);
     let is_old = |pod: &&Pod| {
         workloads::name_of(pod).is_some_and(|name| pairs.iter().any(|(old, _)| *old == name))
     };
