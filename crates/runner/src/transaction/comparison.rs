@@ -146,6 +146,23 @@ pub(crate) async fn report_losses(run: &mut Run<'_>, before: &[WorkloadState]) {
     }
 }
 
+/// Reports that the applications could not be read at the end: as a failure if `is_strict`, or as a warning.
+pub(crate) fn report_unknown(
+    run: &Run<'_>,
+    error: &ApiError,
+    is_strict: bool,
+) -> Result<(), Failure> {
+    if !is_strict {
+        run.context.warn(format!("the applications were not checked: {error}"));
+        return Ok(());
+    }
+    let message = format!(
+        "everything was applied, but it is unknown whether the applications serve: {error}"
+    );
+    Err(Failure::new(ExitCode::HostFailed, run.context.masker.mask(&message))
+        .hint("run `k3sup-rs doctor` for the cause"))
+}
+
 fn warn(run: &Run<'_>, losses: &[String]) {
     for loss in losses {
         run.context.warn(format!("since the start of this command, {loss}"));
@@ -206,17 +223,7 @@ pub(crate) async fn compare(
     let is_strict = comparison.is_strict && !keeps_changes(run);
     let after = match settle(run, before, is_strict, comparison.has_settled).await? {
         Ok(after) => after,
-        Err(error) if is_strict => {
-            let message = format!(
-                "everything was applied, but it is unknown whether the applications serve: {error}"
-            );
-            return Err(Failure::new(ExitCode::HostFailed, run.context.masker.mask(&message))
-                .hint("run `k3sup-rs doctor` for the cause"));
-        }
-        Err(error) => {
-            run.context.warn(format!("the applications were not checked: {error}"));
-            return Ok(());
-        }
+        Err(error) => return report_unknown(run, &error, is_strict),
     };
     let Losses { mut failed, starting, mut others, .. } = Losses::between(before, &after);
     if let Some(index) = client(run) {

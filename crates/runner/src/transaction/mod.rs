@@ -37,7 +37,7 @@ mod undo;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-pub(crate) use comparison::{Comparison, baseline, compare, report_losses};
+pub(crate) use comparison::{Comparison, baseline, compare, report_losses, report_unknown};
 pub(crate) use domain::check_domain;
 pub(crate) use driver::drive;
 use futures::future::LocalBoxFuture;

@@ -17,7 +17,9 @@ use super::{conclusion, count, describe_applications};
 use crate::Run;
 use crate::envelope::Envelope;
 use crate::event::Event;
-use crate::transaction::{Comparison, POLL_INTERVAL, api, compare, ports, report_losses};
+use crate::transaction::{
+    Comparison, POLL_INTERVAL, api, compare, ports, report_losses, report_unknown,
+};
 use crate::waiter::Waiter;
 
 /// The rollouts for which a run answers.
@@ -159,17 +161,7 @@ async fn finish_rollouts(
 ) -> Result<(), Failure> {
     let (all, due) = match wait(run, scope).await? {
         Ok((applications, due)) => (applications.rollouts, due),
-        Err(error) if scope.is_binding => {
-            let message = format!(
-                "everything was applied, but it is unknown whether the applications serve: {error}"
-            );
-            return Err(Failure::new(ExitCode::HostFailed, run.context.masker.mask(&message))
-                .hint("run `k3sup-rs doctor` for the cause"));
-        }
-        Err(error) => {
-            run.context.warn(format!("the applications were not checked: {error}"));
-            return Ok(());
-        }
+        Err(error) => return report_unknown(run, &error, scope.is_binding),
     };
     let mut finished: BTreeSet<String> = all.iter().map(|it| it.entry.clone()).collect();
     // An entry that this inventory lacks stays while its object does not serve: the file may be missing by accident.
