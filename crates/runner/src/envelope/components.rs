@@ -3,11 +3,10 @@
 //! The verification of a node cannot notice this: it no longer expects a component that is turned off,
 //! and the rules of kube-proxy keep working until a pod moves.
 
-use k3sup_rs_cluster::health::WorkloadState;
+use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::plan::SettingChange;
 use crate::Run;
 use crate::transaction::api;
 
@@ -61,18 +60,6 @@ impl Component {
         }
     }
 
-    fn is_turned_off_by(self, change: &SettingChange) -> bool {
-        let (setting, word) = match self {
-            Self::KubeProxy => ("config.disable-kube-proxy", "true"),
-            _ => ("config.disable", self.name()),
-        };
-        let has_word = |value: &Option<String>| {
-            let mut words = value.iter().flat_map(|it| it.split(|c: char| !c.is_alphanumeric()));
-            words.any(|it| it.eq_ignore_ascii_case(word))
-        };
-        change.name == setting && has_word(&change.after) && !has_word(&change.before)
-    }
-
     /// Returns whether applications depend on it, if the workloads called `serving` have a ready pod.
     fn is_needed(self, serving: &[&str], has_ingresses: bool) -> bool {
         let mut applications = serving.iter().filter(|it| !it.contains(" kube-system/"));
@@ -93,20 +80,30 @@ impl Component {
     }
 }
 
-/// Fails if one of `changes` turns off a component that `workloads` need.
+/// Fails if `applications` need one of the components called `disabled`, or might.
 pub(super) async fn check(
     run: &mut Run<'_>,
-    changes: &[SettingChange],
-    workloads: &[WorkloadState],
+    disabled: &[String],
+    applications: Option<&Applications>,
 ) -> Result<(), Failure> {
-    let is_leaving = |it: &Component| changes.iter().any(|change| it.is_turned_off_by(change));
+    let is_leaving = |it: &Component| disabled.iter().any(|name| name == it.name());
     let mut leaving: Vec<Component> = Component::ALL.into_iter().filter(is_leaving).collect();
-    if leaving.is_empty() {
+    // Without an API, the run creates or repairs the cluster.
+    let Some(first) = leaving.first().filter(|_| run.cluster.has_working_api()) else {
         return Ok(());
-    }
+    };
+    let Some(Applications { workloads, .. }) = applications else {
+        let message = format!(
+            "the inventory turns off {}, and the API does not list the workloads that may use it",
+            first.name()
+        );
+        return Err(Failure::new(ExitCode::Refused, message)
+            .hint("nothing was changed; run the command again once `k3sup-rs doctor` checks the workloads")
+            .hint("to turn it off without that check, add --keep-changes"));
+    };
     let serving = workloads.iter().filter(|it| !it.ready_on.is_empty());
     let serving: Vec<&str> = serving.map(|it| it.name.as_str()).collect();
-    let has_ingresses = has_ingresses(run).await;
+    let has_ingresses = has_ingresses(run).await.unwrap_or(true);
     leaving.retain(|it| it.is_needed(&serving, has_ingresses));
     if leaving.is_empty() {
         return Ok(());
@@ -117,15 +114,14 @@ pub(super) async fn check(
         lines.collect::<Vec<_>>().join("\n")
     );
     Err(Failure::new(ExitCode::Refused, message)
-        .hint("nothing was changed; deploy the replacement first, for example with `k3sup-rs up --tags workloads`")
+        .hint("nothing was changed; keep these components in the inventory until a replacement runs, and turn them off in a later run")
         .hint("if you have another replacement, or accept the interruption, add --keep-changes"))
 }
 
-async fn has_ingresses(run: &mut Run<'_>) -> bool {
+async fn has_ingresses(run: &mut Run<'_>) -> Option<bool> {
     let query = ApiQuery::Get("/apis/networking.k8s.io/v1/ingresses?limit=1".to_owned());
-    let Ok(ApiAnswer::Response(Ok(body))) = api::ask(run, query).await else { return false };
-    serde_json::from_str::<serde_json::Value>(&body.0)
-        .is_ok_and(|it| it.pointer("/items/0").is_some())
+    let Ok(ApiAnswer::Response(Ok(body))) = api::ask(run, query).await else { return None };
+    Some(serde_json::from_str::<serde_json::Value>(&body.0).ok()?.pointer("/items/0").is_some())
 }
 
 #[cfg(test)]

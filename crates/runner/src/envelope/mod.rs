@@ -20,6 +20,7 @@ mod components;
 mod forecast;
 mod git;
 mod goal;
+mod hazards;
 mod history;
 mod identify;
 mod identity;
@@ -32,7 +33,6 @@ mod recording;
 mod records;
 mod restarts;
 mod review;
-mod server_port;
 mod spec;
 mod supervisor;
 #[cfg(test)]

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::inventory::variables::read_inputs;
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState as _;
 use serde_json::json;
@@ -18,7 +17,7 @@ use super::observation::{Depth, Observation, observe};
 use super::plan::{ChangePlan, list};
 use super::recording::now_unix_s;
 use super::spec::SettingsPolicy;
-use super::{Envelope, agent_settings, components, project, restarts, server_port};
+use super::{Envelope, agent_settings, hazards, project, restarts};
 use crate::cluster_variables::complete_cluster_variables;
 use crate::hosts::host::HostRun;
 use crate::operator::owner;
@@ -79,17 +78,8 @@ pub(super) async fn review(
         crate::transaction::check_metadata(run, !others.is_empty()).await?;
     }
     agent_restarts?;
-    if playbook.is_some() && !envelope.keeps_changes && run.context.options.tags.is_empty() {
-        if run.fleet.distribution == Distribution::K3s {
-            server_port::check(run, &plan.settings)?;
-        }
-        let workloads = applications.as_ref().map_or(&[][..], |it| &it.workloads);
-        components::check(run, &plan.settings, workloads).await?;
-    }
-    if plan.nodes.contains_key("restart")
-        && plan.settings.iter().any(|it| it.name == "config.cluster-domain")
-    {
-        crate::transaction::check_domain(run).await?;
+    if playbook.is_some() && !envelope.keeps_changes {
+        hazards::check(run, &plan, applications.as_ref()).await?;
     }
     run.transactions.judges_last = !plan.objects.is_empty() && !plan.nodes.contains_key("restart");
     if playbook.is_some() {

@@ -91,6 +91,22 @@ const FLANNEL_BACKEND: AgentSetting = AgentSetting {
     ..FETCHED_BY_K3S
 };
 
+/// The harm that a new value does to a running cluster, and that no verification of a node would notice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hazard {
+    /// K3s keeps the old port in the kubeconfigs of its own components, so it does not start (k3s issue
+    /// 8030). Pods may then not reach the API even after a rollback.
+    ServerPort,
+    /// Running pods keep the old DNS domain.
+    PodDomain,
+    /// kube-proxy deletes the rules of its former mode before it finds that it cannot run in the new one.
+    ProxyMode,
+    /// The value lists packaged components, which are removed.
+    DisablesListed,
+    /// The switch removes the packaged component of this name.
+    Disables(&'static str),
+}
+
 /// A flag of K3s, which is also a key of its configuration file.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -116,6 +132,9 @@ pub struct K3sFlag {
     /// Whether agents must restart for a new value.
     #[doc(hidden)]
     pub for_agents: Option<AgentSetting>,
+    /// What `up` must rule out before it applies a new value.
+    #[doc(hidden)]
+    pub hazard: Option<Hazard>,
 }
 
 const fn node(name: &'static str, value_type: K3sFlagType) -> K3sFlag {
@@ -130,6 +149,7 @@ const fn node(name: &'static str, value_type: K3sFlagType) -> K3sFlag {
         env: None,
         is_on_by_default: false,
         for_agents: None,
+        hazard: None,
     }
 }
 
@@ -152,6 +172,10 @@ impl K3sFlag {
 
     const fn for_agents(self, setting: AgentSetting) -> Self {
         Self { for_agents: Some(setting), ..self }
+    }
+
+    const fn hazard(self, hazard: Hazard) -> Self {
+        Self { hazard: Some(hazard), ..self }
     }
 
     const fn managed(self, hint: &'static str) -> Self {
@@ -194,7 +218,7 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     node("flannel-conf", Text),
     node("flannel-cni-conf", Text),
     node("kubelet-arg", List),
-    node("kube-proxy-arg", List),
+    node("kube-proxy-arg", List).hazard(Hazard::ProxyMode),
     node("protect-kernel-defaults", Switch),
     node("selinux", Switch).env("K3S_SELINUX"),
     node("lb-server-port", Port).env("K3S_LB_SERVER_PORT"),
@@ -216,7 +240,10 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     node("rootless", Switch),
     node("enable-pprof", Switch),
     // Settings of servers.
-    server("https-listen-port", Port).cluster_wide().for_agents(SERVER_PORT),
+    server("https-listen-port", Port)
+        .cluster_wide()
+        .for_agents(SERVER_PORT)
+        .hazard(Hazard::ServerPort),
     server("supervisor-port", Port).env("K3S_SUPERVISOR_PORT"),
     server("apiserver-port", Port).env("K3S_APISERVER_PORT"),
     server("apiserver-bind-address", Address).env("K3S_APISERVER_BIND_ADDRESS"),
@@ -228,7 +255,7 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     server("service-cidr", Networks).cluster_wide(),
     server("service-node-port-range", Text).for_agents(FETCHED_BY_K3S),
     server("cluster-dns", Addresses).cluster_wide().for_agents(FETCHED),
-    server("cluster-domain", Text).cluster_wide().for_agents(FETCHED),
+    server("cluster-domain", Text).cluster_wide().for_agents(FETCHED).hazard(Hazard::PodDomain),
     server("flannel-backend", Text).cluster_wide().for_agents(FLANNEL_BACKEND),
     server("flannel-ipv6-masq", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
     server("flannel-external-ip", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
@@ -272,10 +299,13 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     server("etcd-s3-config-secret", Text),
     server("etcd-s3-timeout", Duration),
     server("default-local-storage-path", Text),
-    server("disable", Words),
+    server("disable", Words).hazard(Hazard::DisablesListed),
     server("disable-scheduler", Switch).per_node(),
     server("disable-cloud-controller", Switch).cluster_wide(),
-    server("disable-kube-proxy", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
+    server("disable-kube-proxy", Switch)
+        .cluster_wide()
+        .for_agents(SWITCH_OF_K3S)
+        .hazard(Hazard::Disables("kube-proxy")),
     server("disable-network-policy", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
     server("disable-helm-controller", Switch).cluster_wide(),
     server("disable-apiserver", Switch).per_node(),

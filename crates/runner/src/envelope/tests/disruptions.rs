@@ -377,6 +377,13 @@ fn turning_off_kube_proxy_under_an_application_needs_consent() {
 }
 
 #[test]
+fn a_mode_of_kube_proxy_needs_its_program() {
+    let mut project = serving(Distribution::K3s, &["s1", "a1"]);
+    project.write(SITE, "config: {kube-proxy-arg: [proxy-mode=nftables]}");
+    project.assert_refused("no Service would work on s1, a1: kube-proxy needs the program nft");
+}
+
+#[test]
 fn agents_restart_after_the_servers_for_a_setting_that_they_fetch() {
     let cluster = serving(Distribution::K3s, &["s1", "s2", "a1"]);
     for (edit, needs_consent, restarts_agent) in [

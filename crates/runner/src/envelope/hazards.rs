@@ -1,0 +1,137 @@
+//! Refuses the new settings that have a [`Hazard`] in the table of flags, if it applies to this cluster.
+
+use k3sup_rs_cluster::__private::{Applications, Hazard};
+use k3sup_rs_cluster::k3s::flags;
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_distribution::settings::eval_host_var;
+
+use super::components;
+use super::plan::{ChangePlan, SettingChange};
+use crate::Run;
+use crate::hosts::host::HostRun;
+use crate::transaction::check_domain;
+
+const DEFAULT_PORT: &str = "6443";
+
+/// A mode of kube-proxy, with the program that it runs and the package of that.
+struct ProxyMode {
+    argument: &'static str,
+    program: &'static str,
+    package: &'static str,
+}
+
+const PROXY_MODES: [ProxyMode; 2] = [
+    ProxyMode { argument: "proxy-mode=nftables", program: "nft", package: "nftables" },
+    ProxyMode { argument: "proxy-mode=ipvs", program: "ipset", package: "ipset" },
+];
+
+/// Fails if a setting of `plan` would harm the cluster. `applications` is `None` if they are unreadable.
+pub(super) async fn check(
+    run: &mut Run<'_>,
+    plan: &ChangePlan,
+    applications: Option<&Applications>,
+) -> Result<(), Failure> {
+    let (is_k3s, is_whole) =
+        (run.fleet.distribution == Distribution::K3s, run.context.options.tags.is_empty());
+    let mut disabled = Vec::new();
+    for change in &plan.settings {
+        let Some(flag) = change.name.strip_prefix("config.").and_then(flags::find) else {
+            continue;
+        };
+        match flag.hazard {
+            Some(Hazard::ServerPort) if is_k3s && is_whole => check_port(run, flag.name, change)?,
+            Some(Hazard::PodDomain) if plan.nodes.contains_key("restart") => {
+                check_domain(run).await?;
+            }
+            Some(Hazard::ProxyMode) if is_whole => check_proxy_mode(run, flag.name, plan).await?,
+            Some(Hazard::DisablesListed) => disabled.extend(new_words(change)),
+            Some(Hazard::Disables(name)) if new_words(change).contains(&"true".to_owned()) => {
+                disabled.push(name.to_owned());
+            }
+            Some(
+                Hazard::ServerPort | Hazard::PodDomain | Hazard::ProxyMode | Hazard::Disables(_),
+            )
+            | None => {}
+        }
+    }
+    // The built-in node's components are among the objects that `--tags workloads` prunes.
+    if is_whole || !is_k3s {
+        components::check(run, &disabled, applications).await?;
+    }
+    Ok(())
+}
+
+/// Returns the words that only the new value has, in lower case.
+fn new_words(change: &SettingChange) -> Vec<String> {
+    let [before, mut after] = [&change.before, &change.after].map(|value| {
+        let words = value.iter().flat_map(|it| it.split(|c: char| !c.is_alphanumeric()));
+        words.map(str::to_lowercase).collect::<Vec<_>>()
+    });
+    after.retain(|word| !before.contains(word));
+    after
+}
+
+/// Fails if `change` moves a working server to another port.
+fn check_port(run: &Run<'_>, key: &str, change: &SettingChange) -> Result<(), Failure> {
+    let wanted = change.after.as_deref().unwrap_or(DEFAULT_PORT);
+    let installed = |host: &HostRun| {
+        Some(host.facts()?.k3s.first()?.setting(key).unwrap_or(DEFAULT_PORT).to_owned())
+    };
+    let servers = run.hosts.iter().filter(|it| it.is_server() && run.cluster.is_ready(it.name()));
+    let Some(port) = servers.filter_map(installed).find(|port| port != wanted) else {
+        return Ok(());
+    };
+    let message = format!(
+        "`{key}` cannot change from {port} to {wanted}: an existing server of K3s does not start with another port"
+    );
+    Err(Failure::new(ExitCode::Refused, message)
+        .hint(format!("nothing was changed; set it to {port} again")))
+}
+
+/// Fails if a working node that `plan` restarts lacks the program of the mode that `key` selects.
+async fn check_proxy_mode(run: &mut Run<'_>, key: &str, plan: &ChangePlan) -> Result<(), Failure> {
+    let restarting = plan.nodes.get("restart").map_or(&[][..], Vec::as_slice);
+    let mut refusal = None;
+    for host in run.hosts.iter_mut().filter(|it| restarting.iter().any(|name| name == it.name())) {
+        let words = |variable: &str| {
+            let expression = format!("[{variable} | default([])] | flatten | join(' ')");
+            eval_host_var(&run.context.engine, &host.fleet.vars, &expression).unwrap_or_default()
+        };
+        let (arguments, packages) = (words(&format!("config['{key}']")), words("node_packages"));
+        let mode = PROXY_MODES.iter().find(|it| arguments.contains(it.argument));
+        let mode = mode.filter(|mode| !packages.split(' ').any(|it| it == mode.package));
+        let (Some(mode), Some(location)) = (mode, run.cluster.locations.get(host.name())) else {
+            continue;
+        };
+        let bundled =
+            ["bin", "bin/aux"].map(|it| format!("{}/data/current/{it}", location.layout.data_dir));
+        let system = ["/usr/sbin", "/sbin", "/usr/bin", "/usr/local/sbin", "/usr/local/bin"];
+        let mut is_missing = run.cluster.has_kubelet(host.name());
+        for directory in system.map(str::to_owned).into_iter().chain(bundled) {
+            let read = Read::Path {
+                path: format!("{directory}/{}", mode.program),
+                follow: true,
+                hash: false,
+            };
+            let user = host.observing_user();
+            is_missing = is_missing
+                && matches!(
+                    host.read_uncached(&run.context, user.as_deref(), read).await,
+                    Ok(Ok(ReadResult::Path(None)))
+                );
+        }
+        if is_missing {
+            refusal.get_or_insert((mode, Vec::new())).1.push(host.name().to_owned());
+        }
+    }
+    let Some((ProxyMode { argument, program, package }, hosts)) = refusal else { return Ok(()) };
+    let message = format!(
+        "with `{argument}`, no Service would work on {}: kube-proxy needs the program {program}",
+        hosts.join(", ")
+    );
+    Err(Failure::new(ExitCode::Refused, message).hint(format!(
+        "nothing was changed; add {package} to `node_packages`, and run the command again"
+    )))
+}
