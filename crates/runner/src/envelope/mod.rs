@@ -49,6 +49,7 @@ pub use inspect::{ClusterRecords, read_records};
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_cluster::__private::Applications;
+use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::error::Failure;
 pub(crate) use observation::reads;
 use parking_lot::Mutex;
@@ -192,10 +193,9 @@ impl Envelope {
         failure
     }
 
-    /// Returns whether another run has left a rotation of the CAs unfinished.
-    pub(crate) fn follows_unfinished_ca_rotation(&self) -> bool {
-        let command = OperationSpec::ROTATE_CA.command;
-        self.state.lock().unfinished.iter().any(|it| it.spec.command == command)
+    /// Returns whether an operation that another run has left unfinished may be why `rule` is broken.
+    pub(crate) fn explains(&self, rule: SafetyRule) -> bool {
+        self.state.lock().unfinished.iter().any(|it| it.spec.explains.contains(&rule))
     }
 }
 

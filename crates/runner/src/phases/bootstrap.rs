@@ -7,7 +7,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use super::Phase;
 use super::demand::phases_of_step;
 use crate::Run;
-use crate::envelope::{Envelope, Participation};
+use crate::envelope::Participation;
 use crate::variables::vars::PlayVars;
 
 /// Makes the decision from the observed state, or records what prevents it.
@@ -34,13 +34,10 @@ pub(super) fn check_bootstrap(run: &Run<'_>) -> Result<(), Failure> {
         failure.code = if any_failed { ExitCode::HostFailed } else { ExitCode::Unreachable };
     }
     run.report_findings(findings, true);
-    // The CA identifies a cluster of K3s, and the advice for two clusters is to erase one.
     let envelope = run.context.participation.map(Participation::envelope);
-    let rotates_cas = envelope.is_some_and(Envelope::follows_unfinished_ca_rotation);
     for finding in findings {
         failure.message = format!("{}\n{finding}", failure.message);
-        let is_explained = rotates_cas
-            && [SafetyRule::TwoClusters, SafetyRule::DifferentCa].contains(&finding.rule);
+        let is_explained = envelope.is_some_and(|it| it.explains(finding.rule));
         failure.hints.extend(finding.hint.clone().filter(|_| !is_explained));
     }
     Err(failure)
