@@ -1,5 +1,6 @@
 //! The servers' record of the operations on a cluster and of what was applied. Performs no I/O.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
@@ -99,9 +100,19 @@ impl History {
     }
 
     /// Marks the operations that the success of `operation` has completed.
-    pub(super) fn complete_with(&mut self, operation: &OperationRecord) {
+    /// It has restarted or rebooted the hosts in `disrupted`.
+    pub(super) fn complete_with(
+        &mut self,
+        operation: &OperationRecord,
+        disrupted: &BTreeSet<String>,
+    ) {
         for earlier in &mut self.operations {
-            earlier.is_unfinished &= !operation.completes(earlier);
+            let has_same_hosts = earlier.command == operation.command
+                && earlier
+                    .scope
+                    .as_ref()
+                    .is_some_and(|it| it.split(',').all(|it| disrupted.contains(it)));
+            earlier.is_unfinished &= !(has_same_hosts || operation.completes(earlier));
         }
     }
 }
@@ -157,5 +168,16 @@ mod tests {
         }
         assert_eq!(history.operations.len(), OPERATIONS_MAX);
         assert_eq!(history.operations[0].command, "reboot");
+    }
+
+    #[test]
+    fn a_run_on_a_group_completes_that_on_one_of_its_hosts() {
+        let mut history = History::default();
+        for line in ["reboot:a1", "reboot:a1,s1", "restart:a1"] {
+            history.record(OperationRecord { is_unfinished: true, ..operation(line) });
+        }
+        history.complete_with(&operation("reboot:agents"), &BTreeSet::from(["a1".to_owned()]));
+        let unfinished: Vec<_> = history.operations.iter().map(|it| it.is_unfinished).collect();
+        assert_eq!(unfinished, [false, true, true]);
     }
 }

@@ -135,7 +135,7 @@ fn concluded(run: &Run<'_>, envelope: &Envelope, history: &History, exit: ExitCo
     let options = &run.context.options;
     let has_all_tasks = options.tags.is_empty() && options.skip_tags.is_empty();
     if exit == ExitCode::Ok && has_all_tasks {
-        next.complete_with(&entry);
+        next.complete_with(&entry, &state.disrupted);
     }
     let has_effect = state.has_changed || (exit == ExitCode::Ok && !state.plan.is_empty());
     if has_effect {

@@ -4,6 +4,7 @@ use std::fmt;
 
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_core::error::ExitCode;
 
 use super::history::{History, OperationRecord, format_time};
 use super::records::{exists, path_read};
@@ -95,6 +96,7 @@ pub(super) fn find(run: &Run<'_>, history: &History) -> Vec<Unfinished> {
         let is_repeated = found.iter().any(|it| it.spec.command == command && it.scope == *scope);
         let Some(spec) = spec.filter(|_| !is_repeated) else { continue };
         let state = match operation.exit {
+            Some(code) if code == ExitCode::Interrupted as u8 => ", and it was interrupted",
             Some(_) => ", and it failed",
             None if may_be_running(run, operation) => ", and may still be running it",
             None => "",
