@@ -45,6 +45,13 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         },
     ),
     (
+        &["please drain node and remove policy state file"],
+        Diagnosis {
+            cause: "the kubelet's checkpoint is of another `cpu-manager-policy` or `memory-manager-policy`",
+            remedy: "to change the policy, drain the node and delete that manager's state file in /var/lib/kubelet first",
+        },
+    ),
+    (
         &["token CA hash does not match the Cluster CA certificate hash"],
         Diagnosis {
             cause: "the token belongs to another cluster: its CA hash does not match the CA that \
@@ -286,6 +293,12 @@ const UNREACHABLE_SERVER: Diagnosis = Diagnosis {
          between servers, including at each server's own address",
 };
 
+const CONTAINERD_DOWN: Diagnosis = Diagnosis {
+    cause: "containerd does not start",
+    remedy: "read agent/containerd/containerd.log in the data directory. A template for its \
+         configuration must begin with K3s's `base` template",
+};
+
 /// Returns the known cause that a node's log indicates, if any. If several causes match, the order
 /// of the table decides, not the order in the log.
 pub fn diagnose(log: &str) -> Option<Diagnosis> {
@@ -297,6 +310,11 @@ pub fn diagnose(log: &str) -> Option<Diagnosis> {
     }
     if is_store_full(log) {
         return Some(STORE_FULL);
+    }
+    // Every start logs this for a moment.
+    let awaits_containerd = |line: &&&str| line.contains("Waiting for containerd startup");
+    if lines.iter().rev().take(10).filter(awaits_containerd).count() > 5 {
+        return Some(CONTAINERD_DOWN);
     }
     let log_contains = |text: &&str| lines.iter().any(|line| line.contains(*text));
     let known = KNOWN_FAILURES.iter().find(|(texts, _)| texts.iter().any(log_contains));
@@ -330,6 +348,7 @@ mod tests {
 
     /// Pairs of a K3s log line and a phrase that the resulting cause must contain.
     const CASES: &[(&str, &str)] = &[
+        ("please drain node and remove policy state file", "cpu-manager-policy"),
         (
             "level=fatal msg=\"starting kubernetes: preparing server: token CA hash does not match the Cluster \
              CA certificate hash: ab != cd\"",
@@ -461,5 +480,11 @@ mod tests {
     fn excerpt_keeps_old_fatal_lines() {
         let log = "a\nlevel=fatal msg=x\nlevel=fatal msg=x\nb\nc\nd";
         assert_eq!(log_excerpt(log, 2), "level=fatal msg=x\nc\nd");
+    }
+
+    #[test]
+    fn a_containerd_that_stays_down_is_not_taken_for_an_unreachable_server() {
+        let line = "msg=\"Waiting for containerd startup: dial unix: connection refused\"\n";
+        assert_eq!(diagnose(&line.repeat(20)), Some(CONTAINERD_DOWN));
     }
 }

@@ -174,6 +174,13 @@ async fn timeout_error(
     let names: Vec<String> = remaining.iter().map(|pod| pod.metadata.qualified_name()).collect();
     let mut parts =
         vec![format!("after {} s, it still runs {}", timeout.as_secs(), names.join(", "))];
+    if remaining.iter().any(|pod| pod.metadata.deletion_timestamp.is_some()) {
+        parts.push(
+            "evicted pods are still within their grace period: raise `drain_timeout` to wait for \
+             them, or set `drain_grace_period` to end them sooner"
+                .to_owned(),
+        );
+    }
     parts
         .extend(blocking_budgets(&disruption_budgets(client).await.unwrap_or_default(), remaining));
     let namespaces = remaining.iter().map(|pod| pod.metadata.namespace.as_str()).collect();

@@ -279,7 +279,7 @@ const VOLUME_BACKUP_KEYS: &[Variable] = &[
 
 #[rustfmt::skip]
 const OPERATIONS: &[Variable] = &[
-    variable("k3s_start_timeout", Seconds, "How long a node may take to start")
+    variable("k3s_start_timeout", Seconds, "How long a node may take to start, and then to become ready (300 by default, at least 60)")
         .default("300 for a server, 900 when all start together, 180 for an agent").k3s(),
     variable("pod_check", Boolean, "Start a test pod on each node that was started or restarted")
         .default_value("true").kubernetes(),
