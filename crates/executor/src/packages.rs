@@ -219,7 +219,9 @@ fn is_locked(message: &str) -> bool {
 }
 
 fn spec(argv: Vec<String>, timeout_ms: u64) -> CommandSpec {
-    let env = [("DEBIAN_FRONTEND", "noninteractive"), ("LC_ALL", "C.UTF-8")];
+    // needrestart must only list services: it would restart the nodes of all hosts at once.
+    let env =
+        [("DEBIAN_FRONTEND", "noninteractive"), ("LC_ALL", "C.UTF-8"), ("NEEDRESTART_MODE", "l")];
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     CommandSpec { argv, env, timeout_ms, ..CommandSpec::default() }
 }
