@@ -55,6 +55,10 @@
         dest: "{{ layout.unit_dir }}/k3sup-volumes{{ '' if has_openrc else '.service' }}"
         mode: "{{ '0755' if has_openrc else '0644' }}"
       register: volumes_unit
+    - name: Renew the links of the service unit
+      command:
+        argv: [systemctl, reenable, k3sup-volumes]
+      when: volumes_unit is changed and not has_openrc and not ansible_facts.lab_root and not ansible_check_mode
     - name: Start and enable the volume backups
       service:
         name: k3sup-volumes
