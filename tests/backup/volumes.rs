@@ -354,3 +354,101 @@ fn restic_is_downloaded_and_checked_against_the_checksums_of_its_release() {
         std::fs::read_to_string(lab.host_dir("server1").join("usr/local/bin/k3sup-restic"));
     assert_eq!(installed.expect(&output), "restic");
 }
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn the_last_backup_before_a_loss_stays_until_it_is_released() {
+    let node = Node::new();
+    let newest = || node.send(&json!("list")).as_array().unwrap().last().unwrap().clone();
+    assert_eq!(node.back_up(false), "");
+    let (good, original) = (newest()["id"].clone(), node.sh(DESCRIBE));
+    node.sh("rm -r \"$V\"/*; echo new >\"$V/db\"");
+    for _ in 0..3 {
+        assert_eq!(node.back_up(true), "");
+    }
+    assert_eq!((node.backup_count(), &newest()["holds"]), (3, &json!([good])));
+    let mut request = node.restore_request(true);
+    request["restore"][1]["choice"] = json!({ "id": good });
+    node.send(&request);
+    assert_eq!(node.sh(DESCRIBE), original);
+    node.send(&json!({ "backup": { "claims": ["shop/data"], "force": false, "release": true } }));
+    assert_eq!((node.backup_count(), &newest()["holds"]), (2, &json!([])));
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn the_top_directory_and_its_parents_return_with_their_attributes() {
+    use rustix::fs::{XattrFlags, getxattr, setxattr};
+    const ACL: &str = "system.posix_acl_access";
+    let node = Node::new();
+    let path = node.home.path().join("my disk/data");
+    let set = |name: &str, value: &[u8]| setxattr(&path, name, value, XattrFlags::empty()).unwrap();
+    let get = |name: &str| {
+        let mut value = [0_u8; 100];
+        getxattr(&path, name, &mut value[..]).ok().map(|length| value[..length].to_vec())
+    };
+    // The version, and then tag, permissions and ID of the owner, user 33, the group, the mask and others.
+    let entries: [(u16, u16, u32); 5] =
+        [(1, 7, !0), (2, 7, 33), (4, 5, !0), (16, 7, !0), (32, 0, !0)];
+    let mut acl = 2_u32.to_le_bytes().to_vec();
+    for (tag, permissions, id) in entries {
+        acl.extend(
+            [&tag.to_le_bytes()[..], &permissions.to_le_bytes(), &id.to_le_bytes()].concat(),
+        );
+    }
+    set(ACL, &acl);
+    set("user.kept", b"1");
+    node.sh("chown 12:34 'my disk'; chmod 751 'my disk'");
+    assert_eq!(node.back_up(false), "");
+
+    node.sh("rm -r \"$V\"; mkdir \"$V\"");
+    set("user.new", b"1");
+    node.restore(false, RESTORED);
+    assert_eq!([ACL, "user.kept", "user.new"].map(get), [Some(acl), Some(b"1".to_vec()), None]);
+    node.sh("rm -r 'my disk'");
+    node.restore(false, RESTORED);
+    assert_eq!(
+        node.sh("stat -c '%u:%g %a' 'my disk'; ls -A | grep -c k3sup || true"),
+        "12:34 751\n0\n"
+    );
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn a_host_with_selinux_keeps_the_labels_that_a_backup_lacks() {
+    let node = Node::new();
+    let label = |path: &str| {
+        let (path, flags) = (node.home.path().join(path), rustix::fs::XattrFlags::empty());
+        rustix::fs::setxattr(path, "security.selinux", b"system_u:object_r:var_t:s0", flags)
+            .unwrap();
+    };
+    node.sh(r#"mv restic real; printf '#!/bin/sh\necho "$@" >%s/last\nexec %s/real "$@"' "$PWD" "$PWD" >restic; chmod 755 restic"#);
+    label("state");
+    for has_labels in [false, true] {
+        if has_labels {
+            label("my disk/data");
+        }
+        assert_eq!(node.back_up(false), "");
+        node.restore(true, RESTORED);
+        assert_eq!(node.sh("cat last").contains("--exclude-xattr=security.selinux"), !has_labels);
+    }
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn files_that_the_application_deletes_meanwhile_leave_a_backup_complete() {
+    let node = Node::new();
+    // The queue is deleted once restic has begun to read it.
+    node.sh(r#"mv restic real; cat >restic <<END
+#!/bin/sh
+case "\$*" in *backup*)
+    mkdir "$V/queue"; (cd "$V/queue"; seq 20000 | xargs touch)
+    (until ls -l /proc/\$\$/fd | grep -q queue; do :; done; rm -r "$V/queue") >/dev/null 2>&1 </dev/null &
+esac
+exec "$PWD/real" "\$@"
+END
+chmod 755 restic"#);
+    assert_eq!(node.back_up(false), "");
+    let files = node.send(&json!("list"))[0]["files"].as_u64().unwrap();
+    assert!(files < 20000, "{files}");
+}

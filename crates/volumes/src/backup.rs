@@ -4,10 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::directory::{self, Directory, OWN_PREFIX};
-use crate::history::{COMPLETE, expired, rival_of};
+use crate::history::{COMPLETE, HOLDS, rival_of};
 use crate::json::{number, text};
 use crate::kubernetes::{self, Dump};
 use crate::restic::{INCOMPLETE, Restic, TRANSFER_TIMEOUT};
+use crate::retention::{expired, holds};
 use crate::volume::COMMAND;
 use crate::{
     Backup, BackupChoice, Config, NodeState, Result, Volume, VolumeState, now_unix_s, repository,
@@ -43,9 +44,18 @@ impl Scope<'_> {
     }
 }
 
-/// Backs up the volumes in `scope`, and returns their results. With `force`, it accepts an emptied
-/// volume, another disk and a lost repository.
-pub(crate) async fn run(config: &Config, scope: Scope<'_>, force: bool) -> Result<NodeState> {
+/// What the user accepts in one run.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Consent {
+    /// An emptied volume, another disk and a lost repository.
+    pub(crate) force: bool,
+    /// The expiry of the backups that were held before this run.
+    pub(crate) release: bool,
+}
+
+/// Backs up the volumes in `scope`, and returns their results.
+pub(crate) async fn run(config: &Config, scope: Scope<'_>, consent: Consent) -> Result<NodeState> {
+    let force = consent.force;
     let lock = state::lock(config)?;
     let (mut state, started_at) = (NodeState::read(config), now_unix_s());
     state.problems.retain(|it| matches!(scope, Scope::Outstanding) && !it.starts_with(UNLISTED));
@@ -63,7 +73,7 @@ pub(crate) async fn run(config: &Config, scope: Scope<'_>, force: bool) -> Resul
     } else {
         list(&restic, force, is_member).await
     };
-    let mut job = Job { restic, writer, force, older, expired: Vec::new() };
+    let mut job = Job { restic, writer, consent, older, expired: Vec::new() };
     let mut results = Vec::new();
     for (index, mut volume) in selected {
         volume.failure = job.back_up(&mut volume).await.err();
@@ -120,7 +130,7 @@ async fn list(restic: &Restic<'_>, force: bool, is_member: bool) -> Result<Vec<B
 struct Job<'a> {
     restic: Restic<'a>,
     writer: String,
-    force: bool,
+    consent: Consent,
     /// The backups from before this run.
     older: Result<Vec<Backup>>,
     expired: Vec<String>,
@@ -132,6 +142,7 @@ impl Job<'_> {
         let older = self.older.as_ref()?;
         state.last = BackupChoice::Newest.select(older, &config.cluster, volume).cloned();
         let directory = Directory::resolve(config, &volume.path)?;
+        state.was_empty |= !directory.has_files()?;
         self.check(volume, &directory, state.last.as_ref())?;
         config.report_progress(&format!("{}: starting", volume.claim));
         let expects_dump =
@@ -152,13 +163,22 @@ impl Job<'_> {
             mount: directory.mount_tag(),
             ..Backup::default()
         };
-        let result = self.upload(&mut backup).await;
+        let mut result = self.upload(&mut backup).await;
+        if result.is_ok() {
+            if let Some(mut last) = state.last.clone() {
+                // A loss that this backup is the first to show has not been released.
+                last.holds.retain(|_| !self.consent.release);
+                backup.holds = holds(older, &last, &backup, state.was_empty);
+            }
+            result = self.mark_complete(&mut backup).await;
+        }
         // The backups of a database that is down must not displace those from when it worked.
         if !backup.id.is_empty() && !matches!(dump, Dump::Skipped(_)) {
-            self.expired.extend(expired(older, &backup, config.retention));
+            self.expired.extend(expired(older, &backup, config.retention, config.periods));
         }
         result?;
         (state.warnings, state.last) = (warnings(volume, &directory, dump), Some(backup));
+        state.was_empty = false;
         Ok(())
     }
 
@@ -172,7 +192,7 @@ impl Job<'_> {
         if !directory.path.exists() {
             return Err(format!("{path} does not exist; mount its disk, or run {restore}"));
         }
-        let change = match last.filter(|_| !self.force) {
+        let change = match last.filter(|_| !self.consent.force) {
             Some(last) if last.writer == self.writer && last.mount != directory.mount_tag() => {
                 format!("was on the mount {}, and is now on {}", last.mount, directory.mount_tag())
             }
@@ -198,16 +218,27 @@ impl Job<'_> {
         let outcome = self.restic.run(&arguments, TRANSFER_TIMEOUT, &report).await?;
         let summary = outcome.messages.last().cloned().unwrap_or_default();
         backup.id = format!("{:.8}", text(&summary, "/snapshot_id"));
-        if outcome.code == INCOMPLETE {
-            return Err(format!("the backup {} is incomplete: {}", backup.id, outcome.error));
-        }
-        outcome.success()?;
-        let tagged =
-            self.restic.call(&["tag", "--add", COMPLETE, &backup.id], EDIT_TIMEOUT).await?;
-        let id = tagged.iter().find_map(|it| it.get("new_snapshot_id")?.as_str());
-        backup.id = format!("{:.8}", id.ok_or("restic has not marked the backup as complete")?);
         backup.files = number(&summary, "/total_files_processed");
         backup.bytes = number(&summary, "/total_bytes_processed");
+        if outcome.code != INCOMPLETE {
+            return outcome.success().map(drop);
+        }
+        // The files of a disk that has gone away look deleted too.
+        let is_in_place = Directory::resolve(config, &backup.path)
+            .is_ok_and(|it| it.path.exists() && it.mount_tag() == backup.mount);
+        if outcome.lacks_only_deleted_files && is_in_place {
+            return Ok(());
+        }
+        Err(format!("the backup {} is incomplete: {}", backup.id, outcome.error))
+    }
+
+    /// Adds the tags that depend on the result, which gives the backup another ID.
+    async fn mark_complete(&self, backup: &mut Backup) -> Result<()> {
+        let holds = backup.holds.iter().map(|id| format!("{HOLDS}{id}"));
+        let tags = holds.chain([COMPLETE.to_owned()]).collect::<Vec<_>>().join(",");
+        let tagged = self.restic.call(&["tag", "--add", &tags, &backup.id], EDIT_TIMEOUT).await?;
+        let id = tagged.iter().find_map(|it| it.get("new_snapshot_id")?.as_str());
+        backup.id = format!("{:.8}", id.ok_or("restic has not marked the backup as complete")?);
         backup.is_complete = true;
         Ok(())
     }

@@ -10,6 +10,7 @@ use k3sup_rs_cluster::snapshots::schedule::Schedule;
 use k3sup_rs_core::secret::Secret;
 use serde::{Deserialize, Serialize};
 
+use crate::retention::Periods;
 use crate::{Result, at};
 
 /// The directories whose files must neither leave the host nor be replaced. A volume can name any path.
@@ -29,14 +30,50 @@ pub struct Settings {
     environment: BTreeMap<String, serde_json::Value>,
     schedule: String,
     retention: usize,
+    #[serde(flatten)]
+    periods: Periods,
+    #[serde(default)]
+    off_site: bool,
+    mount: Option<Mount>,
+}
+
+/// The file system that `up` mounts for the repository.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Mount {
+    path: PathBuf,
+    src: String,
+    fstype: String,
+    opts: String,
+}
+
+impl Mount {
+    fn has_password(&self) -> bool {
+        let mut names = self.opts.split(',').filter_map(|it| Some(it.split_once('=')?.0));
+        names.any(|it| ["pass", "password", "secret"].contains(&it))
+    }
 }
 
 impl Settings {
+    /// Returns the repository's file system, if the inventory mounts it. It holds no secret.
+    pub fn mount(&self) -> Option<&Mount> {
+        self.mount.as_ref()
+    }
+
+    /// Returns whether the user vouches that the repository and the access to it outlast the nodes.
+    pub fn is_off_site(&self) -> bool {
+        self.off_site
+    }
+
     /// Checks what the catalog of variables cannot.
     pub fn validate(&self) -> Result<()> {
         let repository = self.repository.expose();
         let is_reserved = |name: &String| {
             name.starts_with("RESTIC_PASSWORD") || name.starts_with("RESTIC_REPOSITORY")
+        };
+        let holds_repository = |path: &Path| {
+            path.parent().is_some() && local_path(repository).is_some_and(|it| it.starts_with(path))
         };
         let problem = if !BACKENDS.iter().any(|it| repository.starts_with(it)) {
             "`repository` must be a location of restic, such as s3:https://HOST/BUCKET/FOLDER, or an absolute path"
@@ -46,6 +83,12 @@ impl Settings {
             "`access_key` and `secret_key` must be set together"
         } else if self.environment.keys().any(is_reserved) {
             "`environment` must not set restic's repository or password"
+        } else if self.retention == 0 && self.periods != Periods::default() {
+            "`retention: 0` keeps all backups, so the `keep_` rules would have no effect; set `retention: 1`"
+        } else if self.mount.as_ref().is_some_and(|it| !holds_repository(&it.path)) {
+            "`mount.path` must be `repository` or one of its parents, other than /"
+        } else if self.mount.as_ref().is_some_and(Mount::has_password) {
+            "every user of a host can read `mount.opts`; put the password into one of `files`, and name that with an option such as `credentials=FILE`"
         } else {
             return Schedule::parse(&self.schedule).map(drop);
         };
@@ -56,7 +99,9 @@ impl Settings {
     pub fn environment(&self, node: &str) -> BTreeMap<String, SecretText> {
         let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, self.password.expose().as_bytes());
         let password = hex::encode(ring::hmac::sign(&key, node.as_bytes()));
-        let repository = format!("{}/{node}", self.repository.expose().trim_end_matches('/'));
+        let base = self.repository.expose().trim_end_matches('/');
+        let is_bare_bucket = base.strip_prefix("b2:").is_some_and(|it| !it.contains(':'));
+        let repository = format!("{base}{}{node}", if is_bare_bucket { ':' } else { '/' });
         let given = self.environment.iter().map(|(name, value)| {
             (
                 name.as_str(),
@@ -100,6 +145,9 @@ impl Settings {
             environment: self.environment(node),
             schedule: self.schedule.clone(),
             retention: self.retention,
+            periods: self.periods,
+            is_off_site: self.off_site,
+            arguments: Vec::new(),
             restic: format!("{bin_dir}/k3sup-restic"),
             kubeconfig: format!("{data_dir}/{credentials}/kubelet.kubeconfig"),
             ctr: ctr.map(str::to_owned).into(),
@@ -124,6 +172,13 @@ pub struct Config {
     pub environment: BTreeMap<String, SecretText>,
     schedule: String,
     pub(crate) retention: usize,
+    #[serde(flatten)]
+    pub(crate) periods: Periods,
+    #[serde(default)]
+    pub(crate) is_off_site: bool,
+    /// Further arguments of restic, which only the control node needs.
+    #[serde(skip)]
+    pub(crate) arguments: Vec<String>,
     /// The path of restic.
     pub restic: String,
     pub(crate) kubeconfig: String,
@@ -144,6 +199,11 @@ impl Config {
             .map_err(|_| format!("{} is damaged; run `k3sup-rs up`", path.display()))
     }
 
+    /// Returns the location of the repository, which may contain a password.
+    pub(crate) fn location(&self) -> &str {
+        self.environment.get("RESTIC_REPOSITORY").map(|it| it.0.expose()).unwrap_or_default()
+    }
+
     /// Returns the file with one line about the running backup or restore.
     pub fn progress_file(&self) -> PathBuf {
         self.directory.join("progress")
@@ -158,5 +218,42 @@ impl Config {
     pub(crate) fn next_after(&self, unix_s: u64) -> Option<u64> {
         let time = DateTime::from_timestamp(i64::try_from(unix_s).ok()?, 0)?.with_timezone(&Local);
         Schedule::parse(&self.schedule).ok()?.next(&time)?.timestamp().try_into().ok()
+    }
+}
+
+/// Returns the directory of a repository that is not on a server.
+pub(crate) fn local_path(location: &str) -> Option<&Path> {
+    Some(Path::new(location.strip_prefix("local:").unwrap_or(location)))
+        .filter(|it| it.is_absolute())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value as Json, json};
+
+    use super::*;
+
+    fn settings(repository: &str, mut more: Json) -> Settings {
+        let common = json!({ "repository": repository, "password": "p", "schedule": "@daily", "retention": 0 });
+        more.as_object_mut().unwrap().extend(common.as_object().unwrap().clone());
+        serde_json::from_value(more).unwrap()
+    }
+
+    #[test]
+    fn the_node_becomes_a_folder_in_the_syntax_of_the_backend() {
+        for (given, expected) in [("b2:b", "b2:b:n"), ("b2:b:f/", "b2:b:f/n"), ("/nas", "/nas/n")] {
+            let environment = settings(given, json!({})).environment("n");
+            assert_eq!(environment["RESTIC_REPOSITORY"].0.expose(), expected);
+        }
+    }
+
+    #[test]
+    fn a_setting_that_has_no_effect_or_shows_a_secret_is_refused() {
+        let mount = |path| json!({ "mount": { "path": path } });
+        assert_eq!(settings("/nas/volumes", mount("/nas")).validate(), Ok(()));
+        let with_password = json!({ "mount": { "path": "/nas", "opts": "user=u,password=p" } });
+        for more in [mount("/"), mount("/other"), with_password, json!({ "keep_weekly": 4 })] {
+            assert!(settings("/nas/volumes", more).validate().is_err());
+        }
     }
 }

@@ -8,9 +8,9 @@ use std::path::{Component, Path, PathBuf};
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::fs::{create_private_dir, fstab, parent, remove_dir_all, sync_dir};
 
-use crate::{Config, Result, at};
+use crate::{Config, Result, at, attributes};
 
-const MOUNT_TABLE: &str = "/proc/self/mounts";
+pub(crate) const MOUNT_TABLE: &str = "/proc/self/mounts";
 
 /// The start of the names that a restore creates. They are inside a volume that is a mount point.
 pub(crate) const OWN_PREFIX: &str = ".k3sup-";
@@ -57,7 +57,7 @@ impl Directory {
         let digest = hex::encode(Sha256::digest(
             format!("{} {}", config.node, resolved.display()).as_bytes(),
         ));
-        let home = if is_boundary { &resolved } else { parent(&resolved) };
+        let home = if is_boundary { &resolved } else { parent(first_missing(&resolved)) };
         let staging = home.join(format!("{OWN_PREFIX}restore-{digest:.16}"));
         Ok(Self { path: resolved, mount_point, staging })
     }
@@ -65,11 +65,6 @@ impl Directory {
     /// Returns the mount point in the form of [`crate::Backup::mount`].
     pub(crate) fn mount_tag(&self) -> String {
         mount_tag(&self.mount_point)
-    }
-
-    /// Returns a mount point of `/etc/fstab` that would hold the directory, but is not mounted.
-    pub(crate) fn missing_mount(&self) -> Option<PathBuf> {
-        fstab::missing_mount(&read_table("/etc/fstab"), &read_table(MOUNT_TABLE), &self.path)
     }
 
     /// Returns whether it holds anything but empty directories, which the kubelet creates for `subPath`.
@@ -89,20 +84,9 @@ impl Directory {
         self.staging.join(MOVING).exists()
     }
 
-    /// Creates the parent. Provisioners make volumes writable for everybody, so it is private.
-    pub(crate) fn create_parent(&self) -> io::Result<()> {
-        let home = parent(&self.path);
-        if home.exists() {
-            return Ok(());
-        }
-        fs::create_dir_all(parent(home))?;
-        create_private_dir(home)
-    }
-
     /// Returns an empty directory for restic's output.
     pub(crate) fn start_staging(&self) -> io::Result<PathBuf> {
         self.discard_staged()?;
-        self.create_parent()?;
         create_private_dir(&self.staging)?;
         Ok(self.staging.join("files"))
     }
@@ -117,16 +101,34 @@ impl Directory {
         if path.exists() { remove_dir_all(path) } else { Ok(()) }
     }
 
-    /// Gives the directory the entries, owner and mode of `staged`. Returns the place of its former entries.
+    /// Gives the directory the entries and the metadata of the directory `source` in the restored
+    /// `tree`. Missing parents come from there too. Returns the place of its former entries.
     ///
     /// An existing directory is not replaced, because it may be a mount point or be mounted in a pod.
-    pub(crate) fn take(&self, staged: &Path) -> io::Result<Option<PathBuf>> {
+    pub(crate) fn take(&self, tree: &Path, source: &Path) -> io::Result<Option<PathBuf>> {
+        let staged = &below(tree, source);
+        // A link in the backup must not lead out of the tree.
+        if !staged.is_dir() || staged.canonicalize()? != *staged {
+            return Err(io::Error::other(format!(
+                "the backup has no directory {}",
+                source.display()
+            )));
+        }
         rustix::fs::syncfs(File::open(staged)?)?;
         if !self.path.exists() {
-            fs::rename(staged, &self.path)?;
-            return sync_dir(parent(&self.path)).map(|()| None);
+            let (from, to) = if parent(source) == parent(&self.path) && !parent(source).exists() {
+                fs::rename(staged, below(tree, &self.path))?;
+                sync_dir(parent(staged))?;
+                let top = first_missing(&self.path);
+                (below(tree, top), top)
+            } else {
+                create_parent(&self.path)?;
+                (staged.clone(), self.path.as_path())
+            };
+            fs::rename(from, to)?;
+            return sync_dir(parent(to)).map(|()| None);
         }
-        let (root, former) = (staged.metadata()?, entries(&self.path)?);
+        let (former, modified) = (entries(&self.path)?, staged.metadata()?.modified()?);
         let aside = (!former.is_empty()).then(|| self.create_aside()).transpose()?;
         File::create(self.staging.join(MOVING))?;
         sync_dir(&self.staging)?;
@@ -134,8 +136,8 @@ impl Directory {
             move_into(&former, aside)?;
         }
         move_into(&entries(staged)?, &self.path)?;
-        std::os::unix::fs::chown(&self.path, Some(root.uid()), Some(root.gid()))?;
-        fs::set_permissions(&self.path, root.permissions())?;
+        attributes::copy(staged, &self.path)?;
+        File::open(&self.path)?.set_modified(modified)?;
         sync_dir(&self.path)?;
         fs::remove_file(self.staging.join(MOVING))?;
         sync_dir(&self.staging).map(|()| aside)
@@ -154,6 +156,30 @@ impl Directory {
     }
 }
 
+/// Creates the parent of a volume. Provisioners make volumes writable for everybody, so it is private.
+pub(crate) fn create_parent(path: &Path) -> io::Result<()> {
+    let home = parent(path);
+    if home.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(parent(home))?;
+    create_private_dir(home)
+}
+
+/// Returns the topmost of the missing parents of `path`, or else `path`.
+fn first_missing(path: &Path) -> &Path {
+    path.ancestors().take_while(|it| !it.exists()).last().unwrap_or(path)
+}
+
+fn below(root: &Path, path: &Path) -> PathBuf {
+    root.join(path.strip_prefix("/").unwrap_or(path))
+}
+
+/// Returns a mount point of `/etc/fstab` that would hold `path`, but is not mounted.
+pub(crate) fn missing_mount(path: &Path) -> Option<PathBuf> {
+    fstab::missing_mount(&read_table("/etc/fstab"), &read_table(MOUNT_TABLE), path)
+}
+
 pub(crate) fn mount_tag(path: &Path) -> String {
     k3sup_rs_kube::escape(&path.to_string_lossy()).replace("%2F", "/")
 }
@@ -163,14 +189,14 @@ pub(crate) fn device(path: &Path) -> Option<u64> {
 }
 
 /// Resolves the part of `path` that exists. A broken link is an error.
-fn without_links(path: &Path) -> io::Result<PathBuf> {
+pub(crate) fn without_links(path: &Path) -> io::Result<PathBuf> {
     match (path.symlink_metadata(), path.parent().zip(path.file_name())) {
         (Err(_), Some((parent, name))) => Ok(without_links(parent)?.join(name)),
         _ => path.canonicalize(),
     }
 }
 
-fn read_table(path: &str) -> String {
+pub(crate) fn read_table(path: &str) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 

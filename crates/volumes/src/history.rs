@@ -1,4 +1,4 @@
-//! Decides which backup is restored, and which ones expire.
+//! Describes a backup, and decides which one is restored.
 
 use chrono::DateTime;
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,9 @@ use crate::json::{items, number, text};
 
 /// The tag that a backup gets once restic has read every file. restic also saves one that lacks some.
 pub(crate) const COMPLETE: &str = "complete";
+
+/// The start of a tag with the ID of a backup that must not expire.
+pub(crate) const HOLDS: &str = "holds=";
 
 /// One snapshot of restic.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -31,6 +34,9 @@ pub struct Backup {
     pub cluster: String,
     /// The claim, as `namespace/name`.
     pub claim: String,
+    /// The IDs of the last backups from before the volume was emptied or shrank sharply. They do not
+    /// expire while the newest backup holds them.
+    pub holds: Vec<String>,
     pub(crate) claim_uid: String,
     pub(crate) volume: String,
     /// The installation that wrote it. A restored copy of a node has the same name and claims.
@@ -48,7 +54,7 @@ impl Backup {
             |prefix| tags().find_map(|it| it.strip_prefix(prefix)).unwrap_or_default().to_owned();
         let time = DateTime::parse_from_rfc3339(text(snapshot, "/time")).unwrap_or_default();
         Self {
-            id: text(snapshot, "/short_id").to_owned(),
+            id: format!("{:.8}", text(snapshot, "/id")),
             created_unix_s: time.timestamp().unsigned_abs(),
             bytes: number(snapshot, "/summary/total_bytes_processed"),
             files: number(snapshot, "/summary/total_files_processed"),
@@ -56,6 +62,7 @@ impl Backup {
             has_dump: tag("mode=") == "dump",
             cluster: tag("cluster="),
             claim: tag("claim="),
+            holds: tags().filter_map(|it| it.strip_prefix(HOLDS)).map(str::to_owned).collect(),
             claim_uid: tag("uid="),
             volume: tag("volume="),
             writer: tag("writer="),
@@ -139,22 +146,11 @@ pub(crate) fn mark_rivals(backups: &mut [Backup], cluster: &str, writer: &str) {
     }
 }
 
-/// Returns the IDs of the `older` backups that `new` makes obsolete. A `retention` of 0 keeps all.
-pub(crate) fn expired(older: &[Backup], new: &Backup, retention: usize) -> Vec<String> {
-    let own = older
-        .iter()
-        .rev()
-        .filter(|it| retention > 0 && it.writer == new.writer && it.claim_uid == new.claim_uid);
-    let (complete, incomplete): (Vec<_>, Vec<_>) = own.partition(|it| it.is_complete);
-    let kept = if new.is_complete { retention.saturating_sub(1) } else { usize::MAX };
-    complete.into_iter().skip(kept).chain(incomplete).map(|it| it.id.clone()).collect()
-}
-
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn backup(time: u64, cluster: &str, is_complete: bool) -> Backup {
+    pub(crate) fn backup(time: u64, cluster: &str, is_complete: bool) -> Backup {
         let (id, cluster) = (time.to_string(), cluster.to_owned());
         Backup {
             id,
@@ -166,7 +162,7 @@ mod tests {
         }
     }
 
-    fn history() -> [Backup; 4] {
+    pub(crate) fn history() -> [Backup; 4] {
         [
             backup(10, "live", true),
             backup(20, "live", true),
@@ -184,15 +180,5 @@ mod tests {
         assert_eq!(selected(BackupChoice::Nearest(14), "live"), 10);
         assert_eq!(selected(BackupChoice::Newest, "renamed"), 40);
         assert_eq!(selected(BackupChoice::Id("30".to_owned()), "live"), 30);
-    }
-
-    #[test]
-    fn only_a_complete_backup_of_the_same_writer_and_claim_displaces_another() {
-        assert_eq!(expired(&history(), &backup(50, "live", true), 2), ["10", "30"]);
-        assert_eq!(expired(&history(), &backup(50, "live", false), 1), ["30"]);
-        assert_eq!(expired(&history(), &backup(50, "drill", true), 1), ["40"]);
-        let other_claim = Backup { claim_uid: "2".to_owned(), ..backup(50, "live", true) };
-        assert!(expired(&history(), &other_claim, 1).is_empty());
-        assert!(expired(&history(), &backup(50, "live", true), 0).is_empty());
     }
 }

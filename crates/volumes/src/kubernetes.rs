@@ -76,18 +76,33 @@ pub(crate) async fn dump(config: &Config, volume: &Volume) -> Result<Dump> {
         pods.iter().filter_map(|pod| Some((pod, annotation(pod, COMMAND)?))).collect();
     commands.extend(pods.iter().filter_map(|pod| Some((pod, volume.command.as_deref()?))));
     let runnable =
-        commands.iter().find_map(|(pod, command)| Some((container(pod, volume)?, command)));
+        commands.iter().find_map(|(pod, command)| Some((pod, container(pod, volume)?, command)));
     match runnable {
-        Some((container, command)) => {
-            execute(config, container, command).await.map(|()| Dump::Written)
+        Some((pod, Container { name, id }, command)) => {
+            execute(config, id, command).await.map(|()| Dump::Written).map_err(|reason| {
+                let [namespace, pod] =
+                    ["/metadata/namespace", "/metadata/name"].map(|it| text(pod, it));
+                format!(
+                    "in the container {name} of the pod {namespace}/{pod} on {}, {reason}",
+                    config.node
+                )
+            })
         }
         None if commands.is_empty() && volume.command.is_none() => Ok(Dump::Unrequested),
-        None => Ok(Dump::Skipped("no running container mounts the volume".to_owned())),
+        None => {
+            Ok(Dump::Skipped(format!("no running container on {} mounts the volume", config.node)))
+        }
     }
 }
 
-/// Returns the ID of the first or default container that mounts `volume`, if that is running.
-fn container<'a>(pod: &'a Json, volume: &Volume) -> Option<&'a str> {
+struct Container<'a> {
+    name: &'a str,
+    /// Its ID in containerd.
+    id: &'a str,
+}
+
+/// Returns the first or default container that mounts `volume`, if that is running.
+fn container<'a>(pod: &'a Json, volume: &Volume) -> Option<Container<'a>> {
     let name = volume.name_in(pod)?;
     let mounts = |it: &&Json| items(it, "/volumeMounts").iter().any(|it| text(it, "/name") == name);
     let names = items(pod, "/spec/containers").iter().filter(mounts).map(|it| text(it, "/name"));
@@ -95,7 +110,7 @@ fn container<'a>(pod: &'a Json, volume: &Volume) -> Option<&'a str> {
     let status =
         items(pod, "/status/containerStatuses").iter().find(|it| text(it, "/name") == chosen)?;
     status.pointer("/state/running")?;
-    text(status, "/containerID").rsplit('/').next()
+    Some(Container { name: chosen, id: text(status, "/containerID").rsplit('/').next()? })
 }
 
 async fn execute(config: &Config, container: &str, script: &str) -> Result<()> {

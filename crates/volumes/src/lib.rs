@@ -2,12 +2,14 @@
 //!
 //! This crate is internal to k3sup-rs. Programs use `k3sup_rs::ops` and `k3sup_rs::types`.
 //!
-//! `volume` and `history` are pure, and the control node uses them too. The other modules run on the
-//! node, in its [service](serve) or for one [`Request`]. Each node has a repository of its own, so it
+//! `volume` and `history` are pure, and the control node uses them too, as it does `control_node`. The
+//! other modules run on the node, in its [service](serve) or for one [`Request`]. Each node has a repository of its own, so it
 //! cannot read the volumes of another, and never competes for a lock.
 
+mod attributes;
 mod backup;
 mod config;
+mod control_node;
 mod directory;
 mod history;
 mod kubernetes;
@@ -15,17 +17,21 @@ mod repository;
 mod request;
 mod restic;
 mod restore;
+mod retention;
 mod service;
 mod state;
+mod storage;
 mod volume;
 
-pub use config::{Config, Settings};
+pub use config::{Config, Mount, Settings};
+pub use control_node::{HostFile, RepositoryReader};
 pub use history::{Backup, BackupChoice};
-pub use repository::open;
+pub use repository::{inspect, open};
 pub use request::Request;
 pub use restore::{Restoration, RestoreOptions, RestoreResult};
 pub use service::serve;
 pub use state::{NodeState, VolumeState};
+pub use storage::{Server, Storage};
 pub use volume::Volume;
 
 /// An error is a message for the user, which crosses the connection to the control node as text.

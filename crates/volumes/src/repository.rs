@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use k3sup_rs_core::digest::Sha256;
 
+use crate::config::local_path;
 use crate::history::mark_rivals;
 use crate::json::{items, number, text};
 use crate::restic::{NO_REPOSITORY, Restic, TRANSFER_TIMEOUT};
-use crate::{Backup, Config, NodeState, Result, now_unix_s, state};
+use crate::{Backup, Config, NodeState, Result, Storage, now_unix_s, state, storage};
 
 /// The time limit of a query. By itself, restic retries an unreachable repository for 15 minutes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The same for a query whose only result is a warning.
+const HINT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const WEEK_SECONDS: u64 = 7 * 24 * 3600;
 
@@ -41,14 +45,43 @@ pub async fn open(config: &Config) -> Result<()> {
     }
 }
 
+/// Returns the warnings of `up` about the repository: the backups that a new cluster will not use, or
+/// else a place on the node's own disk. It changes nothing.
+pub async fn inspect(config: &Config, is_new_cluster: bool) -> Result<Vec<String>> {
+    storage::require_mount(config)?;
+    let Config { node, cluster, .. } = config;
+    if is_new_cluster {
+        // The test of the configuration reports a repository that does not open.
+        let listing =
+            tokio::time::timeout(HINT_TIMEOUT, list(&Restic { config, lock: None })).await;
+        let mut backups = listing.into_iter().flatten().flatten().flatten();
+        let warning = backups.rfind(|it| it.cluster == *cluster).map(|newest| {
+            format!(
+                "the repository of {node} has backups of cluster {cluster}, such as {newest} for {}, but this run creates an EMPTY cluster; to bring the old one back, run `k3sup-rs restore --snapshot latest` instead",
+                newest.claim
+            )
+        });
+        return Ok(Vec::from_iter(warning));
+    }
+    let Some(path) = local_path(config.location()).filter(|_| !config.is_off_site) else {
+        return Ok(Vec::new());
+    };
+    let warning = Storage::of_directory(path).await.own_disk.map(|_| {
+        format!(
+            "the repository {} is on a disk of {node}, so its backups are lost with that host; use other storage, or set `volume_backup.off_site: true` if this storage outlasts the host",
+            path.display()
+        )
+    });
+    Ok(Vec::from_iter(warning))
+}
+
 pub(crate) async fn create(restic: &Restic<'_>) -> Result<()> {
     restic.call(&["init"], QUERY_TIMEOUT).await.map(drop)
 }
 
 /// The location may contain a password.
 pub(crate) fn location_digest(config: &Config) -> String {
-    let location = config.environment.get("RESTIC_REPOSITORY").map(|it| it.0.expose());
-    hex::encode(Sha256::digest(location.unwrap_or_default().as_bytes()))
+    hex::encode(Sha256::digest(config.location().as_bytes()))
 }
 
 /// Returns the backups, oldest first, or `None` if there is no repository.

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use crate::backup::{self, Scope};
+use crate::backup::{self, Consent, Scope};
 use crate::restic::Restic;
-use crate::{Config, NodeState, RestoreOptions, Result, Volume, repository, restore};
+use crate::{Config, NodeState, RestoreOptions, Result, Storage, Volume, repository, restore};
 
 /// A request to a node. It comes with its configuration, so it works before the node is installed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -16,12 +16,17 @@ pub enum Request {
     State,
     /// Returns the [`crate::Backup`]s in the repository, or null if there is none.
     List,
+    /// Returns the [`Storage`].
+    Storage,
     /// Returns a [`NodeState`] with the volumes that were tried.
     Backup {
         /// The claims; all if there are none.
         claims: Vec<String>,
         /// Accepts an emptied volume, another disk and a lost repository.
         force: bool,
+        /// Lets the backups expire that these claims hold.
+        #[serde(default)]
+        release: bool,
     },
     /// Returns a list of [`crate::Restoration`]s.
     Restore(Vec<Volume>, RestoreOptions),
@@ -33,9 +38,12 @@ impl Request {
         Ok(match self {
             Self::State => json!(NodeState::read(config)),
             Self::List => json!(repository::list(&Restic { config, lock: None }).await?),
-            Self::Backup { claims, force } => {
+            Self::Storage => json!(Storage::of(config).await),
+            Self::Backup { claims, force, release } => {
                 let scope = if claims.is_empty() { Scope::All } else { Scope::Claims(claims) };
-                let mut state = backup::run(config, scope, *force).await?;
+                let mut state =
+                    backup::run(config, scope, Consent { force: *force, release: *release })
+                        .await?;
                 state.is_damaged =
                     state.is_damaged && repository::confirm_repair(config).await.is_err();
                 for volume in state.volumes.iter_mut().filter(|_| state.is_damaged) {

@@ -17,6 +17,12 @@ pub(crate) const NO_REPOSITORY: i32 = 10;
 const LOCKED: i32 = 11;
 const WRONG_PASSWORD: i32 = 12;
 
+/// Go's text for `ENOENT`. restic reports no error number.
+const ENOENT: &str = "no such file or directory";
+
+/// The search path of programs on a node.
+pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
 /// The time limit of a command that moves data.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
@@ -36,6 +42,8 @@ pub(crate) struct Outcome {
     pub(crate) messages: Vec<Json>,
     /// The cause of a failure.
     pub(crate) error: String,
+    /// Whether it has reported files that it could not read, and all of them had been deleted.
+    pub(crate) lacks_only_deleted_files: bool,
 }
 
 impl Outcome {
@@ -91,7 +99,7 @@ impl Restic<'_> {
     }
 
     /// Returns the whole output of a command that takes no lock, if it succeeds.
-    async fn read(&self, arguments: &[&str]) -> Option<String> {
+    pub(crate) async fn read(&self, arguments: &[&str]) -> Option<String> {
         let output = self.command().ok()?.arg("--no-lock").args(arguments).output().await.ok()?;
         String::from_utf8(output.stdout).ok().filter(|_| output.status.success())
     }
@@ -113,10 +121,20 @@ impl Restic<'_> {
             messages.extend((!message.is_null()).then_some(message));
             Ok(())
         });
+        let (mut has_deleted_files, mut has_unread_files) = (false, false);
         // The first error names a file or a request, and the last one says how the command ended.
         let diagnostics = for_each_line(stderr, |line, message| {
             let error =
                 message.pointer("/error/message").or(message.get("message")).and_then(Json::as_str);
+            if text(&message, "/message_type") == "error" {
+                if error.is_some_and(|it| it.ends_with(ENOENT))
+                    && ["archival", "scan"].contains(&text(&message, "/during"))
+                {
+                    has_deleted_files = true;
+                    return Ok(());
+                }
+                has_unread_files = true;
+            }
             errors.truncate(1);
             errors.extend(error.unwrap_or(line).lines().next().map(str::to_owned));
             Ok(())
@@ -131,19 +149,17 @@ impl Restic<'_> {
             let cause = errors.last().map_or("it reported no error", String::as_str);
             format!("restic did not finish within {} s: {cause}", timeout.as_secs())
         })??;
-        Ok(Outcome { code, messages, error: errors.join("; ") })
+        let lacks_only_deleted_files = has_deleted_files && !has_unread_files;
+        Ok(Outcome { code, messages, error: errors.join("; "), lacks_only_deleted_files })
     }
 
     fn command(&self) -> Result<Command> {
+        crate::storage::require_mount(self.config)?;
         let lock = self.lock.map(File::try_clone).transpose().map_err(|error| error.to_string())?;
         let mut command = Command::new(&self.config.restic);
-        command.args(["--json", "--cleanup-cache"]);
+        command.args(["--json", "--cleanup-cache"]).args(&self.config.arguments);
         // A test from the control node must have the same result as a run of the service.
-        command.env_clear().envs([
-            ("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"),
-            ("HOME", "/root"),
-            ("RESTIC_PROGRESS_FPS", "5"),
-        ]);
+        command.env_clear().envs([("PATH", PATH), ("HOME", "/root"), ("RESTIC_PROGRESS_FPS", "5")]);
         command.env("RESTIC_CACHE_DIR", self.config.directory.join("cache"));
         command.envs(self.config.environment.iter().map(|(name, value)| (name, value.0.expose())));
         command.stdin(lock.map_or_else(Stdio::null, Stdio::from));

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_core::fs::parent;
 use serde::{Deserialize, Serialize};
 
-use crate::directory::{Directory, device};
+use crate::directory::{Directory, create_parent, device, missing_mount};
 use crate::history::rival_of;
-use crate::json::text;
+use crate::json::{items, text};
 use crate::restic::{Restic, TRANSFER_TIMEOUT};
 use crate::{
-    Backup, BackupChoice, Config, NodeState, Result, Volume, at, kubernetes, repository, state,
+    Backup, BackupChoice, Config, NodeState, Result, Volume, at, attributes, kubernetes,
+    repository, state,
 };
 
 /// The options of a restore.
@@ -48,6 +49,8 @@ pub struct Restoration {
     pub previous: Option<PathBuf>,
     /// The time of the snapshot by which the backup was chosen.
     snapshot_unix_s: Option<u64>,
+    /// The ID of the newest backup of a volume that has only incomplete ones.
+    incomplete: Option<String>,
 }
 
 /// The outcome of a restore for one volume.
@@ -76,7 +79,7 @@ impl RestoreResult {
 
 impl std::fmt::Display for Restoration {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { claim, node, path, result, previous, snapshot_unix_s } = self;
+        let Self { claim, node, path, result, previous, snapshot_unix_s, incomplete } = self;
         write!(f, "volume {claim} ({node}:{path}) ")?;
         match result {
             RestoreResult::Restored(backup) => {
@@ -100,11 +103,23 @@ impl std::fmt::Display for Restoration {
                 "keeps files that may be OUTDATED: another host has saved the backup {newer}; to use that, run `k3sup-rs volume restore {claim} --backup {} --overwrite`",
                 newer.id
             )?,
-            RestoreResult::Excluded => write!(f, "has opted out of backups, and starts empty")?,
-            RestoreResult::NoBackup => write!(
-                f,
-                "has NO BACKUP and no files; its pods start empty, or wait until the directory exists"
-            )?,
+            RestoreResult::Excluded => {
+                write!(
+                    f,
+                    "has opted out of backups; {}",
+                    Volume::advice_without_files(node, path)
+                )?;
+            }
+            RestoreResult::NoBackup => {
+                match incomplete {
+                    Some(id) => write!(
+                        f,
+                        "has no files, and only an INCOMPLETE backup; to use that, run `k3sup-rs volume restore {claim} --backup {id} --overwrite`"
+                    )?,
+                    None => write!(f, "has NO BACKUP and no files")?,
+                }
+                write!(f, "; {}", Volume::advice_without_files(node, path))?;
+            }
         }
         previous.iter().try_for_each(|it| write!(f, "; its former files are in {}", it.display()))
     }
@@ -133,7 +148,11 @@ pub(crate) async fn run(
             .await
             .map_err(|reason| format!("cannot restore the volume {claim}: {reason}"))?;
         if volume.sole_node().is_some() || result.has_files() {
+            let listed = job.listing.iter().flatten().flatten().flatten();
+            let own =
+                listed.filter(|it| matches!(result, RestoreResult::NoBackup) && it.is_of(volume));
             restorations.push(Restoration {
+                incomplete: own.filter(|it| !it.is_complete).map(|it| it.id.clone()).next_back(),
                 claim,
                 node: config.node.clone(),
                 path,
@@ -242,7 +261,7 @@ impl Job<'_> {
             && directory.path == Path::new(&backup.path);
         let former = (is_same_place && backup.mount.len() > directory.mount_tag().len())
             .then(|| PathBuf::from(&backup.mount));
-        match former.or_else(|| directory.missing_mount()).filter(|_| !self.options.force) {
+        match former.or_else(|| missing_mount(&directory.path)).filter(|_| !self.options.force) {
             Some(mount) => Err(format!(
                 "its disk {} is not mounted; mount it, or use `k3sup-rs volume restore --force`",
                 mount.display()
@@ -295,19 +314,15 @@ impl Job<'_> {
         directory: &Directory,
         backup: &Backup,
     ) -> Result<Option<PathBuf>> {
-        let (source, target) =
-            (Path::new(&backup.path), directory.start_staging().map_err(at(&directory.staging))?);
-        // The root of a restored tree loses its owner and mode, so the tree starts one level higher.
-        let tree = format!("{}:{}", backup.id, parent(source).display());
-        let arguments = [
-            "restore",
-            "--no-lock",
-            "--sparse",
-            "--verify",
-            "--target",
-            &target.to_string_lossy(),
-            &tree,
-        ];
+        let target = directory.start_staging().map_err(at(&directory.staging))?;
+        let path = target.to_string_lossy();
+        let mut arguments =
+            vec!["restore", "--no-lock", "--sparse", "--verify", "--target", &path, &backup.id];
+        // restic would try to remove the labels that the backup lacks.
+        let needs_labels = attributes::is_labelled(&self.restic.config.directory)
+            && !self.has_labels(backup).await;
+        let without_labels = format!("--exclude-xattr={}", attributes::LABEL);
+        arguments.extend(needs_labels.then_some(without_labels.as_str()));
         let watch = |status: &str| {
             self.restic.config.report_progress(&format!("{}: {status}", volume.claim));
             self.check_space(directory)
@@ -319,17 +334,28 @@ impl Job<'_> {
             return Err(self.with_damage(reason).await);
         }
         self.check_space(directory)?;
-        let staged = target.join(source.file_name().unwrap_or_default());
-        if !staged.symlink_metadata().is_ok_and(|it| it.is_dir()) {
-            return Err(format!("the backup {} has no directory {}", backup.id, backup.path));
-        }
         // A controller may have started the application meanwhile.
         self.check_users(volume, directory).await?;
         if self.keeps(directory)? {
             return Err("something has written to it during the restore, and its files were kept"
                 .to_owned());
         }
-        directory.take(&staged).map_err(at(&directory.path))
+        let previous =
+            directory.take(&target, Path::new(&backup.path)).map_err(at(&directory.path))?;
+        if needs_labels {
+            attributes::relabel(&directory.path).await.map_err(at(&directory.path))?;
+        }
+        Ok(previous)
+    }
+
+    /// Returns whether the volume had SELinux labels when it was saved.
+    async fn has_labels(&self, backup: &Backup) -> bool {
+        let tree = format!("{}:{}", backup.id, parent(Path::new(&backup.path)).display());
+        let tree = self.restic.read(&["cat", "tree", &tree]).await.unwrap_or_default();
+        let tree = serde_json::from_str(&tree).unwrap_or_default();
+        items(&tree, "/nodes/0/extended_attributes")
+            .iter()
+            .any(|it| text(it, "/name") == attributes::LABEL)
     }
 
     /// Adds to the `reason` of a failed download whether the repository is damaged, and records that.
@@ -361,7 +387,7 @@ impl Job<'_> {
 
 /// Creates the directory as local-path-provisioner does, which never creates it a second time.
 fn create_empty(directory: &Directory) -> std::io::Result<()> {
-    directory.create_parent()?;
+    create_parent(&directory.path)?;
     std::fs::create_dir(&directory.path)?;
     std::fs::set_permissions(&directory.path, Permissions::from_mode(0o777))
 }

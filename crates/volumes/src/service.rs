@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::backup::{self, Scope, UNLISTED};
+use crate::backup::{self, Consent, Scope, UNLISTED};
 use crate::{Config, NodeState, Result, now_unix_s, repository};
 
 /// The interval at which the configuration and the clock are read, since both may change.
@@ -30,9 +30,8 @@ pub async fn serve(path: &Path) -> Result<()> {
         } else if retry_at > Instant::now() {
             continue;
         }
-        let state =
-            backup::run(&config, if is_due { Scope::All } else { Scope::Outstanding }, false)
-                .await?;
+        let scope = if is_due { Scope::All } else { Scope::Outstanding };
+        let state = backup::run(&config, scope, Consent::default()).await?;
         log(&state);
         retry_at = Instant::now() + retry_delay(&state);
         let has_saved = state.volumes.iter().any(|it| it.failure.is_none());

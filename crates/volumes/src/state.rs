@@ -48,6 +48,8 @@ pub struct VolumeState {
     pub failure: Option<String>,
     /// The reasons to doubt `last`.
     pub warnings: Vec<String>,
+    /// Whether the volume has been seen without its files since `last`.
+    pub(crate) was_empty: bool,
 }
 
 impl NodeState {

@@ -81,6 +81,14 @@ impl Volume {
         })
     }
 
+    /// Says how to start the pods of a volume that has no files. The kubelet creates no `local` directory.
+    pub fn advice_without_files(node: &str, path: &str) -> String {
+        let path = shell_words::quote(path);
+        format!(
+            "if its pods wait for the directory, `mkdir -p -m 0777 {path}` on {node} starts them empty"
+        )
+    }
+
     /// Returns whether a claim keeps its files in a node's directory.
     pub fn is_local_and_bound(&self) -> bool {
         !self.path.is_empty() && !self.is_released

@@ -32,7 +32,8 @@ Examples:
     #[command(after_help = "\
 Examples:
   k3sup-rs volume backup
-  k3sup-rs volume backup shop/data --force   the volume was emptied on purpose")]
+  k3sup-rs volume backup shop/data --force     the volume was emptied on purpose
+  k3sup-rs volume backup shop/data --release   its earlier files are no longer needed")]
     Backup(BackupArgs),
     /// Restore the files of one claim, whose pods must be stopped
     #[command(after_help = "\
@@ -71,6 +72,9 @@ pub(super) struct BackupArgs {
     /// Accept a volume that has become empty or is on another disk, and replace a lost repository
     #[arg(long)]
     force: bool,
+    /// Let the backups from before a volume was emptied or shrank expire
+    #[arg(long, requires = "claims")]
+    release: bool,
     /// Do not save a snapshot
     #[arg(long)]
     no_snapshot: bool,
@@ -144,6 +148,7 @@ async fn backup(args: BackupArgs) -> Result<(), Failure> {
     let mut request = BackupRequest::default();
     (request.claims, request.force, request.saves_snapshot) =
         (claims, args.force, !args.no_snapshot);
+    request.release = args.release;
     let list = volume::backup(&context, &request).await?;
     show(&list, output, false)?;
     if list.problems.is_empty() && list.volumes.iter().all(|it| it.failure.is_none()) {

@@ -19,6 +19,8 @@ pub struct BackupRequest {
     pub claims: Vec<String>,
     /// Accepts a volume that has become empty or is on another disk, and replaces a lost repository.
     pub force: bool,
+    /// Lets the backups expire that are held because a volume was emptied or shrank.
+    pub release: bool,
     /// Also saves a snapshot, without which a new claim cannot be restored.
     pub saves_snapshot: bool,
 }
@@ -51,7 +53,7 @@ async fn run(operation: &Operation<'_>, request: &BackupRequest) -> Result<Volum
     operation.begin("Back up the volumes?").await?;
     let mut hosts = placement.by_host(inventory);
     hosts.retain(|it| has_backups(it.host));
-    let message = Request::Backup { claims, force: request.force };
+    let message = Request::Backup { claims, force: request.force, release: request.release };
     let send = async |host: &HostVolumes<'_>| {
         NodeSession::open(inventory, &connector, host.host, &host.node)
             .await?

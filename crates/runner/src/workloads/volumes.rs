@@ -29,7 +29,11 @@ const API_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 const WITH_DEFAULTS: &str = "{{ volume_backup | combine({'schedule': k3sup_setting('volume_backup.schedule'), \
-    'retention': k3sup_setting('volume_backup.retention') | int}) }}";
+    'retention': k3sup_setting('volume_backup.retention') | int, \
+    'keep_daily': k3sup_setting('volume_backup.keep_daily') | int, \
+    'keep_weekly': k3sup_setting('volume_backup.keep_weekly') | int, \
+    'keep_monthly': k3sup_setting('volume_backup.keep_monthly') | int, \
+    'off_site': k3sup_setting('volume_backup.off_site') | bool}) }}";
 
 fn refusal(reason: impl std::fmt::Display) -> Failure {
     Failure::new(ExitCode::BadInput, format!("`volume_backup`: {reason}"))

@@ -275,6 +275,21 @@ const VOLUME_BACKUP_KEYS: &[Variable] = &[
     variable("schedule", LINE, "The times of backups, in the syntax of `snapshot.schedule`")
         .default_value("0 */12 * * *"),
     variable("retention", COUNT, "The number of backups to keep per claim; 0 keeps all").default_value("14"),
+    variable("keep_daily", COUNT, "The number of days whose last backups also stay").default_value("0"),
+    variable("keep_weekly", COUNT, "The number of weeks whose last backups also stay").default_value("0"),
+    variable("keep_monthly", COUNT, "The number of months whose last backups also stay").default_value("0"),
+    variable("mount", Record(REPOSITORY_MOUNT_KEYS), "The file system of a `repository` that is a path"),
+    variable("off_site", Boolean, "Declare that the repository, and the access to it, outlast the loss of all nodes")
+        .default_value("false"),
+];
+
+#[rustfmt::skip]
+const REPOSITORY_MOUNT_KEYS: &[Variable] = &[
+    variable("path", LINE, "The mount point").required(),
+    variable("src", LINE, "The device or share, such as `nas:/export`").required(),
+    variable("fstype", WORD, "The type of the file system, such as `nfs`").required(),
+    variable("opts", WORD, "The mount options. `nofail` is added, so that the host boots without it")
+        .default("None"),
 ];
 
 #[rustfmt::skip]

@@ -1,0 +1,139 @@
+//! Decides which backups expire, and which ones are held because their volume has lost files since.
+
+use chrono::{DateTime, Local};
+use serde::{Deserialize, Serialize};
+
+use crate::Backup;
+
+/// The numbers of days, weeks and months whose last backups stay, as with `restic forget`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Periods {
+    #[serde(rename = "keep_daily")]
+    pub(crate) days: usize,
+    #[serde(rename = "keep_weekly")]
+    pub(crate) weeks: usize,
+    #[serde(rename = "keep_monthly")]
+    pub(crate) months: usize,
+}
+
+/// Returns the last backup of each of the `count` latest periods that have any. While there are fewer
+/// periods, the oldest backup stays too. `format` names a period, and `all` starts with the newest.
+fn last_of_periods<'a>(all: &[&'a Backup], format: &str, count: usize) -> Vec<&'a Backup> {
+    let mut kept = all.to_vec();
+    kept.dedup_by_key(|it| {
+        let time = DateTime::from_timestamp(it.created_unix_s.cast_signed(), 0).unwrap_or_default();
+        time.with_timezone(&Local).format(format).to_string()
+    });
+    kept.extend(all.last());
+    kept.truncate(count);
+    kept
+}
+
+/// Returns the IDs of the `older` backups that `new` makes obsolete. The `count` newest complete ones
+/// stay, and all if it is 0.
+pub(crate) fn expired(
+    older: &[Backup],
+    new: &Backup,
+    count: usize,
+    periods: Periods,
+) -> Vec<String> {
+    let own = older
+        .iter()
+        .rev()
+        .filter(|it| count > 0 && it.writer == new.writer && it.claim_uid == new.claim_uid);
+    let (mut complete, incomplete): (Vec<_>, Vec<_>) = own.partition(|it| it.is_complete);
+    if !new.is_complete {
+        complete.clear();
+    }
+    complete.insert(0, new);
+    let rules = [("%F", periods.days), ("%G-%V", periods.weeks), ("%Y-%m", periods.months)];
+    let kept = rules.map(|(format, count)| last_of_periods(&complete, format, count)).concat();
+    let is_kept = |id: &String| new.holds.contains(id) || kept.iter().any(|it| it.id == *id);
+    let candidates = complete.into_iter().skip(count.max(1)).chain(incomplete);
+    candidates.map(|it| it.id.clone()).filter(|id| !is_kept(id)).collect()
+}
+
+/// Returns whether the volume has lost so much between two backups that it may be an accident.
+/// Small volumes vary more.
+fn has_shrunk(last: &Backup, new: &Backup) -> bool {
+    let factor = if last.bytes < 1 << 20 { 10 } else { 2 };
+    new.bytes.saturating_mul(factor) < last.bytes
+        || (new.files == 0 && last.files > 0)
+        || (last.files >= 20 && new.files.saturating_mul(2) < last.files)
+}
+
+/// Returns the IDs of the backups that `new` holds: those that `last` held, and `last` itself if the
+/// volume has shrunk since. `was_empty` says that it was seen without files in between.
+pub(crate) fn holds(older: &[Backup], last: &Backup, new: &Backup, was_empty: bool) -> Vec<String> {
+    let mut ids = last.holds.clone();
+    ids.retain(|id| older.iter().any(|it| it.id == *id));
+    if has_shrunk(last, new) || (was_empty && new.bytes < last.bytes) {
+        ids.push(last.id.clone());
+    }
+    ids
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::tests::{backup, history};
+
+    #[test]
+    fn only_a_complete_backup_of_the_same_writer_and_claim_displaces_another() {
+        let expired = |new: &Backup, count| expired(&history(), new, count, Periods::default());
+        assert_eq!(expired(&backup(50, "live", true), 2), ["10", "30"]);
+        assert_eq!(expired(&backup(50, "live", false), 1), ["30"]);
+        assert_eq!(expired(&backup(50, "drill", true), 1), ["40"]);
+        let other_claim = Backup { claim_uid: "2".to_owned(), ..backup(50, "live", true) };
+        assert!(expired(&other_claim, 1).is_empty());
+        assert!(expired(&backup(50, "live", true), 0).is_empty());
+        let holding = Backup { holds: vec!["10".to_owned()], ..backup(50, "live", true) };
+        assert_eq!(expired(&holding, 1), ["20", "30"]);
+    }
+
+    #[test]
+    fn the_last_backups_of_days_weeks_and_months_outlast_the_count() {
+        const DAY: u64 = 24 * 3600;
+        // Noon in UTC on Wednesday, 14 January 2026.
+        const START: u64 = 1_768_392_000;
+        let remaining_days = |periods, length| {
+            let mut all = Vec::new();
+            for day in 0..length {
+                let new = backup(START + day * DAY, "live", true);
+                let expired = expired(&all, &new, 1, periods);
+                all.retain(|it| !expired.contains(&it.id));
+                all.push(new);
+            }
+            all.iter().map(|it| (it.created_unix_s - START) / DAY).collect::<Vec<_>>()
+        };
+        let none = Periods::default();
+        assert_eq!(remaining_days(Periods { days: 3, ..none }, 10), [7, 8, 9]);
+        assert_eq!(remaining_days(Periods { months: 6, ..none }, 10), [0, 9]);
+        // The last day of a period depends on the time zone.
+        let weeks = remaining_days(Periods { weeks: 3, ..none }, 29);
+        assert!(weeks == [18, 25, 28] || weeks == [17, 24, 28], "{weeks:?}");
+        let months = remaining_days(Periods { months: 3, ..none }, 90);
+        assert!(months == [45, 76, 89] || months == [44, 75, 89], "{months:?}");
+    }
+
+    #[test]
+    fn a_backup_is_held_from_a_sharp_loss_on() {
+        let sized = |time, bytes, files| Backup { bytes, files, ..backup(time, "live", true) };
+        for (before, after, was_empty, is_held) in [
+            ((3 << 20, 1), (4, 1), false, true),
+            ((3 << 20, 1), (2 << 20, 1), false, false),
+            ((3 << 20, 1), (2 << 20, 1), true, true),
+            ((3 << 20, 1), (3 << 20, 1), true, false),
+            ((3 << 20, 900), (3 << 20, 9), false, true),
+            ((900, 3), (300, 1), false, false),
+            ((0, 1), (0, 0), false, true),
+        ] {
+            let (last, new) = (sized(1, before.0, before.1), sized(2, after.0, after.1));
+            let held = holds(&[], &last, &new, was_empty);
+            assert_eq!(held == ["1"], is_held, "{before:?} to {after:?}");
+        }
+        let last = Backup { holds: vec!["1".to_owned(), "gone".to_owned()], ..sized(2, 4, 1) };
+        assert_eq!(holds(&[sized(1, 9, 1)], &last, &sized(3, 4, 1), false), ["1"]);
+    }
+}
