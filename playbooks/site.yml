@@ -41,6 +41,8 @@
       include_tasks: kubernetes-check-files.yml
       when: kubernetes_source is defined and (config is defined or k3s_registries is defined)
 
+- import_playbook: plays/prepare-hosts.yml
+
 - name: Prepare the virtual IP
   hosts: servers
   any_errors_fatal: true

@@ -17,6 +17,8 @@
     - name: Validate the manifests
       import_tasks: manifests-check.yml
 
+- import_playbook: plays/prepare-hosts.yml
+
 - name: Prepare the virtual IP
   hosts: servers
   any_errors_fatal: true

@@ -41,6 +41,13 @@
       binary:
         path: "{{ layout.bin_dir }}/k3sup-volumes"
       register: volumes_binary
+    - name: Mount the repository
+      import_tasks: volumes/mount.yml
+    - name: Check the repository's disk
+      import_tasks: volumes/inspect.yml
+      vars:
+        inspection_flags: []
+      when: volume_backup.repository is match('/|local:')
     # Settings that do not open the repository never replace working ones.
     - name: Test and write the configuration of the volume backups
       copy:

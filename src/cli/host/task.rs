@@ -22,6 +22,12 @@ pub(in crate::cli) enum Command {
         /// The configuration
         file: PathBuf,
     },
+    /// Print the warnings about the repository of the configuration on standard input
+    InspectRepository {
+        /// Mention the backups that a new cluster will not use
+        #[arg(long)]
+        new_cluster: bool,
+    },
     /// Back up the volumes on their schedule
     BackUpVolumes {
         /// The configuration
@@ -42,6 +48,11 @@ pub(in crate::cli) async fn run(command: Command) -> Result<(), Failure> {
         }
         Command::OpenRepository { file } => {
             k3sup_rs_volumes::open(&Config::read(&file).map_err(failure)?).await.map_err(failure)
+        }
+        Command::InspectRepository { new_cluster } => {
+            let warnings =
+                k3sup_rs_volumes::inspect(&input()?, new_cluster).await.map_err(failure)?;
+            warnings.iter().try_for_each(|it| output::line(&format!("warning: {it}")))
         }
         Command::BackUpVolumes { file } => {
             k3sup_rs_node::node::host::init_logging(false, None)?;

@@ -24,6 +24,7 @@ use crate::operation::OperationSpec;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
 use crate::step_journal::StepJournal;
 use crate::up;
+use crate::volume::restore::{WITHOUT_FILES, includes_files};
 
 /// The timeout of a reset, which reads and writes the entire state.
 pub(crate) const RESET_TIMEOUT_MS: u64 = 30 * 60 * 1000;
@@ -147,6 +148,19 @@ impl Execution<'_> {
         context.options.skip_tags = vec!["all".to_owned()];
         context.options.verbosity = 0;
         self.run_playbook(&context, Self::install_playbook().validation_only()).await.map(drop)
+    }
+
+    /// Gives new hosts the packages, files and mounts with which they read their volumes' repositories.
+    pub(crate) async fn prepare_hosts(&self, variables: Option<String>) -> Result<(), Failure> {
+        if !includes_files(&self.job.inventory) {
+            return Ok(());
+        }
+        let context = self.playbook_context(self.participants_pattern(), variables);
+        let run = PlaybookRun::of(OperationSpec::RESTORE, "prepare-hosts.yml");
+        self.run_playbook(&context, run.without_quorum_check())
+            .await
+            .map(drop)
+            .map_err(|failure| failure.hint(WITHOUT_FILES))
     }
 
     /// Executes steps until none remain.

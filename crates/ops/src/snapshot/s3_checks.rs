@@ -58,6 +58,20 @@ pub(crate) async fn list(
     run_on_a_server(inventory, connector, &probe).await
 }
 
+/// Warns of the snapshots in S3, before `up` creates an empty cluster.
+pub(crate) async fn mention_existing(context: &Context, inventory: &Inventory) {
+    let Ok(connector) = context.connector(inventory) else { return };
+    let snapshots = list(inventory, &connector).await.map(|it| it.snapshots).unwrap_or_default();
+    let Some(newest) = snapshots.iter().max_by_key(|it| it.created_unix_s) else { return };
+    let is_k3s = inventory.distribution == Distribution::K3s;
+    context.warning(&format!(
+        "warning: S3 has snapshots of an earlier cluster, such as {}, but this run creates an EMPTY cluster{}; to bring the old one back, run `k3sup-rs restore --snapshot {}` instead",
+        newest.name,
+        if is_k3s { ", whose retention will delete them" } else { "" },
+        newest.location
+    ));
+}
+
 /// Tests settings that this control node has not seen working, and refuses those that S3 rejects.
 pub(crate) async fn before_up(context: &Context, inventory: &Inventory) -> Result<(), Failure> {
     let (options, cluster) = (&context.options, &inventory.cluster_name);

@@ -29,6 +29,10 @@ impl SafetySnapshot for SnapshotBeforeChange<'_> {
             });
         })
     }
+
+    fn mention_existing(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(super::s3_checks::mention_existing(self.context, &self.envelope.inventory))
+    }
 }
 
 impl SnapshotBeforeChange<'_> {

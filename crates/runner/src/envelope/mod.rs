@@ -203,6 +203,12 @@ impl Envelope {
 pub trait SafetySnapshot {
     /// Saves it, and reports the result to the user.
     fn save(&self) -> LocalBoxFuture<'_, ()>;
+
+    /// Tells the user of the snapshots that outlast the hosts, before an empty cluster is created.
+    #[doc(hidden)]
+    fn mention_existing(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// The part that a run has in an envelope.
@@ -248,6 +254,9 @@ pub(crate) async fn before_plays(
         return Err(review::find_cause(run, envelope, failure).await);
     }
     review::review(run, envelope, Some(playbook)).await?;
+    if envelope.spec.goal == Goal::Deployed && envelope.state.lock().observed.installed.is_empty() {
+        snapshot.mention_existing().await;
+    }
     // A run that may have nothing to do locks only when it makes its first change.
     let has_work = !envelope.state.lock().plan.is_empty();
     if has_work {

@@ -134,8 +134,8 @@ pub fn check_agent_keys<'a>(
     Ok(())
 }
 
-/// Sets `k3sup_volume_config` and `k3sup_restic` on the nodes with `volume_backup`, and
-/// `k3sup_volume_restore` on those of them that are about to start.
+/// Sets `k3sup_volume_config`, `k3sup_volume_mount` and `k3sup_restic` on the nodes with `volume_backup`.
+/// Those that are about to start get `k3sup_volume_restore`, or `k3sup_creates_cluster` in a new cluster.
 pub(super) async fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
     let (mut variables, mut starting) = (Vec::new(), Vec::new());
     let (engine, fleet) = (&run.context.engine, &run.fleet);
@@ -165,6 +165,13 @@ pub(super) async fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
         if let Some(path) = restic(engine, vars, &facts.architecture, !run.is_check_mode()).await? {
             variables.push((host.name.to_owned(), "k3sup_restic", Var::Plain(json!(path))));
         }
+        if let Some(mount) = settings.mount() {
+            variables.push((
+                host.name.to_owned(),
+                "k3sup_volume_mount",
+                Var::data(json!(mount), false),
+            ));
+        }
         variables.push((host.name.to_owned(), "k3sup_volume_config", secret_text(&json!(config))));
         if !run.cluster.is_ready(host.name) && restores_files(engine, vars) {
             starting.push((host.name.to_owned(), config));
@@ -183,6 +190,10 @@ pub(super) async fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
     // A new cluster has no volumes.
     if run.cluster.has_data() {
         run.cluster.unlisted_volumes = starting;
+    } else {
+        for (host, _) in starting {
+            set_variable(run, host, "k3sup_creates_cluster", Var::Plain(json!(true)));
+        }
     }
     Ok(())
 }

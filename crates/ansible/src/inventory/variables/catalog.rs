@@ -93,6 +93,7 @@ const CLUSTER: &[Variable] = &[
         "Environment variables of the built-in node's service").embedded(),
     variable("files", List(&Record(FILE_KEYS)),
         "Files to write before the node starts; a change restarts it").lenient(),
+    variable("node_packages", List(&WORD), "Packages to install before the node starts, such as `nfs-common`"),
     variable("firewall", Boolean, "Open the ports that the nodes need in ufw or firewalld")
         .default_value("false").example("true").lenient(),
     variable("firewall_open", List(&Text(Syntax::FirewallPort)), "Ports to open to any source")

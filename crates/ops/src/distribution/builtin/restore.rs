@@ -138,11 +138,14 @@ impl RestoreSteps for Builtin {
         execution: &Execution<'_>,
         _servers: &mut RestoreServers<'_>,
         _states: &[RestoreServerState],
-        _has_snapshot: bool,
+        has_snapshot: bool,
     ) -> Result<(), Failure> {
         // Only then does a restore change the version of Kubernetes.
         if execution.job.inventory.extra.contains_key("kubernetes_version") {
             execution.validate_installation(None).await?;
+        }
+        if has_snapshot {
+            execution.prepare_hosts(None).await?;
         }
         Ok(())
     }

@@ -173,8 +173,10 @@ impl RestoreSteps for K3s {
         } else {
             None
         };
-        execution.validate_installation(version.map(version_variables)).await?;
+        let variables = version.map(version_variables);
+        execution.validate_installation(variables.clone()).await?;
         if has_snapshot {
+            execution.prepare_hosts(variables).await?;
             execution.stage_snapshot(servers.get(first)?).await?;
         }
         Ok(())
