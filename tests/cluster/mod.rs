@@ -10,6 +10,7 @@ mod kubernetes;
 mod load_balancers;
 mod members;
 pub(crate) mod outages;
+mod refusals;
 mod restore;
 mod rotation;
 mod s3_settings;

@@ -46,7 +46,8 @@ pub(super) fn preconditions(
         Failure::new(ExitCode::Refused, message.trim_end())
     };
     if absent.len() * 2 >= voters.len() {
-        return Err(refusal("compacting needs a quorum").hint("start the servers that are down"));
+        return Err(refusal("compacting needs a quorum")
+            .hint("run `k3sup-rs up`, which starts the servers that are down"));
     }
     // A full store refuses writes anyway, so there is no availability left to protect.
     if !force && !members.iter().any(|member| member.is_full) {

@@ -223,9 +223,13 @@ impl Execution<'_> {
             if let (RestoreStep::Reset(name), FenceOperation::Recover) =
                 (step, self.intent.operation)
             {
+                let others = self.intent.servers.iter().filter(|it| *it != name);
+                let commands = others
+                    .map(|it| format!("`k3sup-rs recover --from {it}`"))
+                    .chain(["`k3sup-rs restore --snapshot latest`".to_owned()]);
                 failure = failure.hint(format!(
-                    "if the data of {name} is damaged, run `k3sup-rs recover --from SERVER` with \
-                     another server, or `k3sup-rs restore --snapshot latest`"
+                    "if the data of {name} is damaged, run {}",
+                    commands.collect::<Vec<_>>().join(" or ")
                 ));
             }
             let message = format!("{}\nwhile: {description}", failure.message);

@@ -162,7 +162,7 @@ fn refuse_to_replace_a_lost_cluster(run: &Run<'_>) -> Result<(), Failure> {
     );
     Err(Failure::new(ExitCode::Refused, message)
         .hint("check that the inventory has the right servers, and that their disks are mounted")
-        .hint("to bring a lost cluster back, run `k3sup-rs restore --snapshot BUNDLE`")
+        .hint("to bring a lost cluster back, run `k3sup-rs restore --snapshot latest`, or name a bundle instead of `latest`")
         .hint("to start with an empty one, run `k3sup-rs reset` first"))
 }
 
