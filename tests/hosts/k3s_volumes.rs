@@ -5,7 +5,8 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::built_in_kubernetes::cluster::Cluster;
+use crate::built_in_kubernetes::cluster::{Cluster, HOSTS};
+use crate::built_in_kubernetes::repositories;
 use crate::built_in_kubernetes::volumes::{self, TWO_HOSTS, apply, in_pod, workload};
 use crate::k3s;
 use crate::pods::pack_image;
@@ -85,4 +86,10 @@ fn manual_real_k3s_restores_postgresql_with_its_dump() {
     cluster
         .fleet
         .on("agent1", "cd /var/lib/rancher/k3s; [ ! -e agent ] && ls storage/*_shop_db/dump.sql");
+}
+
+#[test]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
+fn manual_real_k3s_restores_from_each_kind_of_repository() {
+    repositories::lose_everything_twice(&mut Cluster { fleet: k3s::fleet(&HOSTS) });
 }

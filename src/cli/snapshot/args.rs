@@ -304,6 +304,7 @@ pub struct Diff {
 Examples:
   k3sup-rs snapshot rehearse --from s3               the newest snapshot in S3
   k3sup-rs snapshot rehearse backup.age --identity key.txt --api-server ./kube-apiserver
+  k3sup-rs snapshot rehearse --from s3 --volumes     also the files of all volumes
   k3sup-rs snapshot rehearse --keep                  look around with kubectl
 
 The copy runs on this machine's loopback address, without controllers, and the cluster is not
@@ -319,6 +320,15 @@ pub struct Rehearse {
     /// Print the path of a kubeconfig, and keep the copy running until Ctrl-C
     #[arg(long)]
     pub(super) keep: bool,
+    /// Also restore the volumes' backups on this machine, and verify their files
+    #[arg(long)]
+    pub(super) volumes: bool,
+    /// The same for this claim only, as NAMESPACE/NAME or a unique NAME (repeatable)
+    #[arg(long, value_name = "CLAIM")]
+    pub(super) claim: Vec<String>,
+    /// Directory with room for the largest volume [default: the temporary directory]
+    #[arg(long, value_name = "DIR")]
+    pub(super) scratch_dir: Option<PathBuf>,
     #[command(flatten)]
     pub(super) content: SnapshotContentArgs,
 }

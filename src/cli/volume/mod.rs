@@ -185,21 +185,21 @@ fn show(list: &VolumeList, format: Format, shows_history: bool) -> Result<(), Fa
         return output::json(list);
     }
     let mut rows = table(["CLAIM", "NODE", "BACKUP", "AGE", "FILES", "SIZE", "NOTE"]);
-    for volume in &list.volumes {
+    for volume in list.volumes.iter().chain(&list.unclaimed) {
         if shows_history && !volume.backups.is_empty() {
             rows.add_rows(volume.backups.iter().map(|it| row(volume, Some(it))));
         } else {
             rows.add_row(row(volume, volume.last.as_ref()));
         }
     }
-    output::line(&if list.volumes.is_empty() {
+    output::line(&if list.volumes.is_empty() && list.unclaimed.is_empty() {
         "no volumes".to_owned()
     } else {
         render(&mut rows)
     })?;
-    for VolumeReport { claim, failure, warnings, .. } in &list.volumes {
-        for text in failure.iter().chain(warnings) {
-            output::error(&format!("warning: {claim}: {text}"));
+    for volume in &list.volumes {
+        for text in volume.describe_problems() {
+            output::error(&format!("warning: {}: {text}", volume.claim));
         }
     }
     for problem in &list.problems {
@@ -212,6 +212,7 @@ fn row(volume: &VolumeReport, backup: Option<&Backup>) -> [String; 7] {
     let cell = |text: fn(&Backup) -> String| backup.map_or_else(|| "-".to_owned(), text);
     let note = match (backup, &volume.last) {
         (Some(it), _) if !it.is_complete => "INCOMPLETE",
+        (Some(it), Some(last)) if last.holds.contains(&it.id) => "held",
         (Some(it), Some(last)) if it.cluster != last.cluster => {
             &format!("of cluster {}", it.cluster)
         }

@@ -5,6 +5,7 @@ pub mod goals;
 pub mod harm;
 mod health;
 mod removal;
+pub mod repositories;
 mod rotation;
 mod settings;
 mod slips;

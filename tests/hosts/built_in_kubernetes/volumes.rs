@@ -19,10 +19,11 @@ const WRITER: &str = "cd /data; if [ ! -e rows ]; then dd if=/dev/urandom of=row
 
 const FILES: &str = "/var/lib/k3sup/storage/files";
 
-/// A MinIO in the machines' network, with the bucket `backups`.
-pub struct Store(Child);
+/// A storage server in the machines' network.
+pub struct Store(pub Child);
 
 impl Store {
+    /// Starts a MinIO with the bucket `backups`.
     fn start(cluster: &Cluster, name: &str, port: u16) -> Self {
         std::fs::create_dir_all(cluster.file(name).join("backups")).unwrap();
         let mut command = cluster
@@ -143,7 +144,7 @@ pub fn describe(cluster: &Cluster, namespace: &str) -> String {
 }
 
 #[track_caller]
-fn expect(cluster: &mut Cluster, line: &str, code: i32, text: &str) {
+pub fn expect(cluster: &mut Cluster, line: &str, code: i32, text: &str) {
     let words = shell_words::split(line).unwrap();
     let words: Vec<_> = words.iter().map(String::as_str).collect();
     let (actual, output) = cluster.run(words[0], &words[1..]);
@@ -221,7 +222,7 @@ fn mistaken_settings_are_refused(cluster: &mut Cluster) {
 
 fn a_failing_dump_is_reported(cluster: &mut Cluster) {
     in_pod(cluster, "files -n shop", ">/tmp/fail");
-    expect(cluster, "volume backup files --no-snapshot", 2, "backup-command` failed");
+    expect(cluster, "volume backup files --no-snapshot", 2, "of the pod shop/files-");
     expect(cluster, "status", 0, "volume shop/files: its last backup failed");
     expect(cluster, "doctor", 1, "1 of 1 local volumes have a backup");
 }

@@ -109,12 +109,12 @@ fn s3_servers(sh: &Shell) -> Result<PathBuf> {
     Ok(bin.join("moto_server"))
 }
 
-/// Installs the release of restic that hosts get, and returns its path.
+/// Installs the release of restic that hosts get, and returns its path. rclone serves its REST protocol.
 fn restic(sh: &Shell) -> Result<PathBuf> {
     let prefix = target_dir(sh, "restic")?;
     let program = prefix.join("bin/restic");
-    if !program.exists() {
-        conda::install(sh, &prefix, &["restic=0.18.1"])?;
+    if !program.exists() || !prefix.join("bin/rclone").exists() {
+        conda::install(sh, &prefix, &["restic=0.18.1", "rclone"])?;
     }
     Ok(program)
 }

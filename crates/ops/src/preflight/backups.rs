@@ -4,13 +4,14 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_runner::reach::InventoryConnector;
 
-use crate::journal::now_unix_s;
+use super::total_loss::{Prediction, Risk, Volumes};
+use crate::snapshot::s3_checks;
 use crate::snapshot::s3_probe::S3ProbeResult;
-use crate::snapshot::{s3_checks, settings};
-use crate::volume::placement::Placement;
-use crate::volume::report::{Evidence, survey};
+use crate::volume::exposure::OwnAddresses;
+use crate::volume::placement::{Placement, objects};
+use crate::volume::report::{Evidence, Survey};
 use crate::volume::{self, VolumeList};
-use crate::{cluster_state, kubernetes, units};
+use crate::{Context, kubernetes};
 
 /// The value of the finding whose message says what could be restored after a total loss.
 pub const TOTAL_LOSS: &str = "total loss";
@@ -39,17 +40,36 @@ fn finding(
     }
 }
 
-pub(super) async fn examine(inventory: &Inventory, connector: &InventoryConnector) -> Vec<Finding> {
-    let volumes = async {
-        if !kubernetes::is_enabled(inventory) {
-            return Some(VolumeList::default());
+pub(super) async fn examine(
+    context: &Context,
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+) -> Vec<Finding> {
+    let cluster = async {
+        let (mut placement, mut services) = (Placement::default(), Vec::new());
+        if kubernetes::is_enabled(inventory) {
+            let client = Box::pin(kubernetes::connect(inventory, connector)).await.ok()?;
+            placement = Placement::read(&client).await.ok()?;
+            services = objects(&client, "services").await.ok()?;
         }
-        let placement = Placement::observe(inventory, connector).await.ok()?;
-        Some(survey(inventory, connector, &placement, Evidence::Repositories).await)
+        let survey = Survey::take(inventory, connector, &placement, Evidence::Everything).await;
+        Some((placement, services, survey))
     };
-    let (bucket, volumes) = futures::join!(s3_checks::list(inventory, connector), volumes);
-    let summary = summarize(inventory, bucket.as_ref(), volumes.as_ref());
+    let (bucket, cluster) = futures::join!(s3_checks::list(inventory, connector), cluster);
+    let own = match &cluster {
+        Some((placement, services, _)) => OwnAddresses::new(inventory, placement, services),
+        None => OwnAddresses::new(inventory, &Placement::default(), &[]),
+    };
+    let volumes = cluster
+        .as_ref()
+        .map(|(placement, _, survey)| Volumes { placement, after_loss: survey.after_loss(&own) });
+    let Prediction { summary, risks } =
+        Prediction::new(context, inventory, bucket.as_ref(), &own, volumes).await;
     let mut findings = vec![finding(Check::Snapshots, Severity::Good, TOTAL_LOSS, summary, None)];
+    findings.extend(risks.into_iter().map(|Risk { message, advice }| {
+        finding(Check::Snapshots, Severity::Warning, "not off-site", message, Some(&advice))
+    }));
+    let volumes = cluster.map(|(placement, _, survey)| survey.list(inventory, &placement));
     if let Some(S3ProbeResult { failure: Some(reason), is_rejected, .. }) = bucket {
         let severity = if is_rejected { Severity::Bad } else { Severity::Warning };
         let advice =
@@ -62,59 +82,24 @@ pub(super) async fn examine(inventory: &Inventory, connector: &InventoryConnecto
             Some(advice),
         ));
     }
-    let VolumeList { volumes, problems } =
+    let VolumeList { volumes, problems, .. } =
         volumes.filter(|_| volume::is_enabled(inventory)).unwrap_or_default();
-    let mut add = |severity, message| {
-        findings.push(finding(Check::Volumes, severity, "backup", message, Some(VOLUME_ADVICE)));
+    let mut add = |severity, message, advice: &str| {
+        findings.push(finding(Check::Volumes, severity, "backup", message, Some(advice)));
     };
     for problem in problems {
-        add(Severity::Warning, problem);
+        add(Severity::Warning, problem, VOLUME_ADVICE);
     }
     for volume in volumes {
         let failure = volume.failure.iter().map(|it| (Severity::Bad, it));
         for (severity, text) in
             failure.chain(volume.warnings.iter().map(|it| (Severity::Warning, it)))
         {
-            add(severity, format!("volume {}: {text}", volume.claim));
+            add(severity, format!("volume {}: {text}", volume.claim), VOLUME_ADVICE);
+        }
+        for (fact, advice) in volume.describe_holds() {
+            add(Severity::Warning, format!("volume {}: {fact}", volume.claim), &advice);
         }
     }
     findings
-}
-
-fn summarize(
-    inventory: &Inventory,
-    bucket: Option<&S3ProbeResult>,
-    volumes: Option<&VolumeList>,
-) -> String {
-    let age = |time: u64| units::age(now_unix_s().saturating_sub(time));
-    let file = cluster_state::token_file(&inventory.cluster_name).unwrap_or_default();
-    let token = if inventory.token.is_some() {
-        "its `token`".to_owned()
-    } else {
-        format!("a copy of {}", file.display())
-    };
-    let objects = match bucket.filter(|it| it.failure.is_none()).map(|it| it.snapshots.iter().map(|it| it.created_unix_s).max()) {
-        Some(Some(time)) => format!("a snapshot in S3 ({} old) could be restored with the inventory and {token}", age(time)),
-        None if settings(inventory).is_ok_and(|it| it.s3.is_some()) => format!("a restore would need {token} and a snapshot in S3, which was not listed"),
-        _ => "no snapshot is in S3, so only a bundle that you keep elsewhere could be restored, with its key".to_owned(),
-    };
-    let local: Vec<_> =
-        volumes.iter().flat_map(|it| &it.volumes).filter(|it| !it.path.is_empty()).collect();
-    let times: Vec<_> =
-        local.iter().filter_map(|it| Some(it.last.as_ref()?.created_unix_s)).collect();
-    let files = match times.iter().min() {
-        _ if volumes.is_none() => "; the volumes are unknown".to_owned(),
-        _ if local.is_empty() => String::new(),
-        None => format!(
-            "; none of the {} local volumes has a backup (docs/operations/volumes.md)",
-            local.len()
-        ),
-        Some(oldest) => format!(
-            "; {} of {} local volumes have a backup (up to {} old), which needs `volume_backup.password`",
-            times.len(),
-            local.len(),
-            age(*oldest)
-        ),
-    };
-    format!("If all servers and this machine were lost now: {objects}{files}.")
 }

@@ -2,6 +2,7 @@
 
 mod backups;
 mod fix;
+mod total_loss;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,7 +60,7 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
                 .then(|| Box::pin(stored::examine(&inventory, &connector)))
         ),
         OptionFuture::from(
-            limit.is_none().then(|| Box::pin(backups::examine(&inventory, &connector)))
+            limit.is_none().then(|| Box::pin(backups::examine(context, &inventory, &connector)))
         ),
         Box::pin(run_checks(context, &inventory, limit, &connector, SurveyPurpose::Doctor)),
         OptionFuture::from(

@@ -65,13 +65,19 @@ impl Execution<'_> {
             let result = self.prepare(servers, states, snapshot).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
         }
+        let mut leftovers = Vec::new();
         if let Some(snapshot) = snapshot {
             let result = Box::pin(super::volumes::restore(job, snapshot)).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
+            leftovers = Box::pin(super::volumes::leftovers(job, snapshot)).await;
             super::safety_snapshot::take(job, servers, journal).await?;
         }
-        self.run(servers, journal).await?;
-        finalize::run(job, self.intent, servers, journal).await
+        let mut result = self.run(servers, journal).await;
+        if result.is_ok() {
+            result = finalize::run(job, self.intent, servers, journal).await;
+        }
+        leftovers.iter().try_for_each(|it| job.report_notice("volume", it))?;
+        result
     }
 
     /// Does everything that can fail and needs no stopped server: it copies the snapshot to the first server, checks

@@ -1,19 +1,75 @@
 //! Gives the snapshot's volumes their missing files, before any node is stopped or started.
 
+use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_volumes::Volume;
+use k3sup_rs_runner::volumes::restores_files;
+use k3sup_rs_volumes::{BackupChoice, Volume};
 
 use super::job::RestoreJob;
 use super::source::SelectedSnapshot;
+use crate::volume::forecast::{Forecast, Located, Prospect, Repository};
 use crate::volume::placement::Placement;
+use crate::volume::repositories;
 use crate::volume::restore::{FileRestore, WITHOUT_FILES, choice_for, includes_files};
 use crate::{failures, kubernetes};
 
 fn files<'a>(job: &'a RestoreJob<'_>, snapshot: &SelectedSnapshot) -> FileRestore<'a> {
-    let choice = choice_for(&snapshot.requested, snapshot.view.created_unix_s);
-    let mut files = FileRestore::of_missing(job.context, &job.inventory, &snapshot.volumes, choice);
+    let mut files =
+        FileRestore::of_missing(job.context, &job.inventory, &snapshot.volumes, choice(snapshot));
     files.hosts.retain(|it| !job.is_left_out(&it.host.name));
     files
+}
+
+fn choice(snapshot: &SelectedSnapshot) -> BackupChoice {
+    choice_for(&snapshot.requested, snapshot.view.created_unix_s)
+}
+
+/// Lists the repositories of all nodes that take part: one without a volume in the snapshot may have a newer one.
+async fn list(job: &RestoreJob<'_>, snapshot: &SelectedSnapshot) -> Vec<Repository> {
+    let mut hosts = snapshot.volumes.on_all_hosts(&job.inventory);
+    hosts.retain(|it| {
+        !job.is_left_out(&it.host.name) && restores_files(&Engine::new(), &it.host.vars)
+    });
+    repositories::list(job.context, &job.inventory, &hosts).await
+}
+
+fn describe(volume: &Volume, prospect: &Prospect<'_>) -> String {
+    let node = volume.sole_node().unwrap_or("any node");
+    let without_files = |reason| {
+        format!(
+            "is NOT RESTORED, because {reason}; {}",
+            Volume::advice_without_files(node, &volume.path)
+        )
+    };
+    let otherwise = "keeps its files if it has any, and otherwise";
+    let effect = match prospect {
+        Prospect::Restored(all) => {
+            let backups: Vec<_> =
+                all.iter().map(|Located { backup, .. }| backup.to_string()).collect();
+            format!("{otherwise} gets those of the backup {}", backups.join(" or "))
+        }
+        Prospect::Unreadable(reason) => {
+            format!("{otherwise} needs its repository, which cannot be listed yet ({reason})")
+        }
+        Prospect::OptedOut => "has opted out of backups".to_owned(),
+        Prospect::NoCompleteBackup => {
+            format!("{otherwise} {}", without_files("it has no complete backup"))
+        }
+        Prospect::NoRepository => without_files(
+            "its files are not in the snapshot, and no host of its node takes part with `volume_backup`",
+        ),
+    };
+    format!("volume {} ({node}:{}) {effect}", volume.claim, volume.path)
+}
+
+/// Names the backups that the restore does not use. The hosts must be prepared.
+pub(super) async fn leftovers(job: &RestoreJob<'_>, snapshot: &SelectedSnapshot) -> Vec<String> {
+    if !includes_files(&job.inventory) {
+        return Vec::new();
+    }
+    let (cluster, repositories) = (&job.inventory.cluster_name, list(job, snapshot).await);
+    let forecast = Forecast::new(cluster, &snapshot.volumes, &repositories, &choice(snapshot));
+    forecast.leftovers.iter().map(ToString::to_string).collect()
 }
 
 /// Reads the volumes into `snapshot`, which is on the control node or on `server`. Returns notes for the plan.
@@ -37,25 +93,17 @@ pub(super) async fn plan(
         }
         other => other.unwrap_or_default(),
     };
-    let hosts = files(job, snapshot).hosts;
-    let describe = |volume: &Volume| {
-        let effect = if volume.is_excluded {
-            "has opted out of backups"
-        } else if hosts.iter().flat_map(|it| &it.volumes).any(|it| it.name == volume.name) {
-            "keeps its files if it has any, and otherwise gets them from its backup"
-        } else if is_needed {
-            "is NOT RESTORED: no host of that name takes part and has `volume_backup`"
-        } else {
-            "is NOT RESTORED: its files are not in the snapshot, and `volume_backup` is not in use"
-        };
-        format!(
-            "volume {} ({}:{}) {effect}",
-            volume.claim,
-            volume.sole_node().unwrap_or("any node"),
-            volume.path
-        )
-    };
-    Ok(snapshot.volumes.volumes.iter().filter(|it| it.is_local_and_bound()).map(describe).collect())
+    let (cluster, repositories) = (&job.inventory.cluster_name, list(job, snapshot).await);
+    let Forecast { volumes, leftovers } =
+        Forecast::new(cluster, &snapshot.volumes, &repositories, &choice(snapshot));
+    // A restore that asks nothing names the leftovers once, at its end.
+    let is_decisive = job.context.options.check || !job.context.options.assume_yes;
+    let leftovers = leftovers.iter().filter(|_| is_decisive).map(ToString::to_string);
+    Ok(volumes
+        .iter()
+        .map(|(volume, prospect)| describe(volume, prospect))
+        .chain(leftovers)
+        .collect())
 }
 
 /// Restores the files. An unreachable agent must not prevent a restore, and gets them from `up`.

@@ -121,7 +121,7 @@ pub(crate) fn is_file_or_url(name: &str) -> bool {
 }
 
 /// Creates a temporary directory that only this user can read.
-pub(super) fn private_directory() -> Result<TempDir, Failure> {
+pub(crate) fn private_directory() -> Result<TempDir, Failure> {
     let create = || {
         let directory = tempfile::Builder::new().prefix("k3sup-rs-snapshot-").tempdir()?;
         files::create_private_directory(directory.path()).map(|()| directory)
@@ -166,6 +166,11 @@ impl<'a> SnapshotReader<'a> {
     /// Uses an inventory that the caller has read.
     pub(crate) fn with_inventory(self, inventory: &Inventory) -> Self {
         Self { inventory: Some(inventory.clone()), ..self }
+    }
+
+    /// Uses only the tokens that would outlast the servers.
+    pub(crate) fn without_server_tokens(self) -> Self {
+        Self { server_tokens: Some(Vec::new()), ..self }
     }
 
     pub(super) fn inventory(&mut self) -> Result<&Inventory, Failure> {

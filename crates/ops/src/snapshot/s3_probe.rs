@@ -6,6 +6,7 @@ use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::chain;
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::s3::{Bucket, S3Error};
+use k3sup_rs_volumes::Server;
 use serde::{Deserialize, Serialize};
 
 /// The object that names the K3s cluster which uses a folder.
@@ -32,6 +33,8 @@ pub struct S3ProbeResult {
     /// Whether the service has rejected the settings. Otherwise a failure may be temporary.
     pub(crate) is_rejected: bool,
     pub(super) warnings: Vec<String>,
+    /// The endpoint, as the server sees it.
+    pub(crate) server: Server,
 }
 
 pub(super) fn open(config: &S3Config) -> Result<Bucket, S3Error> {
@@ -41,7 +44,8 @@ pub(super) fn open(config: &S3Config) -> Result<Bucket, S3Error> {
 impl S3Probe {
     /// Runs the test on this machine.
     pub async fn run(&self) -> S3ProbeResult {
-        let mut result = S3ProbeResult::default();
+        let server = Server::resolve(&self.config.endpoint).await;
+        let mut result = S3ProbeResult { server, ..S3ProbeResult::default() };
         if let Err(error) = self.fill(&mut result).await {
             result.is_rejected = matches!(error, S3Error::Denied { .. } | S3Error::Missing { .. });
             result.failure = Some(chain(&error));

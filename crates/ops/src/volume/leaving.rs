@@ -160,7 +160,7 @@ fn describe_effect(
             "its files stay on that host, and are restored if the new node lacks them"
         }
         Fate::Inherited | Fate::Moved => {
-            "its files stay on that host, and a new disk will NOT have them"
+            "its files stay on that host, and a new disk will NOT have them; its pods may wait there until you create its directory with `mkdir -p -m 0777`"
         }
         Fate::Erased if is_in_data_directory(inventory, host, Path::new(&volume.path)) => {
             "its files are DELETED, unless they are on a mount of their own"

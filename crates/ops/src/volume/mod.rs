@@ -1,10 +1,14 @@
 //! Lists, backs up and restores the files of local volumes.
 
 mod backup;
+pub(crate) mod exposure;
+pub(crate) mod forecast;
 pub(crate) mod leaving;
 mod node;
 pub(crate) mod placement;
+pub(crate) mod rehearsal;
 pub(crate) mod report;
+pub(crate) mod repositories;
 pub(crate) mod restore;
 
 use std::collections::BTreeMap;
@@ -14,6 +18,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 pub use k3sup_rs_volumes::{Backup, Restoration, RestoreResult};
+pub use rehearsal::{RehearsedVolume, VolumeRehearsal, VolumeRehearsalRequest};
 pub use report::{VolumeList, VolumeReport, list};
 pub use restore::{VolumeRestoreRequest, restore};
 

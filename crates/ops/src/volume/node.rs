@@ -97,9 +97,13 @@ impl<'a> NodeSession<'a> {
         }
     }
 
+    pub(super) async fn has_restic(&mut self) -> Result<bool, Failure> {
+        Ok(self.client.exists(self.config.restic.clone()).await?)
+    }
+
     /// Copies restic to a host that has none.
     pub(super) async fn install_restic(&mut self) -> Result<(), Failure> {
-        if self.client.exists(self.config.restic.clone()).await? {
+        if self.has_restic().await? {
             return Ok(());
         }
         let path = volumes::restic(&Engine::new(), &self.host.vars, &self.architecture, true)

@@ -14,10 +14,10 @@ use serde_json::Value as Json;
 use crate::kubernetes;
 
 /// The claimed volumes, and the Nodes whose labels they select.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Placement {
     pub(crate) volumes: Vec<Volume>,
-    nodes: Vec<Json>,
+    pub(super) nodes: Vec<Json>,
 }
 
 /// A host, and the local volumes that may have files on it.
@@ -117,14 +117,21 @@ impl Placement {
             .to_owned()
     }
 
-    /// Returns the hosts that may have the files of a bound claim.
-    pub(crate) fn by_host<'a>(&self, inventory: &'a Inventory) -> Vec<HostVolumes<'a>> {
+    /// Returns every node's host, with the bound claims whose files it may have.
+    pub(crate) fn on_all_hosts<'a>(&self, inventory: &'a Inventory) -> Vec<HostVolumes<'a>> {
         let with_volumes = |host| {
             let node = self.node_of(inventory, host);
             let mut volumes = self.on(&node);
             volumes.retain(Volume::is_local_and_bound);
-            (!volumes.is_empty()).then_some(HostVolumes { host, node, volumes })
+            HostVolumes { host, node, volumes }
         };
-        hosts(inventory).filter_map(with_volumes).collect()
+        hosts(inventory).map(with_volumes).collect()
+    }
+
+    /// Returns the hosts that may have the files of a bound claim.
+    pub(crate) fn by_host<'a>(&self, inventory: &'a Inventory) -> Vec<HostVolumes<'a>> {
+        let mut hosts = self.on_all_hosts(inventory);
+        hosts.retain(|it| !it.volumes.is_empty());
+        hosts
     }
 }

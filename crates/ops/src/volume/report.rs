@@ -6,10 +6,12 @@ use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
-use k3sup_rs_volumes::{Backup, BackupChoice, NodeState, Request, Volume};
+use k3sup_rs_volumes::{Backup, BackupChoice, NodeState, Request, Storage, Volume};
 use serde::Serialize;
 
-use super::node::{NodeSession, has_backups, list_through_server};
+use super::exposure::{Exposure, OwnAddresses};
+use super::forecast::{Repository, newest_unclaimed};
+use super::node::{NodeSession, has_backups, list_through_server, settings};
 use super::placement::{HostVolumes, Placement};
 use crate::journal::now_unix_s;
 use crate::{Context, units};
@@ -25,6 +27,8 @@ pub struct VolumeList {
     pub volumes: Vec<VolumeReport>,
     /// The problems that concern a whole node.
     pub problems: Vec<String>,
+    /// The backups of claims that the cluster does not have.
+    pub unclaimed: Vec<VolumeReport>,
 }
 
 /// A claim's volume and its backups.
@@ -49,6 +53,28 @@ pub struct VolumeReport {
     pub warnings: Vec<String>,
 }
 
+impl VolumeReport {
+    /// Describes each backup that does not expire, with the advice for it.
+    #[doc(hidden)]
+    pub fn describe_holds(&self) -> impl Iterator<Item = (String, String)> {
+        let claim = &self.claim;
+        self.last.iter().flat_map(|it| &it.holds).map(move |id| {
+            let fact = format!("it was emptied or shrank sharply after the backup {id}, which therefore does not expire");
+            let advice = format!(
+                "to return to that backup, stop the claim's pods; then run `k3sup-rs volume restore {claim} --backup {id} --overwrite`. If the current files are right, run `k3sup-rs volume backup {claim} --release`"
+            );
+            (fact, advice)
+        })
+    }
+
+    /// Returns the failure, the warnings and the held backups, as one text each.
+    #[doc(hidden)]
+    pub fn describe_problems(&self) -> impl Iterator<Item = String> {
+        let holds = self.describe_holds().map(|(fact, advice)| format!("{fact}; {advice}"));
+        self.failure.iter().chain(&self.warnings).cloned().chain(holds)
+    }
+}
+
 /// The evidence that a report rests on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
@@ -56,6 +82,8 @@ pub(crate) enum Evidence {
     Records,
     /// Those, and the repositories.
     Repositories,
+    /// Those, also of nodes without volumes, and the storage that holds them.
+    Everything,
 }
 
 /// Lists the volumes of `claims`, or all, with the backups that their repositories hold.
@@ -63,10 +91,23 @@ pub async fn list(context: &Context, claims: &[String]) -> Result<VolumeList, Fa
     let inventory = context.inventory()?;
     let connector = context.connector(&inventory)?;
     let mut placement = Placement::observe(&inventory, &connector).await?;
-    if !claims.is_empty() {
-        placement.select(claims)?;
+    if claims.is_empty() {
+        return Ok(survey(&inventory, &connector, &placement, Evidence::Everything).await);
     }
-    Ok(survey(&inventory, &connector, &placement, Evidence::Repositories).await)
+    let whole = placement.clone();
+    let Err(failure) = placement.select(claims) else {
+        return Ok(survey(&inventory, &connector, &placement, Evidence::Repositories).await);
+    };
+    // The repositories may have backups of claims that the cluster lacks.
+    let mut list = survey(&inventory, &connector, &whole, Evidence::Everything).await;
+    let has_name = |it: &VolumeReport, name: &String| {
+        it.claim == *name || it.claim.ends_with(&format!("/{name}"))
+    };
+    for reports in [&mut list.volumes, &mut list.unclaimed] {
+        reports.retain(|it| claims.iter().any(|name| has_name(it, name)));
+    }
+    let is_found = |name| list.volumes.iter().chain(&list.unclaimed).any(|it| has_name(it, name));
+    if list.unclaimed.is_empty() || !claims.iter().all(is_found) { Err(failure) } else { Ok(list) }
 }
 
 /// Returns the lines for `status`. Without `volume_backup`, it contacts nobody.
@@ -78,13 +119,14 @@ pub(crate) async fn problems(inventory: &Inventory, connector: &InventoryConnect
         let placement = Placement::observe(inventory, connector).await.ok()?;
         Some(survey(inventory, connector, &placement, Evidence::Records).await)
     };
-    let Ok(Some(VolumeList { volumes, mut problems })) =
+    let Ok(Some(VolumeList { volumes, mut problems, .. })) =
         tokio::time::timeout(STATUS_TIMEOUT, read).await
     else {
         return vec!["the volume backups were not checked; run `k3sup-rs volume ls`".to_owned()];
     };
-    for VolumeReport { claim, failure, warnings, .. } in volumes {
-        problems.extend(failure.iter().chain(&warnings).map(|it| format!("volume {claim}: {it}")));
+    for volume in volumes {
+        problems
+            .extend(volume.describe_problems().map(|it| format!("volume {}: {it}", volume.claim)));
     }
     problems
 }
@@ -94,7 +136,67 @@ pub(crate) async fn problems(inventory: &Inventory, connector: &InventoryConnect
 struct NodeFacts {
     state: Option<NodeState>,
     backups: Option<Vec<Backup>>,
+    storage: Storage,
+    /// Whether the survey covers all claims, so that the backups of others are unclaimed.
+    is_whole: bool,
     problems: Vec<String>,
+}
+
+/// What the nodes say about their backups.
+pub(crate) struct Survey<'a> {
+    hosts: Vec<HostVolumes<'a>>,
+    /// The facts about each of `hosts`.
+    facts: Vec<NodeFacts>,
+}
+
+/// The repositories as new hosts would find them.
+#[derive(Default)]
+pub(crate) struct AfterLoss {
+    pub(crate) repositories: Vec<Repository>,
+    pub(crate) exposures: Vec<Exposure>,
+    /// The mount points that new hosts need, and that the inventory does not describe.
+    pub(crate) mounts: std::collections::BTreeSet<String>,
+}
+
+impl<'a> Survey<'a> {
+    pub(crate) async fn take(
+        inventory: &'a Inventory,
+        connector: &InventoryConnector,
+        placement: &Placement,
+        evidence: Evidence,
+    ) -> Self {
+        let mut hosts = placement.on_all_hosts(inventory);
+        hosts.retain(|it| evidence == Evidence::Everything || !it.volumes.is_empty());
+        let observations =
+            hosts.iter().map(|it| Box::pin(observe(inventory, connector, it, evidence)));
+        Self { facts: join_all(observations).await, hosts }
+    }
+
+    pub(crate) fn list(&self, inventory: &Inventory, placement: &Placement) -> VolumeList {
+        compile(inventory, placement, &self.hosts, &self.facts)
+    }
+
+    /// Leaves out what would be lost together with the nodes, which have the addresses `own`.
+    pub(crate) fn after_loss(&self, own: &OwnAddresses) -> AfterLoss {
+        let mut result = AfterLoss::default();
+        for (HostVolumes { host, node, .. }, facts) in self.hosts.iter().zip(&self.facts) {
+            let Ok(settings) = settings(host) else { continue };
+            let exposure =
+                Exposure::of(host, &facts.storage, own).filter(|_| !settings.is_off_site());
+            let backups = match (&exposure, &facts.backups) {
+                (Some(exposure), _) => Err(exposure.reason.clone()),
+                _ if facts.state.as_ref().is_some_and(|it| it.is_damaged) => {
+                    Err(NodeState::DAMAGE.to_owned())
+                }
+                (None, listed) => listed.clone().ok_or_else(|| "it was not listed".to_owned()),
+            };
+            result.repositories.push(Repository { node: node.clone(), backups });
+            result.exposures.extend(exposure);
+            let mount = facts.storage.network_mount.as_ref().filter(|_| settings.mount().is_none());
+            result.mounts.extend(mount.map(|it| it.display().to_string()));
+        }
+        result
+    }
 }
 
 pub(crate) async fn survey(
@@ -103,15 +205,20 @@ pub(crate) async fn survey(
     placement: &Placement,
     evidence: Evidence,
 ) -> VolumeList {
-    let hosts = placement.by_host(inventory);
-    let facts =
-        join_all(hosts.iter().map(|host| Box::pin(observe(inventory, connector, host, evidence))))
-            .await;
+    Survey::take(inventory, connector, placement, evidence).await.list(inventory, placement)
+}
+
+fn compile(
+    inventory: &Inventory,
+    placement: &Placement,
+    hosts: &[HostVolumes<'_>],
+    facts: &[NodeFacts],
+) -> VolumeList {
     let mut list = VolumeList::default();
     for volume in placement.volumes.iter().filter(|it| !it.is_released) {
         let candidates = hosts
             .iter()
-            .zip(&facts)
+            .zip(facts)
             .filter(|it| it.0.volumes.iter().any(|it| it.name == volume.name));
         let mut reports: Vec<_> = candidates
             .map(|(host, facts)| judge(&inventory.cluster_name, volume, host, facts))
@@ -125,7 +232,21 @@ pub(crate) async fn survey(
         }
         list.volumes.extend(reports);
     }
-    list.problems.extend(facts.into_iter().flat_map(|it| it.problems));
+    let bound: Vec<_> = placement.volumes.iter().filter(|it| !it.is_released).collect();
+    for (host, facts) in hosts.iter().zip(facts) {
+        list.problems.extend(facts.problems.iter().filter(|_| !host.volumes.is_empty()).cloned());
+        let backups = facts.backups.as_deref().filter(|_| facts.is_whole).unwrap_or_default();
+        list.unclaimed.extend(newest_unclaimed(&inventory.cluster_name, backups, &bound).map(
+            |last| VolumeReport {
+                claim: last.claim.clone(),
+                node: Some(host.node.clone()),
+                last: Some(last.clone()),
+                backups: backups.iter().filter(|it| it.claim == last.claim).cloned().collect(),
+                uncovered: Some("its claim no longer exists"),
+                ..VolumeReport::default()
+            },
+        ));
+    }
     list
 }
 
@@ -143,7 +264,11 @@ async fn observe(
         let mut session = NodeSession::open(inventory, connector, host, node).await?;
         let state: &NodeState = facts.state.insert(session.ask(&Request::State).await?);
         facts.problems.extend(state.problems.iter().map(|it| format!("{}: {it}", host.name)));
-        if evidence == Evidence::Repositories {
+        facts.is_whole = evidence == Evidence::Everything;
+        if facts.is_whole {
+            facts.storage = session.ask(&Request::Storage).await?;
+        }
+        if evidence != Evidence::Records {
             facts.backups =
                 Some(session.ask::<Option<_>>(&Request::List).await?.unwrap_or_default());
         }
@@ -151,7 +276,7 @@ async fn observe(
     };
     if let Err(failure) = ask.await {
         facts.problems.push(format!("cannot check the volume backups: {}", failure.message));
-        if evidence == Evidence::Repositories
+        if evidence != Evidence::Records
             && facts.state.as_ref().is_none_or(|it| it.volumes.is_empty())
         {
             facts.backups = list_through_server(inventory, connector, node).await.ok();
@@ -169,7 +294,10 @@ fn without_host(volume: &Volume) -> VolumeReport {
     if volume.path.is_empty() {
         report.uncovered = Some("not a local directory");
     } else {
-        report.warnings.push("its node is not in the inventory; `k3sup-rs volume restore --from NODE` gives that node's backups to a new claim".to_owned());
+        report.warnings.push(match volume.sole_node() {
+            Some(node) => format!("its node is not in the inventory; create the claim again on another node, and run `k3sup-rs volume restore {} --from {node} --overwrite`", volume.claim),
+            None => "no node of the inventory matches its affinity".to_owned(),
+        });
     }
     report
 }

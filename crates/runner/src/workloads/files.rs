@@ -1,6 +1,10 @@
 //! The variable `files`.
 
+use std::path::Path;
+
 use k3sup_rs_ansible::template::{Engine, Var, Vars, detection};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_volumes::{Config, HostFile};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
@@ -83,6 +87,48 @@ pub(super) fn read(context: &RunContext<'_>, vars: &Vars, root: &str) -> Result<
         paths.push(dest);
     }
     Ok(Var::data(json!(files), is_secret))
+}
+
+/// Returns the files that restic may use with `config`. Templates are rendered without a host's facts.
+pub fn files_for_restic(
+    engine: &Engine,
+    vars: &Vars,
+    config: &Config,
+) -> Result<Vec<HostFile>, String> {
+    let mut used = Vec::new();
+    for mut file in entries(engine, vars)? {
+        let src = file.src.take();
+        if let Some(name) = src.as_deref().and_then(|it| it.rsplit('/').next())
+            && file.dest.ends_with('/')
+        {
+            file.dest.push_str(name);
+        }
+        if !HostFile::is_used(config, &file.dest) {
+            continue;
+        }
+        if let Some(src) = src {
+            file.load(engine, vars, &src)?;
+        }
+        let content = match file.src {
+            Some(path) => sources::read(vars, Path::new(&path))?.text,
+            None => file.content.unwrap_or_default(),
+        };
+        used.push(HostFile::new(file.dest, Secret::new(content)));
+    }
+    Ok(used)
+}
+
+/// Returns whether `files` writes `path`, if it can be evaluated without a host's facts.
+pub fn writes_file(engine: &Engine, vars: &Vars, path: &str) -> Option<bool> {
+    let is_at_path = |file: &File| {
+        let name = file.src.as_deref().and_then(|it| it.rsplit('/').next()).unwrap_or_default();
+        file.dest == path || (file.dest.ends_with('/') && format!("{}{name}", file.dest) == path)
+    };
+    Some(entries(engine, vars).ok()?.iter().any(is_at_path))
+}
+
+fn entries(engine: &Engine, vars: &Vars) -> Result<Vec<File>, String> {
+    if belongs_to_a_playbook(vars) { Ok(Vec::new()) } else { Ok(list(engine, vars, "files")?.0) }
 }
 
 /// Returns whether `files` cannot have a destination, as with a list of names for the user's own

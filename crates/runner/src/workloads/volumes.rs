@@ -21,6 +21,12 @@ use crate::Run;
 use crate::transaction::{self, api};
 use crate::waiter::Waiter;
 
+/// Items for the other crates of k3sup-rs. They may change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::workloads::files::{files_for_restic, writes_file};
+}
+
 /// The variable with the hosts whose volumes are restored only after the repairs.
 const LATE_HOSTS_VARIABLE: &str = "k3sup_late_volume_hosts";
 

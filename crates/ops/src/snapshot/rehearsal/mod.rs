@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::{Authority, CertificatePurpose, LeafSpec, files};
 use k3sup_rs_node::etcd::server::Server;
+use k3sup_rs_volumes::BackupChoice;
 use serde::Serialize;
 use tempfile::TempDir;
 
@@ -20,6 +21,9 @@ use super::reader::{
 };
 use crate::cluster_state::io_failure;
 use crate::context::Context;
+use crate::volume::placement::Placement;
+use crate::volume::restore::choice_for;
+use crate::volume::{self, VolumeRehearsal, VolumeRehearsalRequest};
 
 /// A request to rehearse the restore of a snapshot.
 #[derive(Clone, Debug, Default)]
@@ -68,6 +72,9 @@ pub struct Rehearsal {
     /// The findings.
     pub report: RehearsalReport,
     api_server: Option<ApiServer>,
+    /// The snapshot's volumes, or the reason why they cannot be read.
+    volumes: Result<Placement, String>,
+    choice: BackupChoice,
     store: Server,
     _workspace: Workspace,
 }
@@ -76,6 +83,22 @@ impl Rehearsal {
     /// Returns the path of a kubeconfig for the copy, if it has an API server.
     pub fn kubeconfig(&self) -> Option<&Path> {
         self.api_server.as_ref().map(|server| server.kubeconfig.as_path())
+    }
+
+    /// Restores the snapshot's volumes from their backups into a scratch directory, and verifies them.
+    /// It uses only the inventory, and changes neither the cluster nor a repository.
+    pub async fn restore_volumes(
+        &self,
+        context: &Context,
+        request: &VolumeRehearsalRequest,
+    ) -> Result<VolumeRehearsal, Failure> {
+        let volumes = self.volumes.as_ref().map_err(|reason| {
+            Failure::new(
+                ExitCode::BadInput,
+                format!("cannot read the snapshot's volumes: {reason}"),
+            )
+        })?;
+        Box::pin(volume::rehearsal::rehearse(context, volumes, &self.choice, request)).await
     }
 
     /// Stops the copy, and deletes its files.
@@ -142,7 +165,11 @@ pub async fn rehearse(context: &Context, request: &RehearsalRequest) -> Result<R
         Ok(Some(server))
     };
     match run.await {
-        Ok(api_server) => Ok(Rehearsal { report, api_server, store, _workspace: workspace }),
+        Ok(api_server) => {
+            let volumes = Placement::of_snapshot(&contents);
+            let choice = choice_for(&request.snapshot, report.snapshot.created_unix_s);
+            Ok(Rehearsal { report, api_server, volumes, choice, store, _workspace: workspace })
+        }
         Err(failure) => {
             store.stop().await;
             Err(failure)

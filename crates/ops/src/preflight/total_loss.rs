@@ -1,0 +1,234 @@
+//! Predicts what `restore --snapshot latest` would bring back after the loss of every machine.
+
+use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_volumes::{BackupChoice, Volume};
+
+use crate::journal::now_unix_s;
+use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::s3_probe::S3ProbeResult;
+use crate::snapshot::{SnapshotAccess, settings, token};
+use crate::token::LocalTokens;
+use crate::volume::exposure::OwnAddresses;
+use crate::volume::forecast::{Forecast, Prospect};
+use crate::volume::placement::Placement;
+use crate::volume::report::AfterLoss;
+use crate::{Context, cluster_state, units};
+
+/// What a total loss would leave, and what the user can do about the rest.
+#[derive(Default)]
+pub(super) struct Prediction {
+    pub(super) summary: String,
+    pub(super) risks: Vec<Risk>,
+}
+
+/// A reason why an existing backup or snapshot would not come back.
+pub(super) struct Risk {
+    pub(super) message: String,
+    pub(super) advice: String,
+}
+
+/// The running cluster's volumes and repositories.
+pub(super) struct Volumes<'a> {
+    pub(super) placement: &'a Placement,
+    pub(super) after_loss: AfterLoss,
+}
+
+fn age(time: u64) -> String {
+    units::age(now_unix_s().saturating_sub(time))
+}
+
+impl Prediction {
+    /// `volumes` is `None` if the API does not list them.
+    pub(super) async fn new(
+        context: &Context,
+        inventory: &Inventory,
+        bucket: Option<&S3ProbeResult>,
+        own: &OwnAddresses,
+        volumes: Option<Volumes<'_>>,
+    ) -> Self {
+        let mut prediction = Self::default();
+        let mut snapshot = prediction.find_snapshot(inventory, bucket, own);
+        let mut contents = None;
+        let repositories = volumes.iter().flat_map(|it| &it.after_loss.repositories);
+        // The download is worth its time only if there are backups whose claims it may lack.
+        if let (Ok(view), true) =
+            (&snapshot, repositories.flat_map(|it| &it.backups).flatten().next().is_some())
+        {
+            snapshot = match Box::pin(read(context, inventory, view)).await {
+                Ok((view, placement)) => {
+                    contents = Some(placement);
+                    Ok(view)
+                }
+                Err(failure) => Err(prediction.refute(
+                    format!("this machine cannot read the newest snapshot in S3, as a restore would: {}", failure.message),
+                    "remove the cause; then run `k3sup-rs snapshot rehearse --from s3`",
+                )),
+            };
+        }
+        let objects = snapshot.and_then(|view| prediction.describe_token(inventory, &view));
+        let files = match volumes {
+            None => "; the volumes are unknown".to_owned(),
+            Some(it) => prediction.describe_files(
+                inventory,
+                &it,
+                contents.as_ref().filter(|_| objects.is_ok()),
+            ),
+        };
+        let (Ok(objects) | Err(objects)) = objects;
+        prediction.summary =
+            format!("If all servers and this machine were lost now: {objects}{files}.");
+        prediction
+    }
+
+    /// Notes a risk, and returns its `message`.
+    fn refute(&mut self, message: String, advice: &str) -> String {
+        self.risks.push(Risk { message: message.clone(), advice: advice.to_owned() });
+        message
+    }
+
+    /// Returns the newest snapshot that outlasts the hosts, or says why there is none.
+    fn find_snapshot(
+        &mut self,
+        inventory: &Inventory,
+        bucket: Option<&S3ProbeResult>,
+        own: &OwnAddresses,
+    ) -> Result<SnapshotView, String> {
+        const NONE: &str = "no snapshot is in S3, so only a bundle that you keep elsewhere could be restored, with its key";
+        let Some(bucket) = bucket.filter(|it| it.failure.is_none()) else {
+            let secret = inventory.servers().find_map(|it| {
+                eval_host_var(&Engine::new(), &it.vars, "snapshot.s3.config_secret")
+            });
+            return Err(match secret {
+                Some(name) => format!(
+                    "a restore would need the settings of S3, which only the cluster's Secret {name} has"
+                ),
+                None if settings(inventory).is_ok_and(|it| it.s3.is_some()) => {
+                    format!(
+                        "a restore would need {} and a snapshot in S3, which was not listed",
+                        token_place(inventory)
+                    )
+                }
+                None => NONE.to_owned(),
+            });
+        };
+        let is_in_lab = inventory
+            .servers()
+            .any(|it| Engine::new().condition("k3sup_setting('lab') | bool", &it.vars) == Ok(true));
+        if let Some(owner) = own.owner_of(&bucket.server).filter(|_| !is_in_lab) {
+            return Err(self.refute(
+                format!(
+                    "the snapshots in S3 would be lost too, because {} is {owner}",
+                    bucket.server.name
+                ),
+                "move `snapshot.s3` to storage outside the cluster; then run `k3sup-rs up`",
+            ));
+        }
+        let usable = bucket
+            .snapshots
+            .iter()
+            .filter(|it| it.problem.is_none() && !is_safety_snapshot(&it.name));
+        usable.max_by_key(|it| it.created_unix_s).cloned().ok_or_else(|| NONE.to_owned())
+    }
+
+    fn describe_token(
+        &mut self,
+        inventory: &Inventory,
+        view: &SnapshotView,
+    ) -> Result<String, String> {
+        let tokens = LocalTokens::new(inventory, true).and_then(|it| it.all()).unwrap_or_default();
+        if !tokens.iter().any(|it| token::opens(view, &it.password)) {
+            return Err(self.refute(
+                "the newest snapshot in S3 needs a token that neither the inventory nor this machine has".to_owned(),
+                "run `k3sup-rs snapshot rehearse --from s3`, which stores the servers' token; then keep a copy of it",
+            ));
+        }
+        let (age, token) = (age(view.created_unix_s), token_place(inventory));
+        Ok(format!("a snapshot in S3 ({age} old) could be restored with the inventory and {token}"))
+    }
+
+    /// Counts the volumes that would return with `snapshot`.
+    fn describe_files(
+        &mut self,
+        inventory: &Inventory,
+        volumes: &Volumes<'_>,
+        snapshot: Option<&Placement>,
+    ) -> String {
+        let AfterLoss { repositories, exposures, mounts } = &volumes.after_loss;
+        self.risks.extend(exposures.iter().map(|it| Risk {
+            message: format!("{}, so its backups would not be restored after a total loss", it.reason),
+            advice: format!("{}; then run `k3sup-rs up`. If a new host would reach it all the same, set `volume_backup.off_site: true`", it.remedy),
+        }));
+        let backup_times = |placement| -> Vec<(&Volume, u64)> {
+            let forecast = Forecast::new(
+                &inventory.cluster_name,
+                placement,
+                repositories,
+                &BackupChoice::Newest,
+            );
+            let times = forecast.volumes.into_iter().filter_map(|(volume, prospect)| {
+                let Prospect::Restored(all) = prospect else { return None };
+                Some((volume, all.iter().map(|it| it.backup.created_unix_s).min()?))
+            });
+            times.collect()
+        };
+        let restored = snapshot.map(backup_times).unwrap_or_default();
+        let (reached, stranded): (Vec<_>, Vec<_>) =
+            backup_times(volumes.placement).into_iter().partition(|(volume, _)| {
+                restored.iter().any(|(it, _)| it.name == volume.name && it.claim == volume.claim)
+            });
+        for (volume, _) in stranded.iter().filter(|_| snapshot.is_some()) {
+            self.refute(
+                format!(
+                    "volume {} has a backup, but the newest snapshot in S3 does not have its claim",
+                    volume.claim
+                ),
+                "run `k3sup-rs snapshot save`",
+            );
+        }
+        let total = volumes.placement.volumes.iter().filter(|it| it.is_local_and_bound()).count();
+        let needs =
+            mounts.iter().map(|it| format!(" and the mount {it}")).collect::<Vec<_>>().concat();
+        match reached.iter().map(|(_, time)| *time).min() {
+            _ if total == 0 => String::new(),
+            Some(oldest) => format!(
+                "; {} of {total} local volumes have a backup that it would restore (up to {} old), which needs `volume_backup.password`{needs}",
+                reached.len(),
+                age(oldest)
+            ),
+            None if snapshot.is_none() && !stranded.is_empty() => format!(
+                "; the backups of {} local volumes would be restored only with a snapshot that has their claims",
+                stranded.len()
+            ),
+            None => format!(
+                "; none of the {total} local volumes has a backup that a restore would reach (docs/operations/volumes.md)"
+            ),
+        }
+    }
+}
+
+fn token_place(inventory: &Inventory) -> String {
+    if inventory.token.is_some() {
+        return "its `token`".to_owned();
+    }
+    let file = cluster_state::token_file(&inventory.cluster_name).unwrap_or_default();
+    format!("a copy of {}", file.display())
+}
+
+/// Downloads and verifies a snapshot in S3, and returns its volumes.
+async fn read(
+    context: &Context,
+    inventory: &Inventory,
+    view: &SnapshotView,
+) -> Result<(SnapshotView, Placement), Failure> {
+    let mut reader = SnapshotReader::new(context, &SnapshotAccess::default(), &[])?
+        .with_inventory(inventory)
+        .without_server_tokens();
+    let file = reader.fetch(&view.location).await?;
+    let placement = Placement::of_snapshot(&reader.open(&file)?.contents)
+        .map_err(|reason| Failure::new(ExitCode::BadInput, reason))?;
+    Ok((SnapshotView { created_unix_s: view.created_unix_s, ..file.view.clone() }, placement))
+}
