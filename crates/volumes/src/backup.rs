@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::directory::{self, Directory, OWN_PREFIX};
-use crate::history::{COMPLETE, HOLDS, rival_of};
+use crate::history::{COMPLETE, HOLDS, RELEASES, rival_of};
 use crate::json::{number, text};
 use crate::kubernetes::{self, Dump};
 use crate::restic::{INCOMPLETE, Restic, TRANSFER_TIMEOUT};
@@ -154,6 +154,7 @@ impl Job<'_> {
         let mut backup = Backup {
             created_unix_s: now_unix_s(),
             has_dump: matches!(dump, Dump::Written),
+            releases: self.consent.release,
             cluster: config.cluster.clone(),
             claim: volume.claim.clone(),
             claim_uid: volume.claim_uid.clone(),
@@ -165,11 +166,13 @@ impl Job<'_> {
         };
         let mut result = self.upload(&mut backup).await;
         if result.is_ok() {
-            if let Some(mut last) = state.last.clone() {
-                // A loss that this backup is the first to show has not been released.
-                last.holds.retain(|_| !self.consent.release);
-                backup.holds = holds(older, &last, &backup, state.was_empty);
-            }
+            let is_earlier = |it: &&Backup| {
+                it.is_complete
+                    && it.is_of(volume)
+                    && state.last.as_ref().is_some_and(|last| last.cluster == it.cluster)
+            };
+            let earlier: Vec<_> = older.iter().rev().filter(is_earlier).collect();
+            backup.holds = holds(&earlier, &backup, config.retention, state.was_empty);
             result = self.mark_complete(&mut backup).await;
         }
         // The backups of a database that is down must not displace those from when it worked.
@@ -235,7 +238,8 @@ impl Job<'_> {
     /// Adds the tags that depend on the result, which gives the backup another ID.
     async fn mark_complete(&self, backup: &mut Backup) -> Result<()> {
         let holds = backup.holds.iter().map(|id| format!("{HOLDS}{id}"));
-        let tags = holds.chain([COMPLETE.to_owned()]).collect::<Vec<_>>().join(",");
+        let marks = [COMPLETE].into_iter().chain(backup.releases.then_some(RELEASES));
+        let tags = holds.chain(marks.map(str::to_owned)).collect::<Vec<_>>().join(",");
         let tagged = self.restic.call(&["tag", "--add", &tags, &backup.id], EDIT_TIMEOUT).await?;
         let id = tagged.iter().find_map(|it| it.get("new_snapshot_id")?.as_str());
         backup.id = format!("{:.8}", id.ok_or("restic has not marked the backup as complete")?);

@@ -13,6 +13,9 @@ pub(crate) const COMPLETE: &str = "complete";
 /// The start of a tag with the ID of a backup that must not expire.
 pub(crate) const HOLDS: &str = "holds=";
 
+/// The tag of a backup with which the user has accepted the losses so far.
+pub(crate) const RELEASES: &str = "releases";
+
 /// One snapshot of restic.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -37,6 +40,7 @@ pub struct Backup {
     /// The IDs of the last backups from before the volume was emptied or shrank sharply. They do not
     /// expire while the newest backup holds them.
     pub holds: Vec<String>,
+    pub(crate) releases: bool,
     pub(crate) claim_uid: String,
     pub(crate) volume: String,
     /// The installation that wrote it. A restored copy of a node has the same name and claims.
@@ -63,6 +67,7 @@ impl Backup {
             cluster: tag("cluster="),
             claim: tag("claim="),
             holds: tags().filter_map(|it| it.strip_prefix(HOLDS)).map(str::to_owned).collect(),
+            releases: tags().any(|it| it == RELEASES),
             claim_uid: tag("uid="),
             volume: tag("volume="),
             writer: tag("writer="),

@@ -63,14 +63,28 @@ fn has_shrunk(last: &Backup, new: &Backup) -> bool {
         || (last.files >= 20 && new.files.saturating_mul(2) < last.files)
 }
 
-/// Returns the IDs of the backups that `new` holds: those that `last` held, and `last` itself if the
-/// volume has shrunk since. `was_empty` says that it was seen without files in between.
-pub(crate) fn holds(older: &[Backup], last: &Backup, new: &Backup, was_empty: bool) -> Vec<String> {
-    let mut ids = last.holds.clone();
-    ids.retain(|id| older.iter().any(|it| it.id == *id));
-    if has_shrunk(last, new) || (was_empty && new.bytes < last.bytes) {
-        ids.push(last.id.clone());
-    }
+/// Returns the IDs of the backups that `new` holds: those that the last one held, and the latest backup
+/// since which the volume has shrunk, in one step or in several. `earlier` are the claim's complete
+/// backups, newest first, of which `count` are compared. `was_empty` says that the volume was seen
+/// without files since the last.
+pub(crate) fn holds(
+    earlier: &[&Backup],
+    new: &Backup,
+    count: usize,
+    was_empty: bool,
+) -> Vec<String> {
+    let Some(last) = earlier.first() else { return Vec::new() };
+    // A release does not cover a loss that its own backup is the first to show.
+    let (mut ids, count) =
+        if new.releases { (Vec::new(), 1) } else { (last.holds.clone(), count.max(1)) };
+    ids.retain(|id| earlier.iter().any(|it| it.id == *id));
+    // The user knows of the losses before a hold or a release.
+    let since_release =
+        earlier.iter().position(|it| it.releases).map_or(count, |it| count.min(it + 1));
+    let mut recent = earlier.iter().take(since_release).take_while(|it| !ids.contains(&it.id));
+    let was_emptied = was_empty && new.bytes < last.bytes;
+    let larger = recent.find(|it| was_emptied || has_shrunk(it, new)).map(|it| it.id.clone());
+    ids.extend(larger);
     ids
 }
 
@@ -130,10 +144,21 @@ mod tests {
             ((0, 1), (0, 0), false, true),
         ] {
             let (last, new) = (sized(1, before.0, before.1), sized(2, after.0, after.1));
-            let held = holds(&[], &last, &new, was_empty);
+            let held = holds(&[&last], &new, 14, was_empty);
             assert_eq!(held == ["1"], is_held, "{before:?} to {after:?}");
         }
-        let last = Backup { holds: vec!["1".to_owned(), "gone".to_owned()], ..sized(2, 4, 1) };
-        assert_eq!(holds(&[sized(1, 9, 1)], &last, &sized(3, 4, 1), false), ["1"]);
+    }
+
+    #[test]
+    fn a_gradual_loss_is_held_once_and_a_release_lasts() {
+        let mut all: Vec<Backup> = Vec::new();
+        let mut back_up = |files, releases| {
+            let mut new = Backup { files, releases, ..backup(all.len() as u64, "live", true) };
+            new.holds = holds(&all.iter().rev().collect::<Vec<_>>(), &new, 14, false);
+            all.push(new.clone());
+            new.holds.join(" ")
+        };
+        assert_eq!([400, 400, 240, 150, 150].map(|it| back_up(it, false)), ["", "", "", "1", "1"]);
+        assert_eq!([back_up(150, true), back_up(150, false), back_up(9, false)], ["", "", "6"]);
     }
 }
