@@ -8,7 +8,7 @@ use k3sup_rs_volumes::{BackupChoice, Volume};
 use super::job::RestoreJob;
 use super::source::SelectedSnapshot;
 use crate::volume::forecast::{Forecast, Located, Prospect, Repository};
-use crate::volume::placement::Placement;
+use crate::volume::placement::{HostVolumes, Placement};
 use crate::volume::repositories;
 use crate::volume::restore::{FileRestore, WITHOUT_FILES, choice_for, includes_files};
 use crate::{failures, kubernetes};
@@ -30,7 +30,20 @@ async fn list(job: &RestoreJob<'_>, snapshot: &SelectedSnapshot) -> Vec<Reposito
     hosts.retain(|it| {
         !job.is_left_out(&it.host.name) && restores_files(&Engine::new(), &it.host.vars)
     });
-    repositories::list(job.context, &job.inventory, &hosts).await
+    let former = snapshot.volumes.nodes_without_hosts(&job.inventory);
+    // Another host lists those, with its own settings.
+    if let Some(&HostVolumes { host, .. }) = hosts.first() {
+        hosts.extend(former.iter().map(|node| HostVolumes {
+            host,
+            node: node.clone(),
+            volumes: Vec::new(),
+        }));
+    }
+    let mut repositories = repositories::list(job.context, &job.inventory, &hosts).await;
+    for repository in &mut repositories {
+        repository.has_host = !former.contains(&repository.node);
+    }
+    repositories
 }
 
 fn describe(volume: &Volume, prospect: &Prospect<'_>) -> String {

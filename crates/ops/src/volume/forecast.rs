@@ -11,6 +11,8 @@ use super::placement::Placement;
 #[derive(Clone)]
 pub(crate) struct Repository {
     pub(crate) node: String,
+    /// Whether the inventory has a host for the node. Nothing is restored otherwise.
+    pub(crate) has_host: bool,
     /// The backups, oldest first, or the reason why a restore could not read them.
     pub(crate) backups: Result<Vec<Backup>, String>,
 }
@@ -45,6 +47,10 @@ pub(crate) enum Prospect<'a> {
 pub(crate) enum Leftover<'a> {
     /// The snapshot does not have its claim.
     Unclaimed(Located<'a>),
+    /// The snapshot has its volume, whose claim was deleted.
+    Released(Located<'a>),
+    /// No host has the name of its node.
+    Homeless(Located<'a>),
     /// It is newer than the claim's last complete backup.
     Incomplete(Located<'a>),
     /// It is the last from before its volume was emptied or shrank.
@@ -58,6 +64,16 @@ impl fmt::Display for Leftover<'_> {
                 it,
                 "the snapshot does not have its claim",
                 "create the claim again, stop its pods",
+            ),
+            Self::Released(it) => (
+                it,
+                "its claim was deleted",
+                "remove `claimRef` from the `Released` volume, create the claim again, stop its pods",
+            ),
+            Self::Homeless(it) => (
+                it,
+                "the inventory has no host of its node's name",
+                "create the claim again on another node, stop its pods",
             ),
             Self::Incomplete(it) => (it, "it lacks some files", "stop the claim's pods"),
             Self::Held(it) => {
@@ -93,7 +109,15 @@ impl<'a> Forecast<'a> {
         for volume in local() {
             let homes = homes.iter().filter(|(_, all)| all.iter().any(|it| it.name == volume.name));
             let (mut chosen, mut otherwise) = (Vec::new(), Prospect::NoRepository);
-            for (Repository { node, backups }, _) in homes.filter(|_| !volume.is_excluded) {
+            for (Repository { node, has_host, backups }, _) in homes.filter(|_| !volume.is_excluded)
+            {
+                if !has_host {
+                    let backup =
+                        choice.select(backups.as_deref().unwrap_or_default(), cluster, volume);
+                    leftovers
+                        .extend(backup.map(|backup| Leftover::Homeless(Located { node, backup })));
+                    continue;
+                }
                 let backups = match backups {
                     Ok(backups) => backups,
                     Err(reason) => {
@@ -114,10 +138,14 @@ impl<'a> Forecast<'a> {
                 (false, false) => (volume, Prospect::Restored(chosen)),
             });
         }
-        for Repository { node, backups } in repositories {
+        for Repository { node, backups, .. } in repositories {
             let backups = backups.as_deref().unwrap_or_default();
             let unclaimed = newest_unclaimed(cluster, backups, &local().collect::<Vec<_>>());
-            leftovers.extend(unclaimed.map(|backup| Leftover::Unclaimed(Located { node, backup })));
+            leftovers.extend(unclaimed.map(|backup| {
+                let is_released = snapshot.volumes.iter().any(|it| backup.is_of(it));
+                let located = Located { node, backup };
+                if is_released { Leftover::Released(located) } else { Leftover::Unclaimed(located) }
+            }));
         }
         Self { volumes, leftovers }
     }
@@ -199,8 +227,16 @@ mod tests {
             backup("7", "late", "late", true),
             backup("8", "late", "late", false),
         ];
-        let repositories = [("a", Ok(backups)), ("b", Err("it is on b".to_owned()))]
-            .map(|(node, backups)| Repository { node: node.to_owned(), backups });
+        let repositories = [
+            ("a", Ok(backups)),
+            ("b", Err("it is on b".to_owned())),
+            ("c", Ok(vec![backup("9", "gone", "gone", true)])),
+        ]
+        .map(|(node, backups)| Repository {
+            node: node.to_owned(),
+            has_host: node != "c",
+            backups,
+        });
         let forecast = Forecast::new("c", &snapshot, &repositories, &BackupChoice::Newest);
         let prospects = forecast.volumes.iter().map(|(_, prospect)| match prospect {
             Prospect::Restored(all) => all[0].backup.id.as_str(),
@@ -215,11 +251,14 @@ mod tests {
         let leftovers = forecast.leftovers.iter().map(|it| match it {
             Leftover::Held(it) => format!("held {}", it.backup.id),
             Leftover::Incomplete(it) => format!("incomplete {}", it.backup.id),
-            Leftover::Unclaimed(it) => format!("unclaimed {}", it.backup.id),
+            Leftover::Homeless(it) => format!("homeless {}", it.backup.id),
+            Leftover::Unclaimed(it) | Leftover::Released(it) => {
+                format!("unclaimed {}", it.backup.id)
+            }
         });
         assert_eq!(
             leftovers.collect::<Vec<_>>(),
-            ["held 2", "incomplete 4", "unclaimed 7", "unclaimed 6"]
+            ["held 2", "incomplete 4", "homeless 9", "unclaimed 7", "unclaimed 6"]
         );
     }
 }

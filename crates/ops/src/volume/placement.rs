@@ -117,6 +117,13 @@ impl Placement {
             .to_owned()
     }
 
+    /// Returns the names of the Nodes that none of the inventory's hosts has.
+    pub(crate) fn nodes_without_hosts(&self, inventory: &Inventory) -> Vec<String> {
+        let hosted: Vec<_> = hosts(inventory).map(|it| self.node_of(inventory, it)).collect();
+        let names = self.nodes.iter().map(|it| name_of(it).to_owned());
+        names.filter(|it| !hosted.contains(it)).collect()
+    }
+
     /// Returns every node's host, with the bound claims whose files it may have.
     pub(crate) fn on_all_hosts<'a>(&self, inventory: &'a Inventory) -> Vec<HostVolumes<'a>> {
         let with_volumes = |host| {

@@ -84,7 +84,11 @@ pub(crate) async fn rehearse(
     for host in snapshot.on_all_hosts(&inventory) {
         if has_backups(host.host) && (is_whole || !host.volumes.is_empty()) {
             let access = LocalAccess::open(&inventory, host.host, &host.node).await?;
-            repositories.push(Repository { node: host.node.clone(), backups: access.list().await });
+            repositories.push(Repository {
+                node: host.node.clone(),
+                has_host: true,
+                backups: access.list().await,
+            });
             accesses.push((host.node, access));
         }
     }

@@ -190,7 +190,7 @@ impl<'a> Survey<'a> {
                 }
                 (None, listed) => listed.clone().ok_or_else(|| "it was not listed".to_owned()),
             };
-            result.repositories.push(Repository { node: node.clone(), backups });
+            result.repositories.push(Repository { node: node.clone(), has_host: true, backups });
             result.exposures.extend(exposure);
             let mount = facts.storage.network_mount.as_ref().filter(|_| settings.mount().is_none());
             result.mounts.extend(mount.map(|it| it.display().to_string()));

@@ -103,7 +103,7 @@ pub(crate) async fn list(
                     .map_err(|reason| format!("{}; on this machine: {reason}", failure.message))
             }
         };
-        Repository { node: node.clone(), backups }
+        Repository { node: node.clone(), has_host: true, backups }
     };
     join_all(hosts.iter().map(&list_one)).await
 }
