@@ -114,7 +114,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.sh("umount \"$V\" repository 2>/dev/null || true");
+        self.sh("umount \"$V/disk\" \"$V\" repository 2>/dev/null || true");
     }
 }
 
@@ -301,6 +301,47 @@ fn a_volume_inside_another_does_not_hide_the_loss_of_the_outer_one() {
     node.sh("rm -r \"$V\"");
     node.send(&json!({ "restore": [[inner, outer], {}] }));
     assert_eq!(node.sh(DESCRIBE), original);
+
+    node.sh("sleep 1; echo new >\"$V/sub/newer\"; rm \"$V/sub/a\"");
+    node.send(&json!({ "backup": { "claims": ["a/inner"], "force": false } }));
+    node.sh("rm -r \"$V\"");
+    let response = node.send(&json!({ "restore": [[inner, outer], {}] })).to_string();
+    assert_eq!(response.matches(RESTORED).count(), 2, "{response}");
+    assert_eq!(node.sh("cd \"$V\"; ls sub; cat b"), "newer\none\n");
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn a_disk_that_is_mounted_inside_a_volume_gets_its_files() {
+    let node = Node::new();
+    let mount = "mkdir -p \"$V/disk\"; mount -t tmpfs tmpfs \"$V/disk\"";
+    node.sh(&format!("{mount}; echo one >\"$V/disk/file\""));
+    let original = node.sh(DESCRIBE);
+    assert_eq!(node.back_up(false), "");
+    node.restore(true, "disk is mounted inside it");
+    node.sh(&format!("umount \"$V/disk\"; rm -r \"$V\"; {mount}"));
+    node.restore(false, RESTORED);
+    assert_eq!(node.sh(DESCRIBE), original);
+    assert_eq!(node.back_up(false), "");
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn altered_data_is_found_on_request_and_its_volume_can_be_left_out() {
+    let node = Node::new();
+    node.sh("head -c 1M /dev/urandom >\"$V/big\"");
+    assert_eq!(node.back_up(false), "");
+    node.sh("dd if=/dev/zero bs=4k seek=99 count=1 conv=notrunc of=$(find repository/data -type f -size +500k) 2>&1");
+    let state = node.send(&json!({ "backup": { "claims": [], "force": false, "verify": true } }));
+    assert_eq!(
+        (&state["is_damaged"], &node.send(&json!("state"))["is_damaged"]),
+        (&json!(true), &json!(true))
+    );
+    node.sh("rm -r \"$V\"");
+    node.restore(false, "add -e volume_restore_except=shop/data");
+    let mut request = node.restore_request(false);
+    request["restore"][1]["skipped"] = json!(["shop/data"]);
+    assert_eq!(node.send(&request)[0]["result"], "skipped");
 }
 
 #[test]

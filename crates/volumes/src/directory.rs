@@ -67,6 +67,37 @@ impl Directory {
         mount_tag(&self.mount_point)
     }
 
+    /// Returns the mount points inside the directory that are mounted.
+    pub(crate) fn inner_mounts(&self) -> Vec<PathBuf> {
+        self.inner_points(MOUNT_TABLE)
+    }
+
+    /// Returns a mount point of `/etc/fstab` above or inside the directory that is not mounted.
+    pub(crate) fn missing_mount(&self) -> Option<PathBuf> {
+        let mut paths = [self.path.clone()].into_iter().chain(self.inner_points("/etc/fstab"));
+        paths.find_map(|it| missing_mount(&it))
+    }
+
+    fn inner_points(&self, table: &str) -> Vec<PathBuf> {
+        let mut points = fstab::mount_points(&read_table(table));
+        points.retain(|it| it.starts_with(&self.path) && *it != self.path);
+        points
+    }
+
+    /// Records that the directory has only a part of its files, until [`Self::finish_moving`].
+    pub(crate) fn start_moving(&self) -> io::Result<()> {
+        File::create(self.staging.join(MOVING))?;
+        sync_dir(&self.staging)
+    }
+
+    pub(crate) fn finish_moving(&self) -> io::Result<()> {
+        for path in self.inner_mounts().iter().chain([&self.path]) {
+            rustix::fs::syncfs(File::open(path)?)?;
+        }
+        fs::remove_file(self.staging.join(MOVING))?;
+        sync_dir(&self.staging)
+    }
+
     /// Returns whether it holds anything but empty directories, which the kubelet creates for `subPath`.
     pub(crate) fn has_files(&self) -> Result<bool> {
         let mut pending = entries(&self.path).map_err(at(&self.path))?;
@@ -106,14 +137,7 @@ impl Directory {
     ///
     /// An existing directory is not replaced, because it may be a mount point or be mounted in a pod.
     pub(crate) fn take(&self, tree: &Path, source: &Path) -> io::Result<Option<PathBuf>> {
-        let staged = &below(tree, source);
-        // A link in the backup must not lead out of the tree.
-        if !staged.is_dir() || staged.canonicalize()? != *staged {
-            return Err(io::Error::other(format!(
-                "the backup has no directory {}",
-                source.display()
-            )));
-        }
+        let staged = &staged(tree, source)?;
         rustix::fs::syncfs(File::open(staged)?)?;
         if !self.path.exists() {
             let (from, to) = if parent(source) == parent(&self.path) && !parent(source).exists() {
@@ -130,17 +154,14 @@ impl Directory {
         }
         let (former, modified) = (entries(&self.path)?, staged.metadata()?.modified()?);
         let aside = (!former.is_empty()).then(|| self.create_aside()).transpose()?;
-        File::create(self.staging.join(MOVING))?;
-        sync_dir(&self.staging)?;
+        self.start_moving()?;
         if let Some(aside) = &aside {
             move_into(&former, aside)?;
         }
         move_into(&entries(staged)?, &self.path)?;
         attributes::copy(staged, &self.path)?;
         File::open(&self.path)?.set_modified(modified)?;
-        sync_dir(&self.path)?;
-        fs::remove_file(self.staging.join(MOVING))?;
-        sync_dir(&self.staging).map(|()| aside)
+        self.finish_moving().map(|()| aside)
     }
 
     fn create_aside(&self) -> io::Result<PathBuf> {
@@ -169,6 +190,16 @@ pub(crate) fn create_parent(path: &Path) -> io::Result<()> {
 /// Returns the topmost of the missing parents of `path`, or else `path`.
 fn first_missing(path: &Path) -> &Path {
     path.ancestors().take_while(|it| !it.exists()).last().unwrap_or(path)
+}
+
+/// Returns the place of the directory `source` in a restored `tree`.
+pub(crate) fn staged(tree: &Path, source: &Path) -> io::Result<PathBuf> {
+    let path = below(tree, source);
+    // A link in the backup must not lead out of the tree.
+    if !path.is_dir() || path.canonicalize()? != path {
+        return Err(io::Error::other(format!("the backup has no directory {}", source.display())));
+    }
+    Ok(path)
 }
 
 fn below(root: &Path, path: &Path) -> PathBuf {

@@ -129,11 +129,14 @@ impl BackupChoice {
             Self::NewestByName => it.is_complete && it.claim == volume.claim,
             Self::Newest | Self::Nearest(_) => it.is_complete && it.is_of(volume),
         };
-        let time = if let Self::Nearest(time) = self { *time } else { u64::MAX };
-        let rank = |it: &&Backup| {
-            (it.cluster != cluster, !it.is_of(volume), it.created_unix_s.abs_diff(time))
-        };
+        let rank = |it: &&Backup| (it.cluster != cluster, !it.is_of(volume), self.distance(it));
         backups.iter().rev().filter(is_candidate).min_by_key(rank)
+    }
+
+    /// Returns how far `backup` is from the wanted time.
+    pub(crate) fn distance(&self, backup: &Backup) -> u64 {
+        let time = if let Self::Nearest(time) = self { *time } else { u64::MAX };
+        backup.created_unix_s.abs_diff(time)
     }
 }
 

@@ -11,6 +11,7 @@ mod backup;
 mod config;
 mod control_node;
 mod directory;
+mod download;
 mod history;
 mod kubernetes;
 mod repository;

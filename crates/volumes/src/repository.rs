@@ -131,10 +131,14 @@ pub(crate) async fn maintain(config: &Config) -> Result<()> {
     state.write(config)
 }
 
-/// Reads all of a damaged repository, and clears that state if it has been repaired.
-pub(crate) async fn confirm_repair(config: &Config) -> Result<()> {
+/// Reads all of the repository, and records whether it is damaged, which it returns.
+pub(crate) async fn verify(config: &Config) -> Result<bool> {
     let lock = state::lock(config)?;
     let (restic, mut state) = (Restic { config, lock: Some(&lock) }, NodeState::read(config));
-    check(&restic, &mut state, "--read-data").await?;
-    NodeState { is_damaged: false, ..state }.write(config)
+    match check(&restic, &mut state, "--read-data").await {
+        Ok(()) => state.is_damaged = false,
+        Err(reason) if !state.is_damaged => return Err(reason),
+        Err(_) => {}
+    }
+    state.write(config).map(|()| state.is_damaged)
 }

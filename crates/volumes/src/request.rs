@@ -27,6 +27,9 @@ pub enum Request {
         /// Lets the backups expire that these claims hold.
         #[serde(default)]
         release: bool,
+        /// First reads all data in the repository, since a new backup would refer to damaged data too.
+        #[serde(default)]
+        verify: bool,
     },
     /// Returns a list of [`crate::Restoration`]s.
     Restore(Vec<Volume>, RestoreOptions),
@@ -39,13 +42,16 @@ impl Request {
             Self::State => json!(NodeState::read(config)),
             Self::List => json!(repository::list(&Restic { config, lock: None }).await?),
             Self::Storage => json!(Storage::of(config).await),
-            Self::Backup { claims, force, release } => {
+            Self::Backup { claims, force, release, verify } => {
+                if *verify {
+                    repository::verify(config).await?;
+                }
                 let scope = if claims.is_empty() { Scope::All } else { Scope::Claims(claims) };
                 let mut state =
                     backup::run(config, scope, Consent { force: *force, release: *release })
                         .await?;
                 state.is_damaged =
-                    state.is_damaged && repository::confirm_repair(config).await.is_err();
+                    state.is_damaged && repository::verify(config).await != Ok(false);
                 for volume in state.volumes.iter_mut().filter(|_| state.is_damaged) {
                     volume.failure.get_or_insert_with(|| NodeState::DAMAGE.to_owned());
                 }

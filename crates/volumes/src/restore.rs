@@ -1,19 +1,19 @@
 //! Restores volumes on this node. Files are verified beside their directory before they enter it.
 
+use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_core::fs::parent;
 use serde::{Deserialize, Serialize};
 
-use crate::directory::{Directory, create_parent, device, missing_mount};
+use crate::directory::{Directory, create_parent};
+use crate::download::{Download, Inner};
 use crate::history::rival_of;
-use crate::json::{items, text};
-use crate::restic::{Restic, TRANSFER_TIMEOUT};
+use crate::json::text;
+use crate::restic::Restic;
 use crate::{
-    Backup, BackupChoice, Config, NodeState, Result, Volume, at, attributes, kubernetes,
-    repository, state,
+    Backup, BackupChoice, Config, NodeState, Result, Volume, at, kubernetes, repository, state,
 };
 
 /// The options of a restore.
@@ -29,6 +29,8 @@ pub struct RestoreOptions {
     pub checks_pods: bool,
     /// Accepts a disk that is not mounted or becomes nearly full, and a directory with another claim's files.
     pub force: bool,
+    /// The claims that get no files.
+    pub skipped: Vec<String>,
     /// Only says what would happen.
     pub check: bool,
 }
@@ -68,12 +70,14 @@ pub enum RestoreResult {
     Excluded,
     /// It has neither files nor a backup.
     NoBackup,
+    /// It has no files, and `volume_restore_except` lists it.
+    Skipped,
 }
 
 impl RestoreResult {
     /// Returns whether the volume has files afterwards.
     pub fn has_files(&self) -> bool {
-        !matches!(self, Self::Excluded | Self::NoBackup)
+        !matches!(self, Self::Excluded | Self::NoBackup | Self::Skipped)
     }
 }
 
@@ -95,6 +99,8 @@ impl std::fmt::Display for Restoration {
                 }
                 if backup.claim != *claim {
                     write!(f, " of {}", backup.claim)?;
+                } else if backup.path != *path {
+                    write!(f, "; they were saved from {}", backup.path)?;
                 }
             }
             RestoreResult::Kept => write!(f, "keeps its current files")?,
@@ -110,6 +116,10 @@ impl std::fmt::Display for Restoration {
                     Volume::advice_without_files(node, path)
                 )?;
             }
+            RestoreResult::Skipped => write!(
+                f,
+                "is NOT RESTORED, as `volume_restore_except` says; `k3sup-rs volume ls {claim}` lists its backups for `k3sup-rs volume restore {claim} --backup ID`"
+            )?,
             RestoreResult::NoBackup => {
                 match incomplete {
                     Some(id) => write!(
@@ -133,20 +143,34 @@ pub(crate) async fn run(
 ) -> Result<Vec<Restoration>> {
     let lock = (!options.check).then(|| state::lock(config)).transpose()?;
     let is_member = kubernetes::volumes(config).await.is_ok();
-    let mut job =
-        Job { is_member, restic: Restic { config, lock: lock.as_ref() }, options, listing: None };
     let snapshot_unix_s =
         if let BackupChoice::Nearest(time) = options.choice { Some(time) } else { None };
     let mut restorations = Vec::new();
     // An outer volume would seem to have its files once an inner one has been restored.
     let mut volumes: Vec<_> = volumes.iter().collect();
     volumes.sort_by_key(|it| Directory::resolve(config, &it.path).ok().map(|it| it.path));
+    let restic = Restic { config, lock: lock.as_ref() };
+    let mut job = Job {
+        restic,
+        options,
+        volumes: volumes.clone(),
+        filled: BTreeMap::new(),
+        is_member,
+        listing: None,
+    };
     for volume in volumes {
         let Volume { claim, path, .. } = volume.clone();
         let (result, previous) = job
             .restore(volume)
             .await
-            .map_err(|reason| format!("cannot restore the volume {claim}: {reason}"))?;
+            .map_err(|reason| {
+                let mut message = format!("cannot restore the volume {claim}: {reason}");
+                if !options.checks_pods && !options.check {
+                    let claims = [&options.skipped[..], std::slice::from_ref(&claim)].concat().join(",");
+                    message = format!("{message}. To continue without this volume, add -e volume_restore_except={claims}");
+                }
+                message
+            })?;
         if volume.sole_node().is_some() || result.has_files() {
             let listed = job.listing.iter().flatten().flatten().flatten();
             let own =
@@ -179,6 +203,10 @@ pub(crate) async fn run(
 struct Job<'a> {
     restic: Restic<'a>,
     options: &'a RestoreOptions,
+    /// All volumes of the request, outer ones first.
+    volumes: Vec<&'a Volume>,
+    /// The backups with which the restore of an outer volume has filled others, by their volumes' names.
+    filled: BTreeMap<String, Backup>,
     /// Whether this host is the node now. Otherwise another host's later backups are its successor's.
     is_member: bool,
     /// The listing of the repository. Its failure stops only the volumes that lack their files.
@@ -195,6 +223,9 @@ impl Job<'_> {
             Err(_) if volume.is_excluded => return Ok((RestoreResult::Excluded, None)),
             other => other?,
         };
+        if let Some(backup) = self.filled.remove(&volume.name).filter(|_| directory.path.exists()) {
+            return Ok((RestoreResult::Restored(Box::new(backup)), None));
+        }
         if self.keeps(&directory)? {
             return Ok((self.judge_kept(volume).await, None));
         }
@@ -204,6 +235,9 @@ impl Job<'_> {
             }
             return Ok((RestoreResult::Excluded, None));
         }
+        if self.options.skipped.contains(&volume.claim) {
+            return Ok((RestoreResult::Skipped, None));
+        }
         let Some(backup) = self.select(volume).await? else {
             return Ok((RestoreResult::NoBackup, None));
         };
@@ -211,7 +245,7 @@ impl Job<'_> {
         self.check_users(volume, &directory).await?;
         let mut previous = None;
         if !self.options.check {
-            let result = self.download_and_exchange(volume, &directory, &backup).await;
+            let result = self.fill(volume, &directory, &backup).await;
             let cleanup = directory.discard_staged();
             previous = result?;
             cleanup.map_err(at(&directory.staging))?;
@@ -261,7 +295,7 @@ impl Job<'_> {
             && directory.path == Path::new(&backup.path);
         let former = (is_same_place && backup.mount.len() > directory.mount_tag().len())
             .then(|| PathBuf::from(&backup.mount));
-        match former.or_else(|| missing_mount(&directory.path)).filter(|_| !self.options.force) {
+        match former.or_else(|| directory.missing_mount()).filter(|_| !self.options.force) {
             Some(mount) => Err(format!(
                 "its disk {} is not mounted; mount it, or use `k3sup-rs volume restore --force`",
                 mount.display()
@@ -308,80 +342,62 @@ impl Job<'_> {
         ))
     }
 
-    async fn download_and_exchange(
-        &self,
+    /// Returns the volumes in `directory` whose own backups are better than what `outer` has of them.
+    /// Restoring those afterwards would not survive an interruption, because they would have files.
+    async fn better_inner_backups(
+        &mut self,
+        directory: &Directory,
+        outer: &Backup,
+    ) -> Result<Vec<Inner>> {
+        let (mut better, choice) = (Vec::<Inner>::new(), &self.options.choice);
+        for volume in self.volumes.clone().into_iter().filter(|it| !it.is_excluded) {
+            let Ok(Directory { path, .. }) = Directory::resolve(self.restic.config, &volume.path)
+            else {
+                continue;
+            };
+            let Ok(place) = path.strip_prefix(&directory.path) else { continue };
+            let covering = better.iter().rfind(|it| place.starts_with(&it.place));
+            let covering = covering.map_or(outer, |it| &it.backup).clone();
+            let own = self.select(volume).await?.filter(|it| {
+                !self.options.skipped.contains(&volume.claim)
+                    && choice.distance(it) < choice.distance(&covering)
+            });
+            self.filled.insert(volume.name.clone(), own.clone().unwrap_or(covering));
+            better.extend(own.map(|backup| Inner { place: place.to_owned(), backup }));
+        }
+        Ok(better)
+    }
+
+    /// Gives `directory` the files of `backup`. Returns the place of its former files.
+    async fn fill(
+        &mut self,
         volume: &Volume,
         directory: &Directory,
         backup: &Backup,
     ) -> Result<Option<PathBuf>> {
-        let target = directory.start_staging().map_err(at(&directory.staging))?;
-        let path = target.to_string_lossy();
-        let mut arguments =
-            vec!["restore", "--no-lock", "--sparse", "--verify", "--target", &path, &backup.id];
-        // restic would try to remove the labels that the backup lacks.
-        let needs_labels = attributes::is_labelled(&self.restic.config.directory)
-            && !self.has_labels(backup).await;
-        let without_labels = format!("--exclude-xattr={}", attributes::LABEL);
-        arguments.extend(needs_labels.then_some(without_labels.as_str()));
-        let watch = |status: &str| {
-            self.restic.config.report_progress(&format!("{}: {status}", volume.claim));
-            self.check_space(directory)
+        let inner = self.better_inner_backups(directory, backup).await?;
+        let download = Download::new(&self.restic, directory, backup, self.options.force).await;
+        let previous = if let Some(mount) = directory.inner_mounts().first() {
+            if directory.has_files()? && !directory.is_half_restored() {
+                return Err(format!(
+                    "its files cannot be moved aside, because {} is mounted inside it; move them out of both file systems yourself",
+                    mount.display()
+                ));
+            }
+            download.in_place(&inner).await.map(|()| None)?
+        } else {
+            let tree = download.beside(&inner).await?;
+            // A controller may have started the application meanwhile.
+            self.check_users(volume, directory).await?;
+            if self.keeps(directory)? {
+                return Err(
+                    "something has written to it during the restore, and its files were kept"
+                        .to_owned(),
+                );
+            }
+            directory.take(&tree, Path::new(&backup.path)).map_err(at(&directory.path))?
         };
-        if let Err(reason) = self.restic.run(&arguments, TRANSFER_TIMEOUT, &watch).await?.success()
-        {
-            // A full disk must not stay full during the check.
-            directory.discard_staged().map_err(at(&directory.staging))?;
-            return Err(self.with_damage(reason).await);
-        }
-        self.check_space(directory)?;
-        // A controller may have started the application meanwhile.
-        self.check_users(volume, directory).await?;
-        if self.keeps(directory)? {
-            return Err("something has written to it during the restore, and its files were kept"
-                .to_owned());
-        }
-        let previous =
-            directory.take(&target, Path::new(&backup.path)).map_err(at(&directory.path))?;
-        if needs_labels {
-            attributes::relabel(&directory.path).await.map_err(at(&directory.path))?;
-        }
-        Ok(previous)
-    }
-
-    /// Returns whether the volume had SELinux labels when it was saved.
-    async fn has_labels(&self, backup: &Backup) -> bool {
-        let tree = format!("{}:{}", backup.id, parent(Path::new(&backup.path)).display());
-        let tree = self.restic.read(&["cat", "tree", &tree]).await.unwrap_or_default();
-        let tree = serde_json::from_str(&tree).unwrap_or_default();
-        items(&tree, "/nodes/0/extended_attributes")
-            .iter()
-            .any(|it| text(it, "/name") == attributes::LABEL)
-    }
-
-    /// Adds to the `reason` of a failed download whether the repository is damaged, and records that.
-    async fn with_damage(&self, reason: String) -> String {
-        let mut state = NodeState::read(self.restic.config);
-        if repository::check(&self.restic, &mut state, "--with-cache").await.is_ok()
-            || !state.is_damaged
-        {
-            return reason;
-        }
-        let _ = state.write(self.restic.config);
-        format!("{reason}; {}", NodeState::DAMAGE)
-    }
-
-    /// Fails before the kubelet would evict pods. The size of sparse files cannot be known in advance.
-    fn check_space(&self, directory: &Directory) -> Result<()> {
-        let Config { directory: own, reserve_percent, .. } = self.restic.config;
-        let is_short = rustix::fs::statvfs(&directory.staging)
-            .is_ok_and(|it| it.f_bavail * 100 < it.f_blocks * reserve_percent);
-        if is_short && !self.options.force && device(&directory.staging) == device(own) {
-            return Err(format!(
-                "it would leave less than {reserve_percent} % of {} free, and the kubelet would evict pods; free some space",
-                directory.mount_point.display()
-            ));
-        }
-        Ok(())
+        download.relabel().await.map(|()| previous)
     }
 }
 

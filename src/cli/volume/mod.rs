@@ -75,6 +75,9 @@ pub(super) struct BackupArgs {
     /// Let the backups from before a volume was emptied or shrank expire
     #[arg(long, requires = "claims")]
     release: bool,
+    /// First read all data in the repositories, to find damage
+    #[arg(long)]
+    verify: bool,
     /// Do not save a snapshot
     #[arg(long)]
     no_snapshot: bool,
@@ -148,7 +151,7 @@ async fn backup(args: BackupArgs) -> Result<(), Failure> {
     let mut request = BackupRequest::default();
     (request.claims, request.force, request.saves_snapshot) =
         (claims, args.force, !args.no_snapshot);
-    request.release = args.release;
+    (request.release, request.verify) = (args.release, args.verify);
     let list = volume::backup(&context, &request).await?;
     show(&list, output, false)?;
     if list.problems.is_empty() && list.volumes.iter().all(|it| it.failure.is_none()) {

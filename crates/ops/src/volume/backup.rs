@@ -21,6 +21,8 @@ pub struct BackupRequest {
     pub force: bool,
     /// Lets the backups expire that are held because a volume was emptied or shrank.
     pub release: bool,
+    /// First reads all data in the repositories, and records any damage.
+    pub verify: bool,
     /// Also saves a snapshot, without which a new claim cannot be restored.
     pub saves_snapshot: bool,
 }
@@ -53,7 +55,12 @@ async fn run(operation: &Operation<'_>, request: &BackupRequest) -> Result<Volum
     operation.begin("Back up the volumes?").await?;
     let mut hosts = placement.by_host(inventory);
     hosts.retain(|it| has_backups(it.host));
-    let message = Request::Backup { claims, force: request.force, release: request.release };
+    let message = Request::Backup {
+        claims,
+        force: request.force,
+        release: request.release,
+        verify: request.verify,
+    };
     let send = async |host: &HostVolumes<'_>| {
         NodeSession::open(inventory, &connector, host.host, &host.node)
             .await?

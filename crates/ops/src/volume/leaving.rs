@@ -94,7 +94,8 @@ pub(crate) async fn save_for_successor(
     let Some(host) = host else { return Ok(()) };
     context.progress(&format!("Backing up the volumes of {name}"))?;
     let connector = context.connector(inventory)?;
-    let request = Request::Backup { claims: Vec::new(), force: false, release: false };
+    let request =
+        Request::Backup { claims: Vec::new(), force: false, release: false, verify: false };
     let state: NodeState = NodeSession::open(inventory, &connector, host, node)
         .await?
         .perform(context, &request)

@@ -135,7 +135,10 @@ pub(crate) async fn rehearse(
                 backup: backup.clone(),
                 seconds: started_at.elapsed().as_secs_f64(),
             }),
-            Err(reason) => report.problems.push(format!("volume {}: {reason}", backup.claim)),
+            Err(reason) => report.problems.push(format!(
+                "volume {0}: {reason}. If the repository is at fault, run `k3sup-rs volume backup {0} --verify`: until it is repaired, new backups refer to the same data",
+                backup.claim
+            )),
         }
     }
     Ok(report)

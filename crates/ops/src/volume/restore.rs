@@ -4,6 +4,7 @@ use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::volumes::__private::skipped_claims;
 use k3sup_rs_runner::volumes::restores_files;
 use k3sup_rs_volumes::{BackupChoice, Request, Restoration, RestoreOptions, RestoreResult};
 
@@ -150,6 +151,10 @@ impl<'a> FileRestore<'a> {
         }
         let mut options = self.options.clone();
         options.check = check;
+        // `volume restore` names its claim.
+        if !matches!(options.choice, BackupChoice::NewestByName | BackupChoice::Id(_)) {
+            options.skipped = skipped_claims(&Engine::new(), &host.host.vars);
+        }
         let request = Request::Restore(host.volumes.clone(), options);
         if check {
             return session.ask(&request).await;

@@ -24,7 +24,16 @@ use crate::waiter::Waiter;
 /// Items for the other crates of k3sup-rs. They may change in any release.
 #[doc(hidden)]
 pub mod __private {
+    use k3sup_rs_ansible::template::{Engine, Vars};
+    use k3sup_rs_distribution::settings::eval_host_var;
+
     pub use crate::workloads::files::{files_for_restic, writes_file};
+
+    /// Returns the claims in a host's `volume_restore_except`.
+    pub fn skipped_claims(engine: &Engine, vars: &Vars) -> Vec<String> {
+        let claims = eval_host_var(engine, vars, "volume_restore_except").unwrap_or_default();
+        claims.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
+    }
 }
 
 /// The variable with the hosts whose volumes are restored only after the repairs.
@@ -258,7 +267,11 @@ async fn request_restores(
         own.retain(|it| {
             it.is_local_and_bound() && it.may_be_on(run.cluster.node_name(&host), &Json::Null)
         });
-        let request = json!((config, Request::Restore(own, RestoreOptions::default())));
+        let mut options = RestoreOptions::default();
+        let vars = run.fleet.hosts.iter().filter(|it| it.name == host).map(|it| &it.vars);
+        options.skipped =
+            vars.flat_map(|it| __private::skipped_claims(&run.context.engine, it)).collect();
+        let request = json!((config, Request::Restore(own, options)));
         set_variable(run, host, "k3sup_volume_restore", secret_text(&request));
     }
     Ok(())

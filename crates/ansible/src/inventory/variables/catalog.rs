@@ -257,6 +257,8 @@ const VOLUME_BACKUPS: &[Variable] = &[
         .kubernetes(),
     variable("volume_restore", Boolean, "Let `restore`, `replace` and `up` bring back the files that volumes lack")
         .default_value("true").kubernetes(),
+    variable("volume_restore_except", LINE, "The claims that these commands leave without files, as `NAMESPACE/NAME` with commas")
+        .kubernetes(),
     variable("volume_restic_version", WORD, "The release of restic: 0.18 or later")
         .default_value("0.18.1").kubernetes(),
     variable("volume_restic_binary", PerArchitecture(&LINE), "restic for the nodes, on the control node")
