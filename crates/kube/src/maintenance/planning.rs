@@ -7,9 +7,9 @@ use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
 
 use super::Record;
 use super::recovery::Workload;
-use crate::objects::{DisruptionBudget, Node, PersistentVolume, Pod};
+use crate::objects::{Claim, DisruptionBudget, Node, PersistentVolume, Pod};
 use crate::workloads::name_of;
-use crate::workloads::placement::{fits_without_cordon, selects};
+use crate::workloads::placement::{fits_without_cordon, is_repelled, selects};
 use crate::workloads::problems::has_crashed;
 use crate::{Client, escape};
 
@@ -27,6 +27,8 @@ pub(super) struct Surroundings {
     neighbours: Vec<Pod>,
     budgets: Vec<DisruptionBudget>,
     volumes: Vec<PersistentVolume>,
+    /// The claims that are deleted as soon as no pod uses them, as `namespace/name`.
+    deleted_claims: BTreeSet<String>,
 }
 
 /// Returns the pods on `node` that match `selector` and can run elsewhere.
@@ -72,15 +74,19 @@ impl Surroundings {
         let namespaces = pods.iter().map(|pod| pod.metadata.namespace.as_str()).collect();
         let neighbours = pods_in(client, namespaces).await?;
         let (mut nodes, mut budgets, mut volumes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut deleted_claims = BTreeSet::new();
         if request.drain.is_some() {
             nodes = client.list("/api/v1/nodes").await?;
             budgets = disruption_budgets(client).await?;
             let mut mounts = pods.iter().flat_map(|pod| &pod.spec.volumes);
             if mounts.any(|it| !it.persistent_volume_claim.claim_name.is_empty()) {
                 volumes = client.list("/api/v1/persistentvolumes").await?;
+                let mut claims: Vec<Claim> = client.list("/api/v1/persistentvolumeclaims").await?;
+                claims.retain(|it| it.metadata.deletion_timestamp.is_some());
+                deleted_claims.extend(claims.iter().map(|it| it.metadata.qualified_name()));
             }
         }
-        Ok(Self { nodes, pods, neighbours, budgets, volumes })
+        Ok(Self { nodes, pods, neighbours, budgets, volumes, deleted_claims })
     }
 
     /// Returns the reason that draining `name` would achieve nothing.
@@ -172,16 +178,38 @@ impl Surroundings {
                 ));
             }
             obstacles.extend(self.lasting_budget(pod));
-            // A pod outlives the label that it was scheduled for.
-            let has_node = self.nodes.iter().any(|node| selects(pod, node));
-            if let Some(workload) = name_of(pod).filter(|_| pod.is_ready() && !has_node) {
-                obstacles.insert(format!(
-                    "no node matches the selector or affinity of {workload}, so its pods would not return; label a node, or correct the workload"
-                ));
-            }
+            obstacles.extend(self.deleted_claim(pod));
+            obstacles.extend(self.homeless_workload(pod));
         }
         obstacles.extend(self.confined().iter().filter_map(|it| self.failing_replica(it)));
         obstacles.into_iter().collect()
+    }
+
+    /// Describes a claim whose deletion waits only for the end of `pod`.
+    fn deleted_claim(&self, pod: &Pod) -> Option<String> {
+        let names = pod.spec.volumes.iter().map(|it| &it.persistent_volume_claim.claim_name);
+        let claim = names
+            .map(|name| format!("{}/{name}", pod.metadata.namespace))
+            .find(|it| self.deleted_claims.contains(it))?;
+        Some(format!(
+            "the claim {claim} is being deleted, and evicting the pod {} would complete that; save its files or set its volume's reclaim policy to Retain, then delete the pod and create the claim again",
+            pod.metadata.qualified_name()
+        ))
+    }
+
+    /// Describes the workload of `pod` if no node would take it again. A running pod outlives the label
+    /// that it was scheduled for, and ignores a later `NoSchedule` taint.
+    fn homeless_workload(&self, pod: &Pod) -> Option<String> {
+        let workload = name_of(pod).filter(|_| pod.is_ready())?;
+        let selected: Vec<_> = self.nodes.iter().filter(|node| selects(pod, node)).collect();
+        if selected.is_empty() {
+            return Some(format!(
+                "no node matches the selector or affinity of {workload}, so its pods would not return; label a node, or correct the workload"
+            ));
+        }
+        selected.iter().all(|node| is_repelled(pod, node)).then(|| {
+            format!("every node that fits {workload} has a taint that it does not tolerate, so its pods would not return; remove a taint, or add a toleration")
+        })
     }
 
     /// Describes a replica of `workload` that shows how the replacement of its steady pods would fail.
@@ -337,7 +365,7 @@ mod tests {
         let neighbours = [pods.clone(), vec![pod("web-2", "b", Some("ReplicaSet"))]].concat();
         let nodes = nodes.iter().map(|name| node(name)).collect();
         let request = Maintenance { node: "a".to_owned(), drain: Some(DrainOptions::default()) };
-        Surroundings { nodes, pods, neighbours, budgets, volumes: Vec::new() }.plan(&request)
+        Surroundings { nodes, pods, neighbours, budgets, ..Surroundings::default() }.plan(&request)
     }
 
     #[test]
@@ -361,8 +389,7 @@ mod tests {
             let neighbours = vec![replica("web-1", "a"), replica("web-2", second_pod_on)];
             let pods = neighbours.iter().filter(|it| it.spec.node_name == "a").cloned().collect();
             let nodes = vec![node("a"), other];
-            Surroundings { nodes, pods, neighbours, budgets: Vec::new(), volumes: Vec::new() }
-                .cordon_problem("a")
+            Surroundings { nodes, pods, neighbours, ..Surroundings::default() }.cordon_problem("a")
         };
         let mut cordoned = node("b");
         let taint = json!({ "key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule" });
@@ -385,7 +412,7 @@ mod tests {
             let mut nodes = vec![node("a"), node("b")];
             nodes[1].spec.unschedulable = true;
             let (pods, neighbours) = (vec![database.clone()], vec![database]);
-            Surroundings { nodes, pods, neighbours, budgets: Vec::new(), volumes }
+            Surroundings { nodes, pods, neighbours, volumes, ..Surroundings::default() }
                 .cordon_problem("a")
         };
         let term = json!({ "key": "metadata.name", "operator": "In", "values": ["a"] });
@@ -435,6 +462,34 @@ mod tests {
     }
 
     #[test]
+    fn a_deleted_claim_and_taints_on_all_nodes_are_obstacles() {
+        let obstacles = |deleted: &str, taint: &str, tainted: usize| {
+            let (mut db, mut nodes) =
+                (pod("db-0", "a", Some("StatefulSet")), vec![node("a"), node("b")]);
+            db.spec.volumes = parse(json!([{ "persistentVolumeClaim": { "claimName": "data" } }]));
+            for node in nodes.iter_mut().take(tainted) {
+                node.spec.taints = parse(json!([{ "key": taint, "effect": "NoSchedule" }]));
+            }
+            let (pods, deleted_claims) = (vec![db], BTreeSet::from([deleted.to_owned()]));
+            let request =
+                Maintenance { node: "a".to_owned(), drain: Some(DrainOptions::default()) };
+            Surroundings {
+                nodes,
+                neighbours: pods.clone(),
+                pods,
+                deleted_claims,
+                ..Surroundings::default()
+            }
+            .lasting_obstacles(&request)
+            .concat()
+        };
+        assert!(obstacles("shop/data", "", 0).contains("shop/data is being deleted"));
+        assert!(obstacles("", "maintenance", 2).contains("has a taint"));
+        assert_eq!(obstacles("other/data", "maintenance", 1), "");
+        assert_eq!(obstacles("", "node.kubernetes.io/unschedulable", 2), "");
+    }
+
+    #[test]
     fn a_pod_that_moves_away_from_its_host_path_is_named() {
         for (path, may_move, is_named) in
             [("/srv/db", true, true), ("/etc/localtime", true, false), ("/srv/db", false, false)]
@@ -477,7 +532,7 @@ mod tests {
             let (pods, neighbours) = (pods[..1].to_vec(), pods);
             let request =
                 Maintenance { node: "a".to_owned(), drain: Some(DrainOptions::default()) };
-            Surroundings { nodes, pods, neighbours, budgets, volumes: Vec::new() }
+            Surroundings { nodes, pods, neighbours, budgets, ..Surroundings::default() }
                 .lasting_obstacles(&request)
                 .len()
         };

@@ -91,6 +91,16 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
         && (taint.effect != "NoExecute" || toleration.seconds.is_none())
 }
 
+/// Returns whether a taint that an operator has set keeps new pods like `pod` away from `node`.
+/// Kubernetes removes its own taints by itself.
+pub(crate) fn is_repelled(pod: &Pod, node: &Node) -> bool {
+    node.spec.taints.iter().any(|taint| {
+        taint.effect == "NoSchedule"
+            && !taint.key.starts_with("node.kubernetes.io/")
+            && !pod.spec.tolerations.iter().any(|it| tolerates(it, taint))
+    })
+}
+
 fn tolerates_all(pod: &Pod, node: &Node, effect: &str) -> bool {
     let mut taints = node.spec.taints.iter().filter(|taint| taint.effect == effect);
     taints.all(|taint| pod.spec.tolerations.iter().any(|it| tolerates(it, taint)))
