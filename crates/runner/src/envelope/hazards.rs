@@ -9,11 +9,12 @@ use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::components;
 use super::plan::{ChangePlan, SettingChange};
-use crate::Run;
 use crate::hosts::host::HostRun;
 use crate::transaction::check_domain;
+use crate::{Run, RunContext};
 
 const DEFAULT_PORT: &str = "6443";
+const DEFAULT_ROOT_DIR: &str = "/var/lib/kubelet";
 
 /// A mode of kube-proxy, with the program that it runs and the package of that.
 struct ProxyMode {
@@ -46,12 +47,17 @@ pub(super) async fn check(
                 check_domain(run).await?;
             }
             Some(Hazard::ProxyMode) if is_whole => check_proxy_mode(run, flag.name, plan).await?,
+            Some(Hazard::KubeletDirectory) if is_whole => check_root_dir(run, change, plan).await?,
             Some(Hazard::DisablesListed) => disabled.extend(new_words(change)),
             Some(Hazard::Disables(name)) if new_words(change).contains(&"true".to_owned()) => {
                 disabled.push(name.to_owned());
             }
             Some(
-                Hazard::ServerPort | Hazard::PodDomain | Hazard::ProxyMode | Hazard::Disables(_),
+                Hazard::ServerPort
+                | Hazard::PodDomain
+                | Hazard::KubeletDirectory
+                | Hazard::ProxyMode
+                | Hazard::Disables(_),
             )
             | None => {}
         }
@@ -110,17 +116,8 @@ async fn check_proxy_mode(run: &mut Run<'_>, key: &str, plan: &ChangePlan) -> Re
         let system = ["/usr/sbin", "/sbin", "/usr/bin", "/usr/local/sbin", "/usr/local/bin"];
         let mut is_missing = run.cluster.has_kubelet(host.name());
         for directory in system.map(str::to_owned).into_iter().chain(bundled) {
-            let read = Read::Path {
-                path: format!("{directory}/{}", mode.program),
-                follow: true,
-                hash: false,
-            };
-            let user = host.observing_user();
-            is_missing = is_missing
-                && matches!(
-                    host.read_uncached(&run.context, user.as_deref(), read).await,
-                    Ok(Ok(ReadResult::Path(None)))
-                );
+            let path = format!("{directory}/{}", mode.program);
+            is_missing = is_missing && lacks(&run.context, host, path).await;
         }
         if is_missing {
             refusal.get_or_insert((mode, Vec::new())).1.push(host.name().to_owned());
@@ -134,4 +131,45 @@ async fn check_proxy_mode(run: &mut Run<'_>, key: &str, plan: &ChangePlan) -> Re
     Err(Failure::new(ExitCode::Refused, message).hint(format!(
         "nothing was changed; add {package} to `node_packages`, and run the command again"
     )))
+}
+
+/// Fails if `change` gives the kubelet of a working node another directory.
+async fn check_root_dir(
+    run: &mut Run<'_>,
+    change: &SettingChange,
+    plan: &ChangePlan,
+) -> Result<(), Failure> {
+    let [before, after] = [&change.before, &change.after].map(|value| {
+        let (_, rest) = value.as_deref()?.rsplit_once("root-dir=")?;
+        rest.split([',', ']', '"', ' ']).next().map(|it| it.trim_end_matches('/'))
+    });
+    let [old, new] = [before, after].map(|it| it.unwrap_or(DEFAULT_ROOT_DIR));
+    let is_affected =
+        |name: &String| old != new && (change.hosts.is_empty() || change.hosts.contains(name));
+    for name in plan.nodes.get("restart").into_iter().flatten().filter(|it| is_affected(it)) {
+        let host =
+            run.hosts.iter_mut().find(|it| it.name() == name && run.cluster.has_kubelet(name));
+        let Some(host) = host else { continue };
+        // An adopted node may have had the argument before the inventory did.
+        if before.is_some() || lacks(&run.context, host, format!("{new}/pods")).await {
+            let message = format!(
+                "with the kubelet's `root-dir` at {new}, the running pods of {name} would keep their volumes in {old}: their tokens and ConfigMaps would go stale, and their emptyDir files be lost"
+            );
+            return Err(Failure::new(ExitCode::Refused, message)
+                .hint(format!("nothing was changed; to use another disk, mount it at {old}"))
+                .hint(
+                    "to change the directory, add --keep-changes; then run `k3sup-rs reboot --all`",
+                ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `host` is known to have nothing at `path`.
+async fn lacks(context: &RunContext<'_>, host: &mut HostRun, path: String) -> bool {
+    let (user, read) = (host.observing_user(), Read::Path { path, follow: true, hash: false });
+    matches!(
+        host.read_uncached(context, user.as_deref(), read).await,
+        Ok(Ok(ReadResult::Path(None)))
+    )
 }

@@ -101,6 +101,8 @@ pub enum Hazard {
     PodDomain,
     /// kube-proxy deletes the rules of its former mode before it finds that it cannot run in the new one.
     ProxyMode,
+    /// Running pods keep their volumes in the kubelet's former `root-dir`, which it no longer updates.
+    KubeletDirectory,
     /// The value lists packaged components, which are removed.
     DisablesListed,
     /// The switch removes the packaged component of this name.
@@ -217,7 +219,7 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     node("flannel-iface", Text),
     node("flannel-conf", Text),
     node("flannel-cni-conf", Text),
-    node("kubelet-arg", List),
+    node("kubelet-arg", List).hazard(Hazard::KubeletDirectory),
     node("kube-proxy-arg", List).hazard(Hazard::ProxyMode),
     node("protect-kernel-defaults", Switch),
     node("selinux", Switch).env("K3S_SELINUX"),

@@ -377,6 +377,15 @@ fn turning_off_kube_proxy_under_an_application_needs_consent() {
 }
 
 #[test]
+fn another_directory_for_a_running_kubelet_needs_consent() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2", "a1"]);
+    project.write(SITE, "config: {kubelet-arg: [root-dir=/data/kubelet, v=1]}");
+    project.assert_refused("`root-dir` at /data/kubelet, the running pods of s1");
+    project.keeps_changes = true;
+    project.up().unwrap();
+}
+
+#[test]
 fn a_mode_of_kube_proxy_needs_its_program() {
     let mut project = serving(Distribution::K3s, &["s1", "a1"]);
     project.write(SITE, "config: {kube-proxy-arg: [proxy-mode=nftables]}");
