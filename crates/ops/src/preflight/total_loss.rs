@@ -176,11 +176,15 @@ impl Prediction {
             times.collect()
         };
         let restored = snapshot.map(backup_times).unwrap_or_default();
-        let (reached, stranded): (Vec<_>, Vec<_>) =
-            backup_times(volumes.placement).into_iter().partition(|(volume, _)| {
-                restored.iter().any(|(it, _)| it.name == volume.name && it.claim == volume.claim)
-            });
-        for (volume, _) in stranded.iter().filter(|_| snapshot.is_some()) {
+        let (mut reached, mut stranded) = (Vec::new(), Vec::new());
+        for (volume, _) in backup_times(volumes.placement) {
+            match restored.iter().find(|(it, _)| it.name == volume.name && it.claim == volume.claim)
+            {
+                Some((_, time)) => reached.push(*time),
+                None => stranded.push(volume),
+            }
+        }
+        for volume in stranded.iter().filter(|_| snapshot.is_some()) {
             self.refute(
                 format!(
                     "volume {} has a backup, but the newest snapshot in S3 does not have its claim",
@@ -192,7 +196,7 @@ impl Prediction {
         let total = volumes.placement.volumes.iter().filter(|it| it.is_local_and_bound()).count();
         let needs =
             mounts.iter().map(|it| format!(" and the mount {it}")).collect::<Vec<_>>().concat();
-        match reached.iter().map(|(_, time)| *time).min() {
+        match reached.iter().copied().min() {
             _ if total == 0 => String::new(),
             Some(oldest) => format!(
                 "; {} of {total} local volumes have a backup that it would restore (up to {} old), which needs `volume_backup.password`{needs}",

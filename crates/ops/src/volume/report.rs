@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_runner::volumes::__private::skipped_claims;
+use k3sup_rs_runner::volumes::restores_files;
 use k3sup_rs_volumes::{Backup, BackupChoice, NodeState, Request, Storage, Volume};
 use serde::Serialize;
 
@@ -178,7 +181,7 @@ impl<'a> Survey<'a> {
 
     /// Leaves out what would be lost together with the nodes, which have the addresses `own`.
     pub(crate) fn after_loss(&self, own: &OwnAddresses) -> AfterLoss {
-        let mut result = AfterLoss::default();
+        let (mut result, engine) = (AfterLoss::default(), Engine::new());
         for (HostVolumes { host, node, .. }, facts) in self.hosts.iter().zip(&self.facts) {
             let Ok(settings) = settings(host) else { continue };
             let exposure =
@@ -188,8 +191,14 @@ impl<'a> Survey<'a> {
                 _ if facts.state.as_ref().is_some_and(|it| it.is_damaged) => {
                     Err(NodeState::DAMAGE.to_owned())
                 }
+                _ if !restores_files(&engine, &host.vars) => {
+                    Err("`volume_restore` is off".to_owned())
+                }
                 (None, listed) => listed.clone().ok_or_else(|| "it was not listed".to_owned()),
             };
+            let skipped = skipped_claims(&engine, &host.vars);
+            let backups = backups
+                .map(|all| all.into_iter().filter(|it| !skipped.contains(&it.claim)).collect());
             result.repositories.push(Repository { node: node.clone(), has_host: true, backups });
             result.exposures.extend(exposure);
             let mount = facts.storage.network_mount.as_ref().filter(|_| settings.mount().is_none());
