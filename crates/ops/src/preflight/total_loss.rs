@@ -4,7 +4,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::settings::eval_host_var;
+use k3sup_rs_distribution::settings::{configured_address, eval_host_var};
 use k3sup_rs_volumes::{BackupChoice, Volume};
 
 use crate::journal::now_unix_s;
@@ -115,9 +115,10 @@ impl Prediction {
                 None => NONE.to_owned(),
             });
         };
+        // The hosts of a lab share the loopback addresses with whatever else runs on this machine.
         let is_in_lab = inventory
             .servers()
-            .any(|it| Engine::new().condition("k3sup_setting('lab') | bool", &it.vars) == Ok(true));
+            .all(|it| configured_address(&Engine::new(), &it.name, &it.vars).starts_with("127."));
         if let Some(owner) = own.owner_of(&bucket.server).filter(|_| !is_in_lab) {
             return Err(self.refute(
                 format!(
