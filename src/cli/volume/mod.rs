@@ -174,6 +174,12 @@ async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         Format::Text => {
             let prefix = if args.check { "" } else { "done: " };
             restorations.iter().try_for_each(|it| output::line(&format!("{prefix}{it}")))?;
+            if request.backup.is_some() && !args.check {
+                output::error(&format!(
+                    "note: a later restore takes the newest backup; run `k3sup-rs volume backup {}` to make that these files",
+                    request.claim
+                ));
+            }
         }
     }
     if args.check {

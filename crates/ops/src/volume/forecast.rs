@@ -49,6 +49,8 @@ pub(crate) enum Leftover<'a> {
     Unclaimed(Located<'a>),
     /// The snapshot has its volume, whose claim was deleted.
     Released(Located<'a>),
+    /// Its claim has opted out in the snapshot.
+    OptedOut(Located<'a>),
     /// No host has the name of its node.
     Homeless(Located<'a>),
     /// It is newer than the claim's last complete backup.
@@ -75,6 +77,7 @@ impl fmt::Display for Leftover<'_> {
                 "the inventory has no host of its node's name",
                 "create the claim again on another node, stop its pods",
             ),
+            Self::OptedOut(it) => (it, "its claim had opted out", "stop the claim's pods"),
             Self::Incomplete(it) => (it, "it lacks some files", "stop the claim's pods"),
             Self::Held(it) => {
                 (it, "it is from before the volume was emptied or shrank", "stop the claim's pods")
@@ -109,13 +112,12 @@ impl<'a> Forecast<'a> {
         for volume in local() {
             let homes = homes.iter().filter(|(_, all)| all.iter().any(|it| it.name == volume.name));
             let (mut chosen, mut otherwise) = (Vec::new(), Prospect::NoRepository);
-            for (Repository { node, has_host, backups }, _) in homes.filter(|_| !volume.is_excluded)
-            {
-                if !has_host {
+            for (Repository { node, has_host, backups }, _) in homes {
+                if !has_host || volume.is_excluded {
+                    let leftover = if *has_host { Leftover::OptedOut } else { Leftover::Homeless };
                     let backup =
                         choice.select(backups.as_deref().unwrap_or_default(), cluster, volume);
-                    leftovers
-                        .extend(backup.map(|backup| Leftover::Homeless(Located { node, backup })));
+                    leftovers.extend(backup.map(|backup| leftover(Located { node, backup })));
                     continue;
                 }
                 let backups = match backups {
@@ -252,6 +254,7 @@ mod tests {
             Leftover::Held(it) => format!("held {}", it.backup.id),
             Leftover::Incomplete(it) => format!("incomplete {}", it.backup.id),
             Leftover::Homeless(it) => format!("homeless {}", it.backup.id),
+            Leftover::OptedOut(it) => format!("opted out {}", it.backup.id),
             Leftover::Unclaimed(it) | Leftover::Released(it) => {
                 format!("unclaimed {}", it.backup.id)
             }
