@@ -493,3 +493,24 @@ chmod 755 restic"#);
     let files = node.send(&json!("list"))[0]["files"].as_u64().unwrap();
     assert!(files < 20000, "{files}");
 }
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
+fn an_append_only_repository_gets_complete_backups() {
+    let mut node = Node::new();
+    let socket = node.home.path().join("rest.sock");
+    let mut command = Command::new(prerequisites::tool("K3SUP_TEST_RCLONE", "restic/bin/rclone"));
+    command
+        .args(["serve", "restic", "--config=", "--append-only", "--addr"])
+        .arg(&socket)
+        .arg(node.home.path());
+    let mut server = command.stderr(Stdio::null()).spawn().unwrap();
+    wait_for("rclone", || socket.exists().then_some(()));
+    let location = format!("rest:http+unix://{}:/repository/", socket.display());
+    node.fixture["config.json"]["environment"]["RESTIC_REPOSITORY"] = json!(location);
+    let (failure, listed) = (node.back_up(false), node.send(&json!("list")));
+    server.kill().unwrap();
+    server.wait().unwrap();
+    assert_eq!(failure, "");
+    assert!(listed[0]["is_complete"] == true && listed[1].is_null(), "{listed}");
+}

@@ -241,7 +241,13 @@ impl Job<'_> {
         let marks = [COMPLETE].into_iter().chain(backup.releases.then_some(RELEASES));
         let tags = holds.chain(marks.map(str::to_owned)).collect::<Vec<_>>().join(",");
         let tagged = self.restic.call(&["tag", "--add", &tags, &backup.id], EDIT_TIMEOUT).await?;
-        let id = tagged.iter().find_map(|it| it.get("new_snapshot_id")?.as_str());
+        let mut id =
+            tagged.iter().find_map(|it| it.get("new_snapshot_id")?.as_str().map(str::to_owned));
+        if id.is_none() {
+            // restic reports no ID if it cannot delete the original, as in an append-only repository.
+            let mut all = repository::list(&self.restic).await?.into_iter().flatten();
+            id = all.find(|it| it.is_complete && it.original == backup.id).map(|it| it.id);
+        }
         backup.id = format!("{:.8}", id.ok_or("restic has not marked the backup as complete")?);
         backup.is_complete = true;
         Ok(())
@@ -254,7 +260,7 @@ impl Job<'_> {
         let arguments: Vec<_> =
             std::iter::once("forget").chain(self.expired.iter().map(String::as_str)).collect();
         let result = self.restic.call(&arguments, EDIT_TIMEOUT).await;
-        result.map(drop).map_err(|reason| format!("cannot delete expired backups: {reason}"))
+        result.map(drop).map_err(|reason| format!("cannot delete expired backups: {reason}; for an append-only repository, set `volume_backup.retention: 0`"))
     }
 }
 

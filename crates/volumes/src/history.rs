@@ -41,6 +41,9 @@ pub struct Backup {
     /// expire while the newest backup holds them.
     pub holds: Vec<String>,
     pub(crate) releases: bool,
+    /// The ID that it had before it was tagged.
+    #[serde(skip)]
+    pub(crate) original: String,
     pub(crate) claim_uid: String,
     pub(crate) volume: String,
     /// The installation that wrote it. A restored copy of a node has the same name and claims.
@@ -68,6 +71,13 @@ impl Backup {
             claim: tag("claim="),
             holds: tags().filter_map(|it| it.strip_prefix(HOLDS)).map(str::to_owned).collect(),
             releases: tags().any(|it| it == RELEASES),
+            original: format!(
+                "{:.8}",
+                text(
+                    snapshot,
+                    if snapshot.get("original").is_some() { "/original" } else { "/id" }
+                )
+            ),
             claim_uid: tag("uid="),
             volume: tag("volume="),
             writer: tag("writer="),
@@ -82,6 +92,11 @@ impl Backup {
         format!(
             "cluster={cluster},claim={claim},uid={claim_uid},volume={volume},writer={writer},mount={mount},mode={mode}"
         )
+    }
+
+    /// Returns whether `other` is the same backup, before or after it got more tags.
+    pub(crate) fn is_twin_of(&self, other: &Self) -> bool {
+        self.original == other.original
     }
 
     /// Returns whether this is a backup of `volume`. A restored namespace has new UIDs.
@@ -138,6 +153,12 @@ impl BackupChoice {
         let time = if let Self::Nearest(time) = self { *time } else { u64::MAX };
         backup.created_unix_s.abs_diff(time)
     }
+}
+
+/// Leaves out the untagged originals of complete backups, which an append-only repository keeps.
+pub(crate) fn drop_twins(backups: &mut Vec<Backup>) {
+    let complete: Vec<_> = backups.iter().filter(|it| it.is_complete).cloned().collect();
+    backups.retain(|it| it.is_complete || !complete.iter().any(|other| other.is_twin_of(it)));
 }
 
 /// Returns the name under which another host's backups appear, if it claims to be this node of `cluster`.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use k3sup_rs_core::digest::Sha256;
 
 use crate::config::local_path;
-use crate::history::mark_rivals;
+use crate::history::{drop_twins, mark_rivals};
 use crate::json::{items, number, text};
-use crate::restic::{NO_REPOSITORY, Restic, TRANSFER_TIMEOUT};
+use crate::restic::{LOCKED, NO_REPOSITORY, Restic, TRANSFER_TIMEOUT};
 use crate::{Backup, Config, NodeState, Result, Storage, now_unix_s, state, storage};
 
 /// The time limit of a query. By itself, restic retries an unreachable repository for 15 minutes.
@@ -95,6 +95,7 @@ pub(crate) async fn list(restic: &Restic<'_>) -> Result<Option<Vec<Backup>>> {
         messages.iter().flat_map(|it| items(it, "")).map(Backup::from_snapshot).collect();
     backups.retain(|it| !it.claim.is_empty());
     backups.sort_by_key(|it| it.created_unix_s);
+    drop_twins(&mut backups);
     mark_rivals(&mut backups, &restic.config.cluster, &NodeState::read(restic.config).writer);
     Ok(Some(backups))
 }
