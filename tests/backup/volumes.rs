@@ -250,10 +250,15 @@ fn a_lock_is_removed_only_if_its_process_is_no_restic() {
     };
     // Its lock has the process ID 1, which is in use as IDs are after a reboot.
     node.sh(&format!("kill -9 {}", lock("unshare --pid --kill-child")));
-    assert_eq!(node.open(), "");
+    assert_eq!(node.back_up(false), "");
     let running = lock("");
-    let result = node.open();
+    let (opened, result) = std::thread::scope(|scope| {
+        let opened = scope.spawn(|| node.open());
+        let result = node.back_up(false);
+        (opened.join().unwrap(), result)
+    });
     node.sh(&format!("kill -9 {running}"));
+    assert_eq!(opened, "", "a lock must not keep a restored node from scheduling its backups");
     assert!(result.contains("already locked exclusively"), "{result}");
 }
 

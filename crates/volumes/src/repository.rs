@@ -41,6 +41,8 @@ pub async fn open(config: &Config) -> Result<()> {
             Err(LOST.to_owned())
         }
         NO_REPOSITORY => create(&restic).await,
+        // The settings are right, and the service tries again until the lock has gone or is stale.
+        LOCKED => Ok(()),
         _ => outcome.success().map(drop),
     }
 }

@@ -5,7 +5,9 @@ use serde_json::{Value as Json, json};
 
 use crate::backup::{self, Consent, Scope};
 use crate::restic::Restic;
-use crate::{Config, NodeState, RestoreOptions, Result, Storage, Volume, repository, restore};
+use crate::{
+    Config, NodeState, RestoreOptions, Result, Storage, Volume, repository, restore, service,
+};
 
 /// A request to a node. It comes with its configuration, so it works before the node is installed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -39,7 +41,13 @@ impl Request {
     /// Carries the request out, and returns its response.
     pub async fn handle(&self, config: &Config) -> Result<Json> {
         Ok(match self {
-            Self::State => json!(NodeState::read(config)),
+            Self::State => {
+                let mut state = NodeState::read(config);
+                state
+                    .problems
+                    .extend((!service::is_running(config)).then(|| service::STOPPED.to_owned()));
+                json!(state)
+            }
             Self::List => json!(repository::list(&Restic { config, lock: None }).await?),
             Self::Storage => json!(Storage::of(config).await),
             Self::Backup { claims, force, release, verify } => {

@@ -14,7 +14,7 @@ use crate::{Config, Result};
 /// restic's exit codes.
 pub(crate) const INCOMPLETE: i32 = 3;
 pub(crate) const NO_REPOSITORY: i32 = 10;
-const LOCKED: i32 = 11;
+pub(crate) const LOCKED: i32 = 11;
 const WRONG_PASSWORD: i32 = 12;
 
 /// Go's text for `ENOENT`. restic reports no error number.

@@ -44,6 +44,19 @@ pub async fn serve(path: &Path) -> Result<()> {
     }
 }
 
+/// The problem of a node on which [`serve`] does not run.
+pub(crate) const STOPPED: &str =
+    "the service k3sup-volumes is not running, so no backup is scheduled; run `k3sup-rs up`";
+
+/// Returns whether a process serves the configuration of this node, under any service manager.
+pub(crate) fn is_running(config: &Config) -> bool {
+    let arguments = format!("back-up-volumes\0{}/config.json", config.directory.display());
+    let mut processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes.any(|it| {
+        std::fs::read_to_string(it.path().join("cmdline")).is_ok_and(|it| it.contains(&arguments))
+    })
+}
+
 fn retry_delay(state: &NodeState) -> Duration {
     let lacks_api = state.problems.iter().any(|it| it.starts_with(UNLISTED));
     if lacks_api && state.volumes.iter().all(|it| it.failure.is_none()) {

@@ -221,6 +221,10 @@ fn mistaken_settings_are_refused(cluster: &mut Cluster) {
 }
 
 fn a_failing_dump_is_reported(cluster: &mut Cluster) {
+    cluster.fleet.on("agent1", "systemctl stop k3sup-volumes");
+    expect(cluster, "status", 0, "k3sup-volumes is not running");
+    cluster.fleet.on("agent1", "systemctl start k3sup-volumes");
+    assert!(!cluster.ok("status", &[]).contains("k3sup-volumes is not running"));
     in_pod(cluster, "files -n shop", ">/tmp/fail");
     expect(cluster, "volume backup files --no-snapshot", 2, "of the pod shop/files-");
     expect(cluster, "status", 0, "volume shop/files: its last backup failed");

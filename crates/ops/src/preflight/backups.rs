@@ -16,6 +16,8 @@ use crate::{Context, kubernetes};
 /// The value of the finding whose message says what could be restored after a total loss.
 pub const TOTAL_LOSS: &str = "total loss";
 
+const NODE_ADVICE: &str =
+    "remove the cause; then run `k3sup-rs up`; then run `k3sup-rs volume backup`";
 const VOLUME_ADVICE: &str = "remove the cause; then run `k3sup-rs volume backup`";
 
 fn finding(
@@ -88,7 +90,7 @@ pub(super) async fn examine(
         findings.push(finding(Check::Volumes, severity, "backup", message, Some(advice)));
     };
     for problem in problems {
-        add(Severity::Warning, problem, VOLUME_ADVICE);
+        add(Severity::Warning, problem, NODE_ADVICE);
     }
     for volume in volumes {
         let failure = volume.failure.iter().map(|it| (Severity::Bad, it));
