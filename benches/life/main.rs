@@ -3,7 +3,7 @@
 //! time until the member added by `replace` votes; and the time until a restore of 100,000 keys has
 //! reached all three members and writes resume (compared with etcd).
 //!
-//! Run `cargo bench --bench life [-- ROUNDS]`; the recorded results are in docs/benchmarks.md.
+//! Run `cargo bench --bench life [-- ROUNDS [restore]]`; the recorded results are in docs/benchmarks.md.
 
 #![allow(
     clippy::expect_used,
@@ -137,6 +137,9 @@ fn main() {
     let rounds = std::env::args().skip(1).find_map(|word| word.parse().ok()).unwrap_or(5);
     println!("| what                         | who  | rounds | median s | min s | max s |");
     println!("|:-----------------------------|:-----|-------:|---------:|------:|------:|");
+    if std::env::args().any(|word| word == "restore") {
+        return restore::run(rounds);
+    }
     let ours = (0..rounds).map(|_| leader_kill(cluster::ours(3))).collect();
     print("leader kill: outage", "ours", ours);
     let etcd: Option<Vec<_>> = (0..rounds).map(|_| Some(leader_kill(cluster::etcd(3)?))).collect();

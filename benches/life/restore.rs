@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use k3sup_rs::rpc::client::TlsFiles;
-use k3sup_rs::rpc::pb::etcdserverpb::PutRequest;
+use k3sup_rs::rpc::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 
 use super::support::Lab;
 use super::support::store::Store;
@@ -16,8 +16,8 @@ const KEYS: usize = 100_000;
 /// Bytes of each value.
 const VALUE_BYTES: usize = 256;
 
-/// The number of concurrent puts while the keys are written.
-const WRITERS: usize = 64;
+/// The number of keys that one transaction writes. etcd allows 128.
+const BATCH: usize = 125;
 
 pub(crate) fn run(rounds: usize) {
     print("restore 100k keys to 3", "ours", (0..rounds).map(|_| ours()).collect());
@@ -59,24 +59,23 @@ fn etcd() -> Option<Duration> {
 fn fill(endpoints: &[String], tls: &TlsFiles) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
-        let clients = clients(endpoints, tls);
-        let write = |writer: usize| {
-            let mut kv = clients[writer % clients.len()].kv.clone();
-            async move {
-                for key in (writer..KEYS).step_by(WRITERS) {
-                    let request = PutRequest {
-                        key: format!("bench/{key:08}").into(),
-                        value: vec![b'x'; VALUE_BYTES].into(),
-                        ..PutRequest::default()
-                    };
-                    // A member that is still starting may not be ready.
-                    while kv.put(request.clone()).await.is_err() {
-                        tokio::time::sleep(CALL_TIMEOUT).await;
-                    }
-                }
-            }
+        let mut kv = clients(endpoints, tls).remove(0).kv;
+        let put = |key| {
+            let request = PutRequest {
+                key: format!("bench/{key:08}").into(),
+                value: vec![b'x'; VALUE_BYTES].into(),
+                ..PutRequest::default()
+            };
+            RequestOp { request: Some(request_op::Request::RequestPut(request)) }
         };
-        futures::future::join_all((0..WRITERS).map(write)).await;
+        for first in (0..KEYS).step_by(BATCH) {
+            let success = (first..first + BATCH).map(put).collect();
+            let request = TxnRequest { success, ..TxnRequest::default() };
+            // A member that is still starting may not be ready.
+            while kv.txn(request.clone()).await.is_err() {
+                tokio::time::sleep(CALL_TIMEOUT).await;
+            }
+        }
     });
 }
 
