@@ -403,6 +403,16 @@ fn restic_is_downloaded_and_checked_against_the_checksums_of_its_release() {
 
 #[test]
 #[ignore = "needs restic and root: run `cargo xtask test`"]
+fn the_tags_of_a_hold_are_read() {
+    let node = Node::new();
+    let (tags, hold) = (&node.fixture["tags"], &node.fixture["tags of a hold"]);
+    node.sh(&format!("./restic -r repository --no-cache backup --tag {tags} --tag {hold} \"$V\""));
+    let listed = &node.send(&json!("list"))[0];
+    assert_eq!((&listed["holds"], &listed["releases"]), (&json!(["0123abcd"]), &json!(true)));
+}
+
+#[test]
+#[ignore = "needs restic and root: run `cargo xtask test`"]
 fn the_last_backup_before_a_loss_stays_until_it_is_released() {
     let node = Node::new();
     let newest = || node.send(&json!("list")).as_array().unwrap().last().unwrap().clone();
