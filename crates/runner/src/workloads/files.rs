@@ -97,16 +97,10 @@ pub fn files_for_restic(
 ) -> Result<Vec<HostFile>, String> {
     let mut used = Vec::new();
     for mut file in entries(engine, vars)? {
-        let src = file.src.take();
-        if let Some(name) = src.as_deref().and_then(|it| it.rsplit('/').next())
-            && file.dest.ends_with('/')
-        {
-            file.dest.push_str(name);
-        }
         if !HostFile::is_used(config, &file.dest) {
             continue;
         }
-        if let Some(src) = src {
+        if let Some(src) = file.src.take() {
             file.load(engine, vars, &src)?;
         }
         let content = match file.src {
@@ -120,15 +114,20 @@ pub fn files_for_restic(
 
 /// Returns whether `files` writes `path`, if it can be evaluated without a host's facts.
 pub fn writes_file(engine: &Engine, vars: &Vars, path: &str) -> Option<bool> {
-    let is_at_path = |file: &File| {
-        let name = file.src.as_deref().and_then(|it| it.rsplit('/').next()).unwrap_or_default();
-        file.dest == path || (file.dest.ends_with('/') && format!("{}{name}", file.dest) == path)
-    };
-    Some(entries(engine, vars).ok()?.iter().any(is_at_path))
+    Some(entries(engine, vars).ok()?.iter().any(|file| file.dest == path))
 }
 
+/// Returns the entries of `files` without reading their sources. Each `dest` has its file's name.
 fn entries(engine: &Engine, vars: &Vars) -> Result<Vec<File>, String> {
-    if belongs_to_a_playbook(vars) { Ok(Vec::new()) } else { Ok(list(engine, vars, "files")?.0) }
+    if belongs_to_a_playbook(vars) {
+        return Ok(Vec::new());
+    }
+    let (mut files, _) = list::<File>(engine, vars, "files")?;
+    for file in files.iter_mut().filter(|it| it.dest.ends_with('/')) {
+        let name = file.src.as_deref().and_then(|it| it.rsplit('/').next());
+        file.dest.push_str(name.unwrap_or_default());
+    }
+    Ok(files)
 }
 
 /// Returns whether `files` cannot have a destination, as with a list of names for the user's own
