@@ -214,7 +214,7 @@ fn mistaken_settings_are_refused(cluster: &mut Cluster) {
         .output()
         .unwrap();
     let script = format!(
-        "{} k3sup-restic --no-cache dump latest {FILES}/dump",
+        "{} k3sup-restic --no-cache --no-lock dump latest {FILES}/dump",
         String::from_utf8_lossy(&variables.stdout)
     );
     assert_eq!(cluster.fleet.on("server1", &script).trim(), "rows");
