@@ -328,6 +328,15 @@ fn a_disk_that_is_mounted_inside_a_volume_gets_its_files() {
     node.restore(false, RESTORED);
     assert_eq!(node.sh(DESCRIBE), original);
     assert_eq!(node.back_up(false), "");
+
+    // A restore fails, and the application writes to the volume before the next one.
+    node.sh(&format!("umount \"$V/disk\"; rm -r \"$V\"; {mount}; mount -o remount,ro \"$V/disk\""));
+    node.restore(false, "read-only file system");
+    node.sh("mount -o remount,rw \"$V/disk\"; cd \"$V\"; echo two >disk/file; echo three >extra");
+    let response = node.send(&node.restore_request(false));
+    assert_eq!(node.sh(DESCRIBE), original);
+    let previous = response[0]["previous"].as_str().unwrap();
+    assert_eq!(node.sh(&format!("cd '{previous}'; cat disk/file extra")), "two\nthree\n");
 }
 
 #[test]

@@ -164,6 +164,13 @@ impl Directory {
         self.finish_moving().map(|()| aside)
     }
 
+    /// Empties a directory that has mount points inside, and returns the place of its former files. Those
+    /// of each inner file system stay on it, and that place has a link to them.
+    pub(crate) fn move_aside_across_mounts(&self) -> io::Result<PathBuf> {
+        let aside = self.create_aside()?;
+        move_around_mounts(&self.path, &aside, &self.inner_mounts()).map(|()| aside)
+    }
+
     fn create_aside(&self) -> io::Result<PathBuf> {
         let name = self.path.file_name().unwrap_or_default().to_string_lossy();
         let prefix = if self.staging.starts_with(&self.path) {
@@ -171,10 +178,32 @@ impl Directory {
         } else {
             &format!("{name:.200}.")
         };
-        let time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
-        let path = self.staging.with_file_name(format!("{prefix}before-restore-{time}"));
+        let path = self.staging.with_file_name(aside_name(prefix));
         create_private_dir(&path).map(|()| path)
     }
+}
+
+fn aside_name(prefix: &str) -> String {
+    let time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    format!("{prefix}before-restore-{time}")
+}
+
+/// Moves the entries of `directory` into `aside`, except for the `mounts` and their parents.
+fn move_around_mounts(directory: &Path, aside: &Path, mounts: &[PathBuf]) -> io::Result<()> {
+    let (fixed, movable): (Vec<_>, Vec<_>) = entries(directory)?
+        .into_iter()
+        .partition(|entry| mounts.iter().any(|mount| mount.starts_with(entry)));
+    move_into(&movable, aside)?;
+    for entry in fixed.iter().filter(|it| it.is_dir()) {
+        let mut place = aside.join(entry.file_name().unwrap_or_default());
+        if mounts.contains(entry) {
+            let link = std::mem::replace(&mut place, entry.join(aside_name(OWN_PREFIX)));
+            std::os::unix::fs::symlink(&place, link)?;
+        }
+        create_private_dir(&place)?;
+        move_around_mounts(entry, &place, mounts)?;
+    }
+    Ok(())
 }
 
 /// Creates the parent of a volume. Provisioners make volumes writable for everybody, so it is private.

@@ -45,9 +45,10 @@ impl<'a> Download<'a> {
         self.overlay(&root, inner).await.map(|()| tree)
     }
 
-    /// Downloads into the empty directory itself, because files cannot move to the file systems that are
-    /// mounted inside it.
-    pub(crate) async fn in_place(&self, inner: &[Inner]) -> Result<()> {
+    /// Downloads into the directory itself, because files cannot move to the file systems that are mounted
+    /// inside it. Returns the place of the files that it had, which an interrupted restore has left or an
+    /// application has written since.
+    pub(crate) async fn in_place(&self, inner: &[Inner]) -> Result<Option<PathBuf>> {
         let (directory, source) = (self.directory, Path::new(&self.backup.path));
         if source.file_name() != directory.path.file_name() {
             return Err(format!(
@@ -59,11 +60,21 @@ impl<'a> Download<'a> {
             .start_staging()
             .and_then(|_| directory.start_moving())
             .map_err(at(&directory.staging))?;
+        let aside = directory.has_files()?.then(|| directory.move_aside_across_mounts());
+        let aside = aside.transpose().map_err(at(&directory.path))?;
         // The root of a restored tree loses its owner and mode, so the tree starts one level higher.
         let tree = format!("{}:{}", self.backup.id, parent(source).display());
-        self.run(&tree, parent(&directory.path), &[]).await?;
-        self.overlay(&directory.path, inner).await?;
-        directory.finish_moving().map_err(at(&directory.path))
+        let download = async {
+            self.run(&tree, parent(&directory.path), &[]).await?;
+            self.overlay(&directory.path, inner).await?;
+            directory.finish_moving().map_err(at(&directory.path))
+        };
+        match (download.await, aside) {
+            (Err(reason), Some(aside)) => {
+                Err(format!("{reason}; its former files are in {}", aside.display()))
+            }
+            (result, aside) => result.map(|()| aside),
+        }
     }
 
     /// Replaces parts of the downloaded volume at `root`.

@@ -384,7 +384,7 @@ impl Job<'_> {
                     mount.display()
                 ));
             }
-            download.in_place(&inner).await.map(|()| None)?
+            download.in_place(&inner).await?
         } else {
             let tree = download.beside(&inner).await?;
             // A controller may have started the application meanwhile.
