@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
+use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::{configured_address, eval_host_var};
 use k3sup_rs_volumes::{BackupChoice, Volume};
@@ -10,7 +10,7 @@ use k3sup_rs_volumes::{BackupChoice, Volume};
 use crate::journal::now_unix_s;
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::s3_probe::S3ProbeResult;
-use crate::snapshot::{SnapshotAccess, settings, token};
+use crate::snapshot::{SnapshotAccess, latest_in_s3, settings, token};
 use crate::token::LocalTokens;
 use crate::volume::exposure::OwnAddresses;
 use crate::volume::forecast::{Forecast, Prospect};
@@ -128,11 +128,7 @@ impl Prediction {
                 "move `snapshot.s3` to storage outside the cluster; then run `k3sup-rs up`",
             ));
         }
-        let usable = bucket
-            .snapshots
-            .iter()
-            .filter(|it| it.problem.is_none() && !is_safety_snapshot(&it.name));
-        usable.max_by_key(|it| it.created_unix_s).cloned().ok_or_else(|| NONE.to_owned())
+        latest_in_s3(&bucket.snapshots).ok_or_else(|| NONE.to_owned())
     }
 
     fn describe_token(

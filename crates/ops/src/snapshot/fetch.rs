@@ -118,17 +118,7 @@ pub(super) fn select_snapshot(
 ) -> Result<StoredSnapshot, Failure> {
     let in_location =
         stored.iter().filter(|stored| from.is_none_or(|location| stored.place == location));
-    let usable = in_location.filter(|stored| match name {
-        "latest" => stored.view.problem.is_none() && !is_safety_snapshot(&stored.view.name),
-        name => stored.view.name == name,
-    });
-    let (others, now) = (usable.clone(), std::time::SystemTime::now());
-    let usable =
-        usable.filter(|it| !others.clone().any(|other| it.view.is_misdated(&other.view, now)));
-    let selected = usable.max_by_key(|stored| {
-        let verified = stored.view.verified_unix_s.is_some();
-        (stored.view.problem.is_none(), stored.view.created_unix_s, verified, stored.place != S3)
-    });
+    let selected = select(in_location, name);
     selected.cloned().ok_or_else(|| {
         let summary = match from {
             Some(location) => format!("{location} has no snapshot {name}"),
@@ -137,6 +127,30 @@ pub(super) fn select_snapshot(
         failures::combined(ExitCode::Error, &summary, problems)
             .hint("list the snapshots with `k3sup-rs snapshot ls`")
     })
+}
+
+fn select<'a>(
+    stored: impl Iterator<Item = &'a StoredSnapshot> + Clone,
+    name: &str,
+) -> Option<&'a StoredSnapshot> {
+    let usable = stored.filter(|stored| match name {
+        "latest" => stored.view.problem.is_none() && !is_safety_snapshot(&stored.view.name),
+        name => stored.view.name == name,
+    });
+    let (others, now) = (usable.clone(), std::time::SystemTime::now());
+    let usable =
+        usable.filter(|it| !others.clone().any(|other| it.view.is_misdated(&other.view, now)));
+    usable.max_by_key(|stored| {
+        let verified = stored.view.verified_unix_s.is_some();
+        (stored.view.problem.is_none(), stored.view.created_unix_s, verified, stored.place != S3)
+    })
+}
+
+/// Returns the snapshot that `latest` selects among those of a bucket.
+pub(crate) fn latest_in_s3(snapshots: &[SnapshotView]) -> Option<SnapshotView> {
+    let in_s3 = |view: &SnapshotView| StoredSnapshot { place: S3.to_owned(), view: view.clone() };
+    let stored: Vec<_> = snapshots.iter().map(in_s3).collect();
+    select(stored.iter(), "latest").map(|it| it.view.clone())
 }
 
 /// Downloads `selected` to the new file `local_path`.

@@ -26,6 +26,7 @@ pub(crate) mod token;
 pub use bundle_key::KeySource;
 pub use contents::{DiffRequest, ShowRequest, SnapshotContent, SnapshotDiff, diff, show};
 pub use event::SnapshotEvent;
+pub(crate) use fetch::latest_in_s3;
 pub use fetch::{FetchRequest, fetch};
 pub use list::{SnapshotList, VerifySelection, list, verify, verify_with_key};
 pub use push::{PushOutcome, PushRequest, push};

@@ -62,7 +62,8 @@ pub(crate) async fn list(
 pub(crate) async fn mention_existing(context: &Context, inventory: &Inventory) {
     let Ok(connector) = context.connector(inventory) else { return };
     let snapshots = list(inventory, &connector).await.map(|it| it.snapshots).unwrap_or_default();
-    let Some(newest) = snapshots.iter().max_by_key(|it| it.created_unix_s) else { return };
+    let any = || snapshots.iter().max_by_key(|it| it.created_unix_s).cloned();
+    let Some(newest) = super::latest_in_s3(&snapshots).or_else(any) else { return };
     let is_k3s = inventory.distribution == Distribution::K3s;
     context.warning(&format!(
         "warning: S3 has snapshots of an earlier cluster, such as {}, but this run creates an EMPTY cluster{}; to bring the old one back, run `k3sup-rs restore --snapshot {}` instead",
