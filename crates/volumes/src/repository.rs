@@ -59,7 +59,7 @@ pub async fn inspect(config: &Config, is_new_cluster: bool) -> Result<Vec<String
         let mut backups = listing.into_iter().flatten().flatten().flatten();
         let warning = backups.rfind(|it| it.cluster == *cluster).map(|newest| {
             format!(
-                "the repository of {node} has backups of cluster {cluster}, such as {newest} for {}, but this run creates an EMPTY cluster; to bring the old one back, run `k3sup-rs restore --snapshot latest` instead",
+                "the repository of {node} has backups of cluster {cluster}, such as {newest} for {}, but this run creates an EMPTY cluster; to bring the old one back, restore one of its snapshots by name (`k3sup-rs snapshot ls` lists them), because `latest` may select a snapshot of the new cluster",
                 newest.claim
             )
         });

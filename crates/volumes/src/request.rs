@@ -58,8 +58,9 @@ impl Request {
                 let mut state =
                     backup::run(config, scope, Consent { force: *force, release: *release })
                         .await?;
-                state.is_damaged =
-                    state.is_damaged && repository::verify(config).await != Ok(false);
+                if state.is_damaged && !verify {
+                    state.is_damaged = repository::verify(config).await != Ok(false);
+                }
                 for volume in state.volumes.iter_mut().filter(|_| state.is_damaged) {
                     volume.failure.get_or_insert_with(|| NodeState::DAMAGE.to_owned());
                 }

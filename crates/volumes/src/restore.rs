@@ -118,7 +118,7 @@ impl std::fmt::Display for Restoration {
             }
             RestoreResult::Skipped => write!(
                 f,
-                "is NOT RESTORED, as `volume_restore_except` says; `k3sup-rs volume ls {claim}` lists its backups for `k3sup-rs volume restore {claim} --backup ID`"
+                "is NOT RESTORED, as `volume_restore_except` says; to restore it, run `k3sup-rs volume restore {claim}`, whose --backup selects one of the older backups that `k3sup-rs volume ls {claim}` lists"
             )?,
             RestoreResult::NoBackup => {
                 match incomplete {

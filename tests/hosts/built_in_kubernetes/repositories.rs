@@ -7,7 +7,7 @@ use std::process::Stdio;
 use serde_json::{Value as Json, json};
 
 use super::cluster::Cluster;
-use super::volumes::{Store, apply, configure, expect, wipe};
+use super::volumes::{Store, advised, apply, configure, expect, wipe};
 use crate::fleet::MachineSpec;
 use crate::machines::{Login, NET};
 use crate::support::kubernetes::VERSION;
@@ -37,7 +37,11 @@ pub fn lose_everything_twice(cluster: &mut Cluster) {
     for node in &nodes {
         create_volume(cluster, node, node);
     }
-    cluster.ok("volume", &["backup"]);
+    create_volume(cluster, "released", &nodes[0]);
+    cluster.ok("volume", &["backup", "--no-snapshot"]);
+    cluster.kubectl("delete pvc released");
+    cluster.wait_for_output("get pv released -o jsonpath={.status.phase}", "Released");
+    cluster.ok("snapshot", &["save"]);
     create_volume(cluster, "late", &nodes[0]);
     cluster.ok("volume", &["backup", "late", "--no-snapshot"]);
     let prediction = cluster.run("doctor", &[]).1;
@@ -50,6 +54,7 @@ pub fn lose_everything_twice(cluster: &mut Cluster) {
     expect(cluster, "restore --snapshot latest --check", 7, "does not have its claim");
     let report = restore(cluster, &nodes);
     follow_the_advice_for_the_late_claim(cluster, &nodes[0], &report);
+    follow_the_advice_for_the_released_volume(cluster, &nodes[0], &report);
 
     storage_that_is_lost_with_the_nodes_does_not_count(cluster, &nodes);
     set_repositories(cluster, &nodes, &second);
@@ -180,11 +185,20 @@ fn restore(cluster: &mut Cluster, nodes: &[String]) -> String {
 
 fn follow_the_advice_for_the_late_claim(cluster: &mut Cluster, node: &str, report: &str) {
     expect(cluster, "volume ls late", 0, "its claim no longer exists");
-    let line = report.lines().find(|it| it.contains("default/late is NOT RESTORED")).unwrap();
-    let command = line.split('`').nth(1).unwrap().strip_prefix("k3sup-rs ").unwrap();
+    let command = advised(report, "default/late is NOT RESTORED");
     create_claim(cluster, "late", node);
     expect(cluster, &format!("{command} --yes"), 0, "gets the backup");
     assert_files(cluster, "late", node);
+}
+
+fn follow_the_advice_for_the_released_volume(cluster: &mut Cluster, node: &str, report: &str) {
+    let command =
+        advised(report, "default/released is NOT RESTORED, because its claim was deleted");
+    cluster.kubectl(r#"patch pv released --type=merge '--patch={"spec":{"claimRef":null}}'"#);
+    create_claim(cluster, "released", node);
+    expect(cluster, &format!("{command} --yes"), 0, "gets the backup");
+    assert_files(cluster, "released", node);
+    cluster.kubectl("delete pvc/released pv/released");
 }
 
 /// Changes the repositories of the first two nodes. The third and the fourth stay off-site.

@@ -10,7 +10,9 @@ use super::source::SelectedSnapshot;
 use crate::volume::forecast::{Forecast, Located, Prospect, Repository};
 use crate::volume::placement::{HostVolumes, Placement};
 use crate::volume::repositories;
-use crate::volume::restore::{FileRestore, WITHOUT_FILES, choice_for, includes_files};
+use crate::volume::restore::{
+    FileRestore, WITHOUT_FILES, choice_for, includes_files, warn_of_unknown_claims,
+};
 use crate::{failures, kubernetes};
 
 fn files<'a>(job: &'a RestoreJob<'_>, snapshot: &SelectedSnapshot) -> FileRestore<'a> {
@@ -82,7 +84,8 @@ pub(super) async fn leftovers(job: &RestoreJob<'_>, snapshot: &SelectedSnapshot)
     }
     let (cluster, repositories) = (&job.inventory.cluster_name, list(job, snapshot).await);
     let forecast = Forecast::new(cluster, &snapshot.volumes, &repositories, &choice(snapshot));
-    forecast.leftovers.iter().map(ToString::to_string).collect()
+    let unlisted = repositories.iter().filter_map(Repository::describe_failure);
+    forecast.leftovers.iter().map(ToString::to_string).chain(unlisted).collect()
 }
 
 /// Reads the volumes into `snapshot`, which is on the control node or on `server`. Returns notes for the plan.
@@ -106,6 +109,7 @@ pub(super) async fn plan(
         }
         other => other.unwrap_or_default(),
     };
+    warn_of_unknown_claims(job.context, &job.inventory, &snapshot.volumes);
     let (cluster, repositories) = (&job.inventory.cluster_name, list(job, snapshot).await);
     let Forecast { volumes, leftovers } =
         Forecast::new(cluster, &snapshot.volumes, &repositories, &choice(snapshot));

@@ -17,6 +17,17 @@ pub(crate) struct Repository {
     pub(crate) backups: Result<Vec<Backup>, String>,
 }
 
+impl Repository {
+    /// Says that the repository may have unused backups that nobody could name.
+    pub(crate) fn describe_failure(&self) -> Option<String> {
+        let reason = self.backups.as_ref().err()?;
+        Some(format!(
+            "the repository of {} was not searched for backups that this restore does not use ({reason}); `k3sup-rs volume ls` lists them later",
+            self.node
+        ))
+    }
+}
+
 /// A backup, and the node in whose repository it is.
 #[derive(Clone, Copy)]
 pub(crate) struct Located<'a> {
@@ -249,6 +260,12 @@ mod tests {
         assert_eq!(
             prospects.collect::<Vec<_>>(),
             ["3", "none", "5", "it is on b", "no repository"]
+        );
+        let failures: Vec<_> =
+            repositories.iter().filter_map(Repository::describe_failure).collect();
+        assert!(
+            matches!(&failures[..], [it] if it.contains("of b was not searched")),
+            "{failures:?}"
         );
         let leftovers = forecast.leftovers.iter().map(|it| match it {
             Leftover::Held(it) => format!("held {}", it.backup.id),

@@ -32,6 +32,11 @@ pub(crate) fn hosts(inventory: &Inventory) -> impl Iterator<Item = &Host> {
     inventory.hosts.iter().filter(|it| matches!(it.role, Some(Role::Server | Role::Agent)))
 }
 
+/// Returns whether the user's `name` means `claim`, which is `namespace/name`.
+pub(super) fn has_name(claim: &str, name: &str) -> bool {
+    claim == name || claim.split_once('/').is_some_and(|(_, own)| own == name)
+}
+
 pub(crate) fn name_of(object: &Json) -> &str {
     object.pointer("/metadata/name").and_then(Json::as_str).unwrap_or_default()
 }
@@ -73,8 +78,7 @@ impl Placement {
         self.volumes.retain(Volume::is_local_and_bound);
         let resolve = |name: &String| {
             let claims = self.volumes.iter().map(|it| it.claim.as_str());
-            let found: Vec<_> =
-                claims.filter(|it| it == name || it.ends_with(&format!("/{name}"))).collect();
+            let found: Vec<_> = claims.filter(|it| has_name(it, name)).collect();
             let message = match found.as_slice() {
                 [claim] => return Ok((*claim).to_owned()),
                 [] => format!("no claim {name} is bound to a local volume"),

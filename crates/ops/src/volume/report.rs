@@ -103,9 +103,7 @@ pub async fn list(context: &Context, claims: &[String]) -> Result<VolumeList, Fa
     };
     // The repositories may have backups of claims that the cluster lacks.
     let mut list = survey(&inventory, &connector, &whole, Evidence::Everything).await;
-    let has_name = |it: &VolumeReport, name: &String| {
-        it.claim == *name || it.claim.ends_with(&format!("/{name}"))
-    };
+    let has_name = |it: &VolumeReport, name: &String| super::placement::has_name(&it.claim, name);
     for reports in [&mut list.volumes, &mut list.unclaimed] {
         reports.retain(|it| claims.iter().any(|name| has_name(it, name)));
     }

@@ -4,7 +4,7 @@ use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::volumes::__private::skipped_claims;
+use k3sup_rs_runner::volumes::__private::{skipped_claims, unknown_skipped_claims};
 use k3sup_rs_runner::volumes::restores_files;
 use k3sup_rs_volumes::{BackupChoice, Request, Restoration, RestoreOptions, RestoreResult};
 
@@ -90,6 +90,18 @@ pub(crate) fn is_restored(restoration: &Restoration) -> bool {
 pub(crate) fn includes_files(inventory: &Inventory) -> bool {
     super::is_enabled(inventory)
         && placement::hosts(inventory).any(|it| restores_files(&Engine::new(), &it.vars))
+}
+
+/// Warns of the names in `volume_restore_except` that `placement` does not have.
+pub(crate) fn warn_of_unknown_claims(
+    context: &Context,
+    inventory: &Inventory,
+    placement: &Placement,
+) {
+    let hosts = placement::hosts(inventory).map(|it| &it.vars);
+    for warning in unknown_skipped_claims(&Engine::new(), hosts, &placement.volumes) {
+        context.warning(&format!("warning: {warning}"));
+    }
 }
 
 /// Returns the backups that go with the snapshot that was `requested`. `latest` loses the least with the newest.

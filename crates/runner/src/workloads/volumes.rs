@@ -26,6 +26,7 @@ use crate::waiter::Waiter;
 pub mod __private {
     use k3sup_rs_ansible::template::{Engine, Vars};
     use k3sup_rs_distribution::settings::eval_host_var;
+    use k3sup_rs_volumes::Volume;
 
     pub use crate::workloads::files::{files_for_restic, writes_file};
 
@@ -33,6 +34,26 @@ pub mod __private {
     pub fn skipped_claims(engine: &Engine, vars: &Vars) -> Vec<String> {
         let claims = eval_host_var(engine, vars, "volume_restore_except").unwrap_or_default();
         claims.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Returns a warning for each name in the `volume_restore_except` of `hosts` that none of `volumes` has.
+    pub fn unknown_skipped_claims<'a>(
+        engine: &Engine,
+        hosts: impl Iterator<Item = &'a Vars>,
+        volumes: &[Volume],
+    ) -> Vec<String> {
+        let names: std::collections::BTreeSet<_> =
+            hosts.flat_map(|vars| skipped_claims(engine, vars)).collect();
+        let local = volumes.iter().filter(|it| it.is_local_and_bound());
+        let claims: Vec<_> = local.map(|it| it.claim.as_str()).collect();
+        let unknown = names.iter().filter(|name| !claims.contains(&name.as_str()));
+        let describe = |name| {
+            format!(
+                "`volume_restore_except` names {name}, which is none of the claims to restore ({}), so it has no effect",
+                if claims.is_empty() { "there are none".to_owned() } else { claims.join(", ") }
+            )
+        };
+        unknown.map(describe).collect()
     }
 }
 
@@ -262,6 +283,10 @@ async fn request_restores(
             }
         }
     };
+    let vars = run.fleet.hosts.iter().map(|it| &it.vars);
+    for warning in __private::unknown_skipped_claims(&run.context.engine, vars, &all) {
+        run.context.warn(warning);
+    }
     for (host, config) in hosts {
         let mut own = all.clone();
         own.retain(|it| {

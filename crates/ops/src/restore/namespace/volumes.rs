@@ -76,6 +76,7 @@ pub(super) async fn plan(
         suffixes.push(suffix);
         placement.volumes.push(volume);
     }
+    crate::volume::restore::warn_of_unknown_claims(context, inventory, &placement);
     let files = FileRestore::of_missing(
         context,
         inventory,
