@@ -171,22 +171,29 @@ fn a_restore_brings_back_the_files() {
         a_namespace_is_copied(cluster, original),
         a_directory_that_another_claim_uses_is_spared(cluster, original),
         everything_is_restored(cluster, original),
+        the_old_cluster_returns_after_an_empty_one_was_created(cluster, original),
         a_dead_node_is_replaced(cluster, original),
         a_host_that_is_reinstalled_during_an_outage_gets_its_files(cluster, original),
+        a_drain_spares_a_job_without_retries(cluster),
+        remove_spares_a_claim_that_is_being_deleted(cluster),
         remove_leaves_the_files(cluster),
+        the_backup_of_a_node_without_a_host_is_restored_elsewhere(cluster),
     ];
 }
 
-fn start_application(cluster: &Cluster) {
-    let on_agent =
-        json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": ["agent1"] });
+pub fn host_volume(name: &str, node: &str, path: &str) -> Json {
+    let on_node = json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": [node] });
     let spec = json!({
         "capacity": { "storage": "1Mi" },
         "accessModes": ["ReadWriteOnce"],
-        "hostPath": { "path": FILES, "type": "DirectoryOrCreate" },
-        "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [on_agent] }] } },
+        "hostPath": { "path": path, "type": "DirectoryOrCreate" },
+        "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [on_node] }] } },
     });
-    let volume = json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "files" }, "spec": spec });
+    json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": name }, "spec": spec })
+}
+
+fn start_application(cluster: &Cluster) {
+    let volume = host_volume("files", "agent1", FILES);
     let [claim, deployment] = writer("");
     cluster.kubectl("create namespace shop");
     apply(cluster, &[volume, claim, deployment]);
@@ -234,8 +241,14 @@ fn a_failing_dump_is_reported(cluster: &mut Cluster) {
 fn one_claim_is_restored(cluster: &mut Cluster, original: &str) {
     in_pod(cluster, "files -n shop", "echo damage >/data/rows");
     expect(cluster, "volume restore shop/files --yes", 6, "has files");
-    expect(cluster, "volume restore shop/files --yes --overwrite", 2, "uses it");
-    cluster.kubectl("-n shop scale deployment/files --replicas=0");
+    let stop = "-n shop scale --replicas=0 deployment/files";
+    expect(
+        cluster,
+        "volume restore shop/files --yes --overwrite",
+        2,
+        &format!("run `kubectl {stop}`"),
+    );
+    cluster.kubectl(stop);
     cluster.wait_for_output("-n shop get pods -o name", "");
     expect(cluster, "volume restore shop/files --yes --overwrite", 0, "its former files are in");
     cluster.kubectl("-n shop scale deployment/files --replicas=1");
@@ -279,9 +292,34 @@ fn a_directory_that_another_claim_uses_is_spared(cluster: &mut Cluster, original
 
 fn everything_is_restored(cluster: &mut Cluster, original: &str) {
     lose_everything(cluster);
+    expect(
+        cluster,
+        "restore --snapshot latest --check -e volume_restore_except=files",
+        7,
+        "has no effect",
+    );
     expect(cluster, "restore --snapshot latest --yes", 0, "gets the backup");
     assert_eq!(describe(cluster, "shop"), original);
     cluster.fleet.on("agent1", "systemctl is-active k3sup-volumes");
+}
+
+/// Returns the arguments of the command that the line of `output` with `subject` advises.
+#[track_caller]
+pub fn advised(output: &str, subject: &str) -> String {
+    let line = output.lines().find(|it| it.contains(subject)).expect(output);
+    let mut quoted = line.split('`').skip(1).step_by(2);
+    quoted.find_map(|it| it.strip_prefix("k3sup-rs ")).expect(line).to_owned()
+}
+
+fn the_old_cluster_returns_after_an_empty_one_was_created(cluster: &mut Cluster, original: &str) {
+    lose_everything(cluster);
+    let output = cluster.ok("up", &[]);
+    assert!(output.contains("the repository of agent1 has backups"), "{output}");
+    cluster.ok("snapshot", &["save"]);
+    let advice = advised(&output, "S3 has snapshots of an earlier cluster");
+    expect(cluster, &format!("{advice} --yes"), 0, "gets the backup");
+    assert_eq!(describe(cluster, "shop"), original);
+    cluster.ok("snapshot", &["save"]);
 }
 
 fn a_dead_node_is_replaced(cluster: &mut Cluster, original: &str) {
@@ -303,6 +341,54 @@ fn a_host_that_is_reinstalled_during_an_outage_gets_its_files(
     wipe(cluster, "agent1");
     expect(cluster, "up", 0, "gets the backup");
     assert_eq!(describe(cluster, "shop"), original);
+}
+
+fn a_drain_spares_a_job_without_retries(cluster: &mut Cluster) {
+    let container = json!({ "name": "work", "image": IMAGE, "command": ["sleep", "900"] });
+    let pod = json!({ "restartPolicy": "Never", "nodeName": "agent1", "terminationGracePeriodSeconds": 0, "containers": [container] });
+    let spec = json!({ "backoffLimit": 0, "template": { "spec": pod } });
+    apply(
+        cluster,
+        &[
+            json!({ "apiVersion": "batch/v1", "kind": "Job", "metadata": { "name": "once" }, "spec": spec }),
+        ],
+    );
+    let phase = "get pods -l job-name=once -o jsonpath={..status.phase}";
+    cluster.wait_for_output(phase, "Running");
+    expect(cluster, "reboot --all --limit agent1 --check", 7, "for the Job default/once");
+    expect(
+        cluster,
+        "reboot --all --limit agent1 --yes -e drain_timeout=2s",
+        2,
+        "would not be retried",
+    );
+    assert_eq!(cluster.kubectl(phase), "Running");
+    cluster.kubectl("delete job once");
+}
+
+fn remove_spares_a_claim_that_is_being_deleted(cluster: &mut Cluster) {
+    let container = json!({ "image": IMAGE, "command": ["httpd", "-f"] });
+    let [mut claim, deployment] = workload("doomed", "", container, "true");
+    claim["spec"]["volumeName"] = json!("doomed");
+    apply(cluster, &[host_volume("doomed", "agent1", "/tmp/doomed"), claim, deployment]);
+    cluster.wait_for_replicas("doomed -n shop", "1");
+    cluster.kubectl("-n shop delete pvc doomed --wait=false");
+    let (code, output) = cluster.run("remove", &["agent1", "--yes"]);
+    assert!(code != Some(0) && output.contains("shop/doomed is being deleted"), "{output}");
+    cluster.kubectl("-n shop delete deployment/doomed pvc/doomed pv/doomed");
+}
+
+fn the_backup_of_a_node_without_a_host_is_restored_elsewhere(cluster: &mut Cluster) {
+    cluster.fleet.groups.remove("agents");
+    let plan = cluster.run("restore", &["--snapshot", "latest", "--check"]).1;
+    let advice = advised(&plan, "the inventory has no host of its node's name");
+    cluster.kubectl("-n shop delete pvc/files pv/files");
+    let [mut claim, _] = writer("");
+    claim["spec"]["volumeName"] = json!("moved");
+    apply(cluster, &[host_volume("moved", "server1", "/srv/moved"), claim]);
+    cluster.wait_for_output("-n shop get pvc files -o jsonpath={.status.phase}", "Bound");
+    expect(cluster, &format!("{advice} --yes"), 0, "gets the backup");
+    assert_eq!(cluster.fleet.on("server1", "cat /srv/moved/dump").trim(), "rows");
 }
 
 fn remove_leaves_the_files(cluster: &mut Cluster) {

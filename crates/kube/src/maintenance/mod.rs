@@ -7,8 +7,10 @@
 
 mod admission;
 mod drain;
+mod jobs;
 mod planning;
 mod recovery;
+mod shutdown;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -83,6 +85,12 @@ pub(crate) async fn plan(
     if !plan.evictions.is_empty() {
         plan.warnings.extend(admission::rejections(client, &surroundings.workloads()).await);
     }
+    if let Some(drain) = request.drain.as_ref().filter(|_| !plan.evictions.is_empty()) {
+        let jobs = jobs::endangered(client, &request.node, drain).await.unwrap_or_default();
+        plan.warnings.extend(jobs.iter().map(|job| {
+            format!("the drain of {} waits up to `drain_timeout` for the Job {job}, which would not be retried", request.node)
+        }));
+    }
     Ok(plan)
 }
 
@@ -104,6 +112,15 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
     let mut surroundings = retry(|| Surroundings::read(client, request)).await?;
     let drain = request.drain.as_ref().filter(|_| surroundings.obstacle(&request.node).is_none());
     if let Some(options) = drain {
+        let has_jobs = surroundings.has_jobs();
+        if has_jobs {
+            jobs::wait(client, &request.node, options).await?.map_err(|problem| {
+                ApiError::other(format!(
+                    "cannot drain {}: {problem}. No pod was evicted",
+                    request.node
+                ))
+            })?;
+        }
         let timeout = Duration::from_millis(options.ready_timeout_ms);
         let others = surroundings.nodes.iter().filter(|node| node.metadata.name != request.node);
         // A node that is still cordoned is being maintained at the same time.
@@ -113,13 +130,15 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
         for node in &unfinished {
             finish(client, node, false, Some(timeout)).await?;
         }
-        if !unfinished.is_empty() {
+        if has_jobs || !unfinished.is_empty() {
             surroundings = retry(|| Surroundings::read(client, request)).await?;
         }
     }
     let workloads = surroundings.workloads();
     if drain.is_some() {
-        let replacement = match surroundings.cordon_problem(&request.node) {
+        // Not every drain was planned, and a hook may have changed the cluster since.
+        let harm = surroundings.lasting_harm().next();
+        let replacement = match harm.or_else(|| surroundings.cordon_problem(&request.node)) {
             Some(problem) => Err(problem),
             None => admission::require(client, &workloads).await,
         };

@@ -98,6 +98,11 @@ impl Surroundings {
         }
     }
 
+    /// Returns whether a drain would evict the pod of a Job.
+    pub(super) fn has_jobs(&self) -> bool {
+        self.pods.iter().filter_map(|pod| pod.metadata.controller()).any(|it| it.kind == "Job")
+    }
+
     /// Returns the replicated workloads that have a ready pod on the node.
     pub(super) fn workloads(&self) -> Vec<Workload> {
         let mut workloads: Vec<Workload> = Vec::new();
@@ -178,11 +183,17 @@ impl Surroundings {
                 ));
             }
             obstacles.extend(self.lasting_budget(pod));
-            obstacles.extend(self.deleted_claim(pod));
-            obstacles.extend(self.homeless_workload(pod));
         }
+        obstacles.extend(self.lasting_harm());
         obstacles.extend(self.confined().iter().filter_map(|it| self.failing_replica(it)));
         obstacles.into_iter().collect()
+    }
+
+    /// Describes the evictions that would succeed, but could not be undone.
+    pub(super) fn lasting_harm(&self) -> impl Iterator<Item = String> {
+        let running = self.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
+        running
+            .flat_map(|pod| self.deleted_claim(pod).into_iter().chain(self.homeless_workload(pod)))
     }
 
     /// Describes a claim whose deletion waits only for the end of `pod`.
