@@ -87,13 +87,15 @@ fn examples_in_the_help_parse() {
     assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
-/// Advice must not name a command or an option that does not exist. Values are known only at run time.
+/// Advice must not name a command or an option that does not exist, nor leave a placeholder to the user.
+/// Values are known only at run time.
 #[test]
 fn commands_in_advice_parse() {
-    let [quoted, continuation, value] = [
+    let [quoted, continuation, value, placeholder] = [
         r#"`(k3sup-rs [a-z][^`"\n]*)`|Remedy::run\(&?(?:format!\()?"([^"]*)""#,
         r"\\\n\s*",
         r"\{+[^}]*\}+|[A-Z]{3,}",
+        r#"^[^/#]*`(k3sup-rs [a-z]|kubectl )[^`"]*[ /][A-Z]{2,}\b[^`"]*`"#,
     ]
     .map(|pattern| regex::Regex::new(pattern).unwrap());
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -105,7 +107,10 @@ fn commands_in_advice_parse() {
             continue;
         }
         let text = fs::read_to_string(&path).unwrap();
-        for found in quoted.captures_iter(&continuation.replace_all(&text, "")) {
+        let text = continuation.replace_all(&text, "");
+        let incomplete = text.lines().filter(|line| placeholder.is_match(line));
+        errors.extend(incomplete.map(|line| format!("{}: a placeholder: {line}", path.display())));
+        for found in quoted.captures_iter(&text) {
             let line = found
                 .get(1)
                 .map_or_else(|| format!("k3sup-rs {}", &found[2]), |it| it.as_str().to_owned());

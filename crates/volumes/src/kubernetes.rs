@@ -57,6 +57,17 @@ pub(crate) async fn pods(config: &Config, volume: &Volume) -> Result<Vec<Json>> 
     Ok(pods)
 }
 
+/// Returns the Deployment or `StatefulSet` of `pod`, as kubectl names it.
+pub(crate) fn scalable_owner(pod: &Json) -> Option<String> {
+    let owner = items(pod, "/metadata/ownerReferences").first()?;
+    let (name, hash) = (text(owner, "/name"), text(pod, "/metadata/labels/pod-template-hash"));
+    match text(owner, "/kind") {
+        "StatefulSet" => Some(format!("statefulset/{name}")),
+        "ReplicaSet" => Some(format!("deployment/{}", name.strip_suffix(&format!("-{hash}"))?)),
+        _ => None,
+    }
+}
+
 /// The result of a claim's command.
 pub(crate) enum Dump {
     Written,

@@ -335,11 +335,12 @@ impl Job<'_> {
         else {
             return Ok(());
         };
-        Err(format!(
-            "the pod {} uses it; stop its workload with `kubectl -n {} scale --replicas=0 KIND/NAME`, and wait until the pod is gone",
-            text(pod, "/metadata/name"),
-            text(pod, "/metadata/namespace"),
-        ))
+        let (namespace, name) = (text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
+        let stop = match kubernetes::scalable_owner(pod) {
+            Some(owner) => format!("run `kubectl -n {namespace} scale --replicas=0 {owner}`"),
+            None => "stop its workload".to_owned(),
+        };
+        Err(format!("the pod {namespace}/{name} uses it; {stop}, and wait until the pod is gone"))
     }
 
     /// Returns the volumes in `directory` whose own backups are better than what `outer` has of them.

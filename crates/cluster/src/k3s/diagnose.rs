@@ -134,9 +134,8 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         Diagnosis {
             cause: "the node's password does not match the one that the cluster stores for its \
                  name: the host was reinstalled, or another host has the same name",
-            remedy: "delete the stored password with `kubectl -n kube-system delete secret \
-                 NAME.node-password.k3s`, or preserve /etc/rancher/node when reinstalling a \
-                 host",
+            remedy: "replace the node with the command `replace`, which deletes the stored password, or \
+                 preserve /etc/rancher/node when reinstalling a host",
         },
     ),
     (
@@ -144,8 +143,8 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         Diagnosis {
             cause: "the cluster already has another node of this name, or this node from before \
                  it was reinstalled",
-            remedy: "run again with a reachable server in the inventory: the old node is removed first; or \
-                     `kubectl delete node NAME` and its secret NAME.node-password.k3s in kube-system",
+            remedy: "run again with a reachable server in the inventory: the old node and its password are \
+                     removed first",
         },
     ),
     (

@@ -25,10 +25,8 @@ pub(super) fn preconditions(
     force: bool,
 ) -> Result<Vec<String>, Failure> {
     if members.iter().any(|member| member.is_corrupt) {
-        return Err(Failure::new(ExitCode::Refused, "the store has a CORRUPT alarm").hint(
-            "`k3sup-rs status` shows the corrupt member; replace it first with `k3sup-rs \
-                 replace`",
-        ));
+        return Err(Failure::new(ExitCode::Refused, "the store has a CORRUPT alarm")
+            .hint("`k3sup-rs doctor` names the corrupt member and the command that replaces it"));
     }
     let voters = members.first().map(|member| member.voters.as_slice()).unwrap_or_default();
     if members.iter().any(|member| voters.iter().all(|(id, _)| *id != member.id)) {

@@ -49,7 +49,13 @@ pub async fn show(
     let snapshot = reader.read(&request.snapshot).await?;
     let (name, contents) = (&snapshot.origin.name, &snapshot.contents);
     let (namespace, selector) = (request.namespace.as_deref(), request.selector.as_ref());
-    require_match(&[contents], namespace, selector, &format!("snapshot {name} has no"))?;
+    require_match(
+        &[contents],
+        namespace,
+        selector,
+        &format!("snapshot {name} has no"),
+        &request.snapshot,
+    )?;
     let content = match (selector, contents.select(namespace, selector).as_slice()) {
         (None, _) => SnapshotContent::Summary(summarize(contents, namespace)),
         (Some(selector), objects) if !selector.has_name() => {
@@ -88,6 +94,7 @@ fn require_match(
     namespace: Option<&str>,
     selector: Option<&Selector>,
     message_start: &str,
+    snapshot: &str,
 ) -> Result<(), Failure> {
     let is_matched = |selector| stores.iter().any(|it| !it.select(namespace, selector).is_empty());
     let missing = match (namespace, selector) {
@@ -97,8 +104,10 @@ fn require_match(
         (Some(namespace), Some(selector)) => format!("{selector} in {namespace}"),
         (None, Some(selector)) => selector.to_string(),
     };
-    Err(Failure::new(ExitCode::Error, format!("{message_start} {missing}"))
-        .hint("`k3sup-rs snapshot show SNAPSHOT` lists the kinds and namespaces"))
+    Err(Failure::new(ExitCode::Error, format!("{message_start} {missing}")).hint(format!(
+        "`k3sup-rs snapshot show {}` lists the kinds and namespaces",
+        shell_words::quote(snapshot)
+    )))
 }
 
 /// A request to compare a snapshot with another one, or with the running cluster.
@@ -142,7 +151,13 @@ pub async fn diff(context: &Context, request: &DiffRequest) -> Result<SnapshotDi
         None => (None, reader.read_live(before.contents.keyring()).await?),
     };
     let (namespace, selector) = (options.namespace.as_deref(), options.selector.as_ref());
-    require_match(&[&before.contents, &contents], namespace, selector, "neither side has any")?;
+    require_match(
+        &[&before.contents, &contents],
+        namespace,
+        selector,
+        "neither side has any",
+        &request.before,
+    )?;
     let diff = compare(&before.contents, &contents, options);
     Ok(SnapshotDiff { before: before.origin, after, after_revision, diff })
 }

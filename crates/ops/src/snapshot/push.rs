@@ -142,11 +142,13 @@ async fn upload_and_verify(
 /// Checks that the snapshot is intact and in the format of this inventory's distribution.
 fn check_compatible(view: &SnapshotView, inventory: &Inventory) -> Result<(), Failure> {
     if let Some(problem) = &view.problem {
-        return Err(Failure::new(ExitCode::Refused, problem.clone()));
+        return Err(Failure::new(ExitCode::Refused, problem.clone())
+            .hint("push an intact copy of the snapshot"));
     }
     if view.unhashed {
-        let reason = "the snapshot has no hash at its end: use one made by `etcd-snapshot save`";
-        return Err(Failure::new(ExitCode::Refused, reason));
+        return Err(Failure::new(ExitCode::Refused, "the snapshot has no hash at its end").hint(
+            "push a file that `etcd-snapshot save` has written, not a copy of the database",
+        ));
     }
     let descriptor = distribution::describe(inventory.distribution);
     if view.format == descriptor.snapshot_format {
@@ -160,7 +162,8 @@ fn check_compatible(view: &SnapshotView, inventory: &Inventory) -> Result<(), Fa
     let message = format!(
         "this is a snapshot of {snapshot_source}, but the inventory's cluster runs {distribution_name}"
     );
-    Err(Failure::new(ExitCode::Refused, message))
+    Err(Failure::new(ExitCode::Refused, message)
+        .hint("push it to a cluster of the distribution that saved it"))
 }
 
 fn changes(

@@ -203,7 +203,7 @@ fn next_token(
     match (local.unfinished(survey)?, requested.map(parse).transpose()?) {
         (Some(pending), Some(requested)) if pending.password != requested.password => {
             Err(Failure::new(ExitCode::Refused, "a rotation to another token is unfinished")
-                .hint("finish that rotation first: run the same command without --new-token-file"))
+                .hint("finish that rotation first with `k3sup-rs token rotate`; then run this command again"))
         }
         (pending, requested) => {
             pending.or(requested).or(local.configured()?).map_or_else(generate, Ok)
@@ -215,7 +215,7 @@ pub(crate) fn unfinished_rotation() -> Failure {
     let message = "a token rotation is unfinished: some hosts may already have the new token";
     Failure::new(ExitCode::Refused, message)
         .hint("finish it: run `k3sup-rs token rotate` with the same inventory")
-        .hint("if a host is gone for good, first run `k3sup-rs remove HOST` and delete it from the inventory")
+        .hint("if a host is gone for good, first take it out with the command `remove`, and delete it from the inventory")
 }
 
 pub(crate) fn parse(text: &Secret) -> Result<Token, Failure> {

@@ -1,0 +1,132 @@
+//! Accounts for every refusal in the source: a test follows its hint, or a line here says why none does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use super::catalog::{MISTAKES, OUTAGES, UNFINISHED};
+
+/// Why the catalog does not follow the hint of a refusal.
+#[derive(Clone, Copy)]
+enum Reason {
+    /// It needs Kubernetes or K3s, and this function in `tests` follows the hint there.
+    FollowedIn(&'static str),
+    /// It needs a cluster with pods, where each case takes minutes. The hint is a flag or an edit.
+    NeedsPods,
+    /// It needs K3s, and the hint is a flag or an edit.
+    NeedsK3s,
+    /// It needs a damaged, full or foreign disk, store or file. The hint is a repair outside this program.
+    NeedsDamage,
+    /// It needs a second cluster, or a host with another node on it.
+    NeedsAnotherCluster,
+    /// It needs a release that is no longer built.
+    NeedsOldRelease,
+    /// The node prints it when it is started by hand, with etcd's advice.
+    OfTheDaemon,
+    /// The hint asks the user to choose a name, a file or a directory.
+    NeedsChoice,
+}
+
+use Reason::{
+    FollowedIn, NeedsAnotherCluster, NeedsChoice, NeedsDamage, NeedsK3s, NeedsOldRelease,
+    NeedsPods, OfTheDaemon,
+};
+
+/// The other refusals of each file below `crates`, in the order of the source.
+const OTHERS: &[(&str, &[Reason])] = &[
+    ("builtin/src/kubernetes/versions.rs", &[NeedsPods]),
+    ("cluster/src/addresses/mod.rs", &[NeedsAnotherCluster]),
+    ("cluster/src/checks/finding.rs", &[FollowedIn("run_all_advice")]),
+    ("k3s/src/prepare/cgroups.rs", &[NeedsK3s]),
+    ("k3s/src/prepare/versions.rs", &[NeedsK3s]),
+    ("node/src/etcd/data.rs", &[OfTheDaemon]),
+    ("node/src/etcd/restore.rs", &[OfTheDaemon]),
+    ("node/src/etcd/server.rs", &[OfTheDaemon; 3]),
+    ("node/src/node/fence.rs", &[NeedsDamage, OfTheDaemon]),
+    ("node/src/node/server.rs", &[NeedsDamage]),
+    ("ops/src/adopt/mod.rs", &[NeedsChoice]),
+    ("ops/src/defrag/checks.rs", &[NeedsDamage, NeedsAnotherCluster, NeedsDamage]),
+    ("ops/src/distribution/builtin/credentials.rs", &[NeedsPods]),
+    ("ops/src/distribution/builtin/encryption.rs", &[NeedsPods]),
+    ("ops/src/distribution/builtin/key_rotation.rs", &[NeedsOldRelease, NeedsDamage, NeedsDamage]),
+    ("ops/src/distribution/k3s/restore/versions.rs", &[NeedsK3s; 2]),
+    ("ops/src/distribution/k3s/verify/mod.rs", &[NeedsK3s]),
+    ("ops/src/kubernetes/mod.rs", &[NeedsK3s]),
+    ("ops/src/kubernetes/removed_apis.rs", &[NeedsPods]),
+    ("ops/src/local_node.rs", &[OfTheDaemon]),
+    ("ops/src/membership/mod.rs", &[NeedsDamage, NeedsChoice]),
+    ("ops/src/preflight/mod.rs", &[NeedsAnotherCluster]),
+    ("ops/src/restore/job.rs", &[NeedsAnotherCluster]),
+    ("ops/src/restore/mod.rs", &[NeedsChoice]),
+    ("ops/src/restore/namespace/mod.rs", &[NeedsPods]),
+    ("ops/src/snapshot/fetch.rs", &[NeedsChoice, NeedsDamage, NeedsChoice]),
+    ("ops/src/snapshot/push.rs", &[NeedsChoice; 4]),
+    ("ops/src/snapshot/s3_checks.rs", &[NeedsAnotherCluster]),
+    ("ops/src/token/policy.rs", &[NeedsK3s, NeedsDamage]),
+    ("ops/src/volume/leaving.rs", &[NeedsPods]),
+    ("ops/src/volume/rehearsal.rs", &[NeedsChoice]),
+    ("ops/src/volume/restore.rs", &[FollowedIn("one_claim_is_restored")]),
+    ("runner/src/envelope/agent_settings.rs", &[NeedsPods]),
+    ("runner/src/envelope/components.rs", &[NeedsPods; 2]),
+    ("runner/src/envelope/hazards.rs", &[NeedsPods; 3]),
+    ("runner/src/envelope/identify.rs", &[NeedsAnotherCluster; 2]),
+    ("runner/src/phases/bootstrap.rs", &[FollowedIn("run_all_advice")]),
+    ("runner/src/phases/eviction.rs", &[NeedsPods]),
+    ("runner/src/phases/server_roles.rs", &[NeedsK3s]),
+    ("runner/src/phases/shared_settings.rs", &[NeedsK3s]),
+    (
+        "runner/src/token/mod.rs",
+        &[FollowedIn("the_built_in_node_needs_no_state_on_the_control_node")],
+    ),
+    ("runner/src/transaction/comparison.rs", &[NeedsPods]),
+    ("runner/src/transaction/domain.rs", &[NeedsPods]),
+    ("runner/src/transaction/drains.rs", &[NeedsPods]),
+    ("runner/src/transaction/judge.rs", &[NeedsPods]),
+    ("runner/src/transaction/metadata.rs", &[NeedsPods]),
+];
+
+/// Returns the text of the Rust files below `directory`, by their paths in it.
+fn sources(directory: &str) -> BTreeMap<String, String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
+    let (mut pending, mut files) = (vec![root.clone()], BTreeMap::new());
+    while let Some(path) = pending.pop() {
+        pending.extend(fs::read_dir(&path).into_iter().flatten().map(|it| it.unwrap().path()));
+        if path.extension().is_some_and(|it| it == "rs") {
+            let name = path.strip_prefix(&root).unwrap().display().to_string();
+            files.insert(name, fs::read_to_string(&path).unwrap());
+        }
+    }
+    files
+}
+
+#[test]
+fn every_refusal_is_followed_or_has_a_reason() {
+    let followed = || [OUTAGES, UNFINISHED, MISTAKES].into_iter().flatten();
+    let mut unlisted: BTreeSet<_> = followed().map(|it| it.source).collect();
+    unlisted.extend(OTHERS.iter().map(|(file, _)| file));
+    let mut problems = Vec::new();
+    for (file, text) in sources("crates").iter().filter(|(file, _)| !file.contains("tests")) {
+        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let creates = |line: &&str| line.contains("ExitCode::Refused") && !line.contains("==");
+        let sites = product.lines().filter(creates).count();
+        let others = OTHERS.iter().filter(|(it, _)| it == file).map(|(_, all)| all.len());
+        let listed = followed().filter(|it| it.source == file).count() + others.sum::<usize>();
+        // All findings become refusals in one place, which names the exit code several times.
+        if listed < sites && !(file.ends_with("checks/finding.rs") && listed > 0) {
+            problems.push(format!("{file} has {sites} refusals, of which {listed} are listed"));
+        }
+        if sites > 0 {
+            unlisted.remove(file.as_str());
+        }
+    }
+    problems.extend(unlisted.iter().map(|file| format!("{file} has no refusal")));
+    let tests = sources("tests").into_values().collect::<String>();
+    for reason in OTHERS.iter().flat_map(|(_, all)| *all) {
+        if let FollowedIn(name) = reason {
+            problems.extend(
+                (!tests.contains(&format!("fn {name}("))).then(|| format!("no test {name}")),
+            );
+        }
+    }
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
