@@ -209,6 +209,9 @@ impl Normalizer<'_> {
         for (key, mark, section) in input.entries() {
             if REGISTRIES_KEYS.contains(&key) {
                 self.require_registry_mappings(&section, 0);
+                for (_, _, registry) in section.entries() {
+                    self.warn_about_registry_fields(key, &registry);
+                }
             } else {
                 self.problems.warnings.push(unknown_key(input, key, &mark, &REGISTRIES_KEYS));
             }
@@ -225,6 +228,25 @@ impl Normalizer<'_> {
         for (key, _, value) in input.entries() {
             if depth == 0 || (depth == 1 && ["auth", "rewrite", "tls"].contains(&key)) {
                 self.require_registry_mappings(&value, depth + 1);
+            }
+        }
+    }
+
+    /// Warns of the fields that K3s ignores in `input`, which is a registry of the section `kind`, or its
+    /// field of that name (rancher/wharfie, pkg/registries/types.go).
+    fn warn_about_registry_fields(&mut self, kind: &str, input: &Input<'_>) {
+        let known: &[&str] = match kind {
+            "mirrors" => &["endpoint", "rewrite"],
+            "configs" => &["auth", "tls"],
+            "auth" | "auths" => &["username", "password", "auth", "identity_token"],
+            "tls" => &["ca_file", "cert_file", "key_file", "insecure_skip_verify"],
+            _ => return,
+        };
+        for (key, mark, value) in input.entries() {
+            if !known.contains(&key) {
+                self.problems.warnings.push(unknown_key(input, key, &mark, known));
+            } else if kind == "configs" {
+                self.warn_about_registry_fields(key, &value);
             }
         }
     }

@@ -172,6 +172,8 @@ fn variables_without_effect_cause_warnings() {
         ),
         (k3s("layout: us"), "7:5: `layout` replaces a variable of the built-in playbooks"),
         (k3s("k3s_registry: {}"), "(did you mean `k3s_registries`?)"),
+        (k3s("k3s_registries: {mirrors: {a: {endpoints: [b]}}}"), "(did you mean `endpoint`?)"),
+        (k3s("k3s_registries: {configs: {a: {tls: {ca-file: b}}}}"), "(did you mean `ca_file`?)"),
         (k3s("k3s_config: {}"), "(rename it; did you mean `config`?)"),
         (k3s("loadbalancer_ruoter_id: 1"), "did you mean `loadbalancer_router_id`?"),
         (k3s("k3s_tls_san: a"), "did you mean `tls_san`?"),

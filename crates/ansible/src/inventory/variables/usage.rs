@@ -232,7 +232,9 @@ pub(super) fn similar_variable(name: &str) -> Option<&'static str> {
             || written.strip_prefix("k3s").is_some_and(|rest| rest == known)
             || known.strip_suffix("ies").is_some_and(|stem| written == format!("{stem}y"))
     };
-    known().find(is_respelled).or_else(|| {
+    // k3s-ansible has `server_config_yaml` and `agent_config_yaml`.
+    let config_of_role = ["server_config", "agent_config"].contains(&name).then_some(CONFIG);
+    known().find(is_respelled).or(config_of_role).or_else(|| {
         let edits_max = match name.len() {
             0..=4 => 0,
             5..=11 => 1,

@@ -71,6 +71,8 @@ impl SlipSearch<'_> {
         if let Some(creation) = &self.creation {
             let unused = self.difference.current.of_kind(InputKind::Unused);
             slips.extend(unused.filter_map(|input| self.without_effect(input, creation)));
+            let unreached = self.difference.current.of_kind(InputKind::Unreached);
+            slips.extend(unreached.filter_map(|input| self.beside_vars(input)));
         }
         slips
     }
@@ -317,6 +319,15 @@ impl SlipSearch<'_> {
         let is_deliberate =
             creation.blank_variables.contains(name) || (self.is_used_by_project)(name);
         (!is_deliberate).then(|| slip(input, &evidence, hint))
+    }
+
+    /// Returns the slip if the setting `input` is a key of a group, instead of a key of its `vars`.
+    fn beside_vars(&self, input: &Input) -> Option<Slip> {
+        let parents: Vec<&str> = input.definition.split('.').rev().skip(1).collect();
+        let is_group = matches!(parents[..], ["all"] | [_, "children", ..]);
+        let name = &input.name;
+        let evidence = format!("`{name}` applies to no host, because it is not under `vars`");
+        (is_group && !self.is_set(name)).then(|| slip(input, &evidence, CHECK_SPELLING))
     }
 
     /// Without a record nothing is known to be new, so only a likely cause of a loss is evidence.

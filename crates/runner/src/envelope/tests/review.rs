@@ -220,6 +220,7 @@ fn a_first_run_creates_no_cluster_that_a_slip_has_turned_into_another() {
         (Embedded, "snapshot: {compress: true}\nretention: 60", Some("`snapshot.retention`")),
         (K3s, "cni: none", Some("ignore `cni`: it needs `distribution: builtin`")),
         (K3s, "api_vpi: 10.0.0.99", Some("may be meant as `api_vip`")),
+        (K3s, "agent_config: {node-label: [a=b]}", Some("may be meant as `config`")),
         (K3s, "kubernetes_version: v1.34.3", None),
         (Embedded, "owner: team-a\nretention: 60\nmanifests: []\nagent_batch: 2", None),
         (Embedded, "k3s_note: for a template", None),
@@ -233,6 +234,13 @@ fn a_first_run_creates_no_cluster_that_a_slip_has_turned_into_another() {
         }
         project.up().unwrap_or_else(|failure| panic!("{site}: {failure:?}"));
     }
+}
+
+#[test]
+fn a_first_run_refuses_a_setting_beside_the_vars_of_its_group() {
+    let mut project = Project::new(Distribution::Embedded, &["s1"]);
+    project.edit("inventory.yaml", "all:\n", "all:\n  tls_san: [api.example]\n");
+    project.assert_refused("`tls_san` applies to no host");
 }
 
 #[test]
