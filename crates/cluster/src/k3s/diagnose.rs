@@ -45,6 +45,13 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         },
     ),
     (
+        &["snapshotter cannot be enabled"],
+        Diagnosis {
+            cause: "the file system of the data directory does not support containerd's snapshotter",
+            remedy: "set `snapshotter` in `config` to one that the log suggests",
+        },
+    ),
+    (
         &["please drain node and remove policy state file"],
         Diagnosis {
             cause: "the kubelet's checkpoint is of another `cpu-manager-policy` or `memory-manager-policy`",
@@ -347,6 +354,7 @@ mod tests {
 
     /// Pairs of a K3s log line and a phrase that the resulting cause must contain.
     const CASES: &[(&str, &str)] = &[
+        (r#"server is not ready: \"overlayfs\" snapshotter cannot be enabled for"#, "snapshotter"),
         ("please drain node and remove policy state file", "cpu-manager-policy"),
         (
             "level=fatal msg=\"starting kubernetes: preparing server: token CA hash does not match the Cluster \

@@ -194,7 +194,9 @@ impl ItemRunner<'_, '_> {
             (responses, _) => Ok(responses.unwrap_or_default()),
         };
         let mut outcome = outcome_from_results(step, item, input, planned, item_responses);
-        if first_error.is_some_and(|error| error.kind == HostErrorKind::Service)
+        // A node that retries a fatal error for ever makes its start time out.
+        if first_error
+            .is_some_and(|it| matches!(it.kind, HostErrorKind::Service | HostErrorKind::Timeout))
             && let Some(name) = service_of(planned)
         {
             outcome.hint = service_log(context, self.host, user, name, "").await.or(outcome.hint);
