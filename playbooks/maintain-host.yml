@@ -9,7 +9,8 @@
       - |
         if command -v apt-get; then
           [ "$0" = check ] || apt-get --quiet update || exit 1
-          apt-get --simulate dist-upgrade | awk '/^Inst/ { print "package", $2 }'
+          # A failed upgrade leaves packages that are only configured.
+          apt-get --simulate dist-upgrade | awk '/^(Inst|Conf) / && !seen[$2]++ { print "package", $2 }'
         elif command -v dnf; then
           dnf --quiet check-update | awk 'NF == 3 { print "package", $1 }'
         elif command -v apk; then
@@ -24,6 +25,11 @@
   changed_when: false
   check_mode: false
   when: os_upgrade | default(false) and not ansible_facts.lab_root
+- name: Mention the age of the package lists
+  debug:
+    msg: --check does not update the package lists, so a real run may find more upgrades
+  run_once: true
+  when: ansible_check_mode and os_upgrade | default(false) and not ansible_facts.lab_root
 - name: Record the outdated packages
   set_fact:
     outdated: "{{ packages.stdout_lines | default([]) | select('match', 'package ') | list }}"
@@ -75,7 +81,10 @@
       - |
         if command -v apt-get >/dev/null; then
           export DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=l
-          apt-get --quiet --yes -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold dist-upgrade
+          # dpkg names a failing package only on standard output.
+          log=$(apt-get --quiet --yes -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold dist-upgrade 2>&1) \
+            || { printf '%s\n' "$log" | tail -n 12 >&2; exit 1; }
+          printf '%s\n' "$log"
         elif command -v dnf >/dev/null; then
           dnf --quiet --assumeyes upgrade
         else
