@@ -10,8 +10,12 @@
   shell:
     cmd: |
       set -eu
+      # AppArmor may let curl write only to temporary directories.
+      scratch=$(mktemp -p /var/tmp 2>/dev/null || mktemp)
+      trap 'rm -f "$scratch"' EXIT
       get() {
-        if command -v curl >/dev/null 2>&1; then curl -fsSL -o "$2" "$1"; else wget -q -O "$2" "$1"; fi
+        if command -v curl >/dev/null 2>&1; then curl -fsSL -o "$scratch" "$1"; else wget -q -O "$scratch" "$1"; fi
+        cat "$scratch" >"$2"
       }
       release={{ (layout.binary ~ '-' ~ k3s_source.version) | quote }}
       part=$release.part

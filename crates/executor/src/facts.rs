@@ -156,7 +156,8 @@ fn selinux(enforce: Option<&str>) -> &'static str {
 }
 
 /// Detects cgroup support from the root `cgroup.controllers`, which only the unified hierarchy has,
-/// or else from the `enabled` column of `/proc/cgroups` (cgroups(7)).
+/// or else from the `enabled` column of `/proc/cgroups` (cgroups(7)). The version is unknown while no
+/// hierarchy is mounted, as on Alpine before the node's service has started `cgroups`.
 fn cgroups(controllers: Option<&str>, table: Option<&str>) -> Option<Cgroups> {
     if let Some(controllers) = controllers {
         let memory = controllers.split_whitespace().any(|name| name == "memory");
@@ -166,6 +167,8 @@ fn cgroups(controllers: Option<&str>, table: Option<&str>) -> Option<Cgroups> {
         let fields: Vec<&str> = line.split_whitespace().collect();
         matches!(fields.as_slice(), ["memory", _, _, "1"])
     };
+    let is_mounted = |line: &str| line.split_whitespace().nth(1).is_some_and(|it| it != "0");
+    let table = table.filter(|it| it.lines().filter(|line| !line.starts_with('#')).any(is_mounted));
     table.map(|table| Cgroups { version: 1, memory: table.lines().any(is_memory_enabled) })
 }
 
@@ -302,6 +305,7 @@ mod tests {
             (Some("cpuset cpu io pids\n"), Some(on.as_str()), Some((2, false))),
             (None, Some(table), Some((1, false))),
             (None, Some(on.as_str()), Some((1, true))),
+            (None, Some("#subsys_name\thierarchy\ncpu\t0\t1\t1\n"), None),
             (None, None, None),
         ] {
             let expected = expected.map(|(version, memory)| Cgroups { version, memory });

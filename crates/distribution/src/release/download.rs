@@ -273,12 +273,13 @@ impl ReleaseDownloader {
     }
 }
 
-/// Returns the target of a redirect.
+/// Returns the target of a redirect, which may be given relative to the request.
 fn location(response: &Response) -> Option<String> {
     if !response.status().is_redirection() {
         return None;
     }
-    response.headers().get(header::LOCATION)?.to_str().ok().map(str::to_owned)
+    let target = response.headers().get(header::LOCATION)?.to_str().ok()?;
+    Some(response.url().join(target).ok()?.into())
 }
 
 /// Returns whether a version is safe to use as a directory name and in a URL.

@@ -120,7 +120,7 @@ fn inspect_host(
         if location.k3s.is_none() {
             inspection.kubelet = Some(inspect_kubelet(run, host, location, depth.node, reader));
         } else {
-            let script = "[ -e /proc/sys/net/bridge ] || modprobe -n br_netfilter || echo missing";
+            let script = "[ -e /proc/sys/net/bridge ] || modprobe -D br_netfilter >/dev/null || echo missing";
             inspection.lacks_bridge_filter =
                 reader.script(script, &[]).is_some_and(|it| it.contains("missing"));
         }

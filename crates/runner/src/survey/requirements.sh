@@ -19,4 +19,4 @@ fi
 [ -x /usr/lib/cni/bridge ] || [ -x /usr/libexec/cni/bridge ] || [ -x /opt/cni/bin/bridge ] ||
     ! is_unavailable containernetworking-plugins || echo missing plugins
 ! ls /lib/ld-musl-* >/dev/null || ls /lib*/ld-linux-* >/dev/null || echo missing glibc
-[ -e /proc/sys/net/bridge ] || modprobe -n br_netfilter || echo missing br_netfilter
+[ -e /proc/sys/net/bridge ] || modprobe -D br_netfilter >/dev/null || echo missing br_netfilter
