@@ -1,5 +1,6 @@
 //! Waits for a node in short intervals, to report what it lacks and to notice that it crashes.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::protocol::{Read, ReadResult, ServiceFacts};
@@ -63,6 +64,32 @@ impl CrashCounter {
     }
 }
 
+/// The time that a starting node has left. A node that makes progress gets more.
+struct Allowance {
+    limit: Duration,
+    remaining: Duration,
+    /// The time that can still be added.
+    reserve: Duration,
+    /// The reasons so far, without their numbers. A new one shows that an earlier obstacle has gone.
+    reasons: BTreeSet<String>,
+}
+
+impl Allowance {
+    fn new(limit: Duration) -> Self {
+        Self { limit, remaining: limit, reserve: limit.saturating_mul(2), reasons: BTreeSet::new() }
+    }
+
+    fn spend(&mut self, time: Duration, reason: &str) {
+        self.remaining = self.remaining.saturating_sub(time);
+        let words = reason.split(' ').filter(|word| !word.contains(|it: char| it.is_ascii_digit()));
+        if self.reasons.insert(words.collect()) && self.reasons.len() > 1 {
+            let extension = (self.limit / 2).saturating_sub(self.remaining).min(self.reserve);
+            self.remaining += extension;
+            self.reserve = self.reserve.saturating_sub(extension);
+        }
+    }
+}
+
 /// A wait until the node of a host is ready.
 pub(super) struct NodeWait<'a, 'c> {
     pub(super) context: &'a RunContext<'c>,
@@ -76,7 +103,7 @@ pub(super) struct NodeWait<'a, 'c> {
 impl NodeWait<'_, '_> {
     /// Returns `Ok`, or the reason that the node is not ready.
     pub(super) async fn run(mut self, limit: Duration) -> Result<Result<(), String>, RemoteError> {
-        let (started_at, mut remaining) = (Instant::now(), limit);
+        let (started_at, mut allowance) = (Instant::now(), Allowance::new(limit));
         let mut progress = WaitProgress::start();
         let mut crashes = CrashCounter::of(self.host);
         loop {
@@ -84,7 +111,8 @@ impl NodeWait<'_, '_> {
             if let Read::Ready { timeout_ms, .. } | Read::K3sReady { timeout_ms, .. } =
                 &mut self.read
             {
-                *timeout_ms = u64::try_from(remaining.min(INTERVAL).as_millis()).unwrap_or(0);
+                *timeout_ms =
+                    u64::try_from(allowance.remaining.min(INTERVAL).as_millis()).unwrap_or(0);
             }
             let response = self.host.read_uncached(self.context, self.user, self.read.clone());
             let reason = match response.await? {
@@ -95,8 +123,8 @@ impl NodeWait<'_, '_> {
             };
             let crash =
                 if self.fails_on_crash { self.find_crash(&mut crashes).await? } else { None };
-            remaining = remaining.saturating_sub(asked_at.elapsed().max(INTERVAL / 2));
-            if crash.is_some() || remaining.is_zero() || self.context.is_interrupted() {
+            allowance.spend(asked_at.elapsed().max(INTERVAL / 2), &reason);
+            if crash.is_some() || allowance.remaining.is_zero() || self.context.is_interrupted() {
                 let seconds = started_at.elapsed().as_secs();
                 return Ok(Err(format!("{} (after {seconds} s)", crash.unwrap_or(reason))));
             }
@@ -151,6 +179,21 @@ mod tests {
             let service = ServiceFacts { starting: true, pid, ..ServiceFacts::default() };
             crashes.add(&service, restarts).is_some()
         })
+    }
+
+    #[test]
+    fn only_a_new_reason_extends_the_wait_and_only_so_far() {
+        let seconds_until_the_end = |reason: fn(usize) -> String| {
+            let mut allowance = Allowance::new(Duration::from_secs(100));
+            (1..1000).find(|&second| {
+                allowance.spend(Duration::from_secs(1), &reason(second));
+                allowance.remaining.is_zero()
+            })
+        };
+        assert_eq!(seconds_until_the_end(|second| format!("attempt {second} failed")), Some(100));
+        assert_eq!(seconds_until_the_end(|second| "x".repeat(second % 2)), Some(100));
+        assert_eq!(seconds_until_the_end(|second| (second < 90).to_string()), Some(140));
+        assert_eq!(seconds_until_the_end(|second| "x".repeat(second)), Some(300));
     }
 
     #[test]

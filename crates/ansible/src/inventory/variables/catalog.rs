@@ -299,6 +299,10 @@ const REPOSITORY_MOUNT_KEYS: &[Variable] = &[
 const OPERATIONS: &[Variable] = &[
     variable("k3s_start_timeout", Seconds, "How long a node may take to start, and then to become ready (300 by default, at least 60)")
         .default("300 for a server, 900 when all start together, 180 for an agent").k3s(),
+    variable("kubernetes_start_timeout", Seconds, "How long a node may take to become ready; one that makes progress gets up to three times as long")
+        .default_value("300").embedded().kubernetes(),
+    variable("stop_timeout", Seconds, "How long `stop` waits for the pods of applications, and then for the other containers of each node")
+        .default_value("60"),
     variable("pod_check", Boolean, "Start a test pod on each node that was started or restarted")
         .default_value("true").kubernetes(),
     variable("pod_check_timeout", Seconds, "How long the test pod may take to start")
@@ -333,7 +337,7 @@ const OPERATIONS: &[Variable] = &[
     variable("upgrade_check_apis", Boolean, "Refuse an upgrade that removes an API that is in use")
         .default_value("true").kubernetes(),
     variable("upgrade_timeout", Seconds, "How long an upgraded built-in node may take to start")
-        .default("`120`; with Kubernetes, `300`").embedded(),
+        .default("`120`; with Kubernetes, `kubernetes_start_timeout`").embedded(),
 ];
 
 #[rustfmt::skip]

@@ -43,7 +43,11 @@ fn timeout(step: &str) -> Result<u64, Error> {
         Distribution::K3s => timeouts::k3s(step, seconds("k3s_start_timeout")?),
         Distribution::Embedded => timeouts::built_in(
             step,
-            seconds("kubernetes_node.start_timeout")?,
+            seconds("kubernetes_node.start_timeout")?
+                .map(|default| {
+                    Ok::<_, Error>(seconds("kubernetes_start_timeout")?.unwrap_or(default))
+                })
+                .transpose()?,
             seconds("upgrade_timeout")?,
         ),
     };
