@@ -4,6 +4,21 @@
   hosts: servers:agents
   any_errors_fatal: true
   tasks:
+    - name: Look for needrestart
+      stat:
+        path: "{{ ansible_facts.lab_root or '' }}/etc/needrestart/conf.d"
+        get_checksum: false
+      register: k3sup_needrestart
+    # On Ubuntu, it restarts services after unattended upgrades, and would do so on all servers at once.
+    - name: Exempt the node from needrestart
+      copy:
+        content: |
+          # Written by k3sup-rs. `k3sup-rs doctor` names the nodes that need a restart, which must keep the quorum.
+          $nrconf{override_rc}{qr(^k3s(up)?[-.])} = 0;
+          1;
+        dest: "{{ k3sup_needrestart.stat.path }}/k3sup.conf"
+        mode: "0644"
+      when: k3sup_needrestart.stat.exists
     - name: Install the inventory's packages
       package:
         name: "{{ node_packages }}"

@@ -49,6 +49,9 @@ pub struct HostInspection {
     /// The link of the node's address.
     #[doc(hidden)]
     pub link: Option<LinkInspection>,
+    /// The programs and libraries that the node still runs, although an update has replaced them.
+    #[doc(hidden)]
+    pub replaced_files: Vec<String>,
     /// A server's snapshot directory, and the bytes that are free there.
     pub snapshot_space: Option<(String, u64)>,
     /// The content of `/proc/net/route`.

@@ -26,6 +26,14 @@ pub(super) fn check(
     if is_disabled && inspection.file_faults.is_empty() && inspection.fence.is_none() {
         findings.push(disabled_finding(Check::Node, &host.service_name));
     }
+    if let Some(file) =
+        inspection.replaced_files.first().filter(|_| inspection.file_faults.is_empty())
+    {
+        let message = format!("it still runs files that an update has replaced, such as {file}");
+        findings.push(
+            Finding::warning(Check::Node, "outdated", message).with_remedy(restart_remedy(host)),
+        );
+    }
     if inspection.pending_handlers > 0 {
         let message = "a run changed files, and was interrupted before it restarted their service";
         let remedy = Remedy::up().or_if("it was another command, run that again instead");

@@ -35,6 +35,14 @@ const NETWORKS: [(&str, &str); 2] =
 /// The drop-in of the unit that `playbooks/k3s/passwd-file.yml` writes.
 const PASSWD_DROP_IN: &str = "k3sup-passwd.conf";
 
+/// Prints the programs and libraries of the system that a node's processes still use, although an update
+/// has replaced them. The shims of containers outlast a restart, so they are left out.
+const REPLACED_FILES_SCRIPT: &str = r#"
+for process in $(grep -lE "/($1|k3sup-vip)\.service\$" /proc/[0-9]*/cgroup 2>/dev/null); do
+    grep -q containerd-shim "${process%cgroup}comm" || cat "${process%cgroup}maps"
+done 2>/dev/null | awk '$2 ~ /x/ && $7 == "(deleted)" && $6 ~ /^(\/usr)?\/(lib|s?bin)/ { print $6 }' | sort -u
+"#;
+
 /// Inspects each host according to its entry in `depths`.
 pub(crate) async fn inspect_hosts(run: &mut Run<'_>, depths: &[SurveyDepth]) -> Inspections {
     let inspect =
@@ -131,6 +139,9 @@ fn inspect_host(
         if depth.node {
             let link = reader.script(LINK_SCRIPT, &[&location.node_ip]);
             inspection.link = link.as_deref().and_then(LinkInspection::parse);
+            let replaced = reader.script(REPLACED_FILES_SCRIPT, &[&location.layout.service]);
+            inspection.replaced_files =
+                replaced.iter().flat_map(|it| it.lines()).map(str::to_owned).collect();
         }
     }
     let is_managed = manages_firewall(&run.context.engine, &host.fleet.vars);
