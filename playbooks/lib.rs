@@ -137,6 +137,7 @@ pub static SHARED: &[(&str, &str)] = embed![
     "plays/prepare-hosts.yml",
     "plays/repair.yml",
     "plays/replace.yml",
+    "plays/required-mounts.yml",
     "plays/reset.yml",
     "plays/restart-agents.yml",
     "plays/restore-volumes.yml",

@@ -79,7 +79,7 @@
     removes: "{{ layout.unit_file }}.d/k3sup-restarts.conf"
     stdin: |
       {% include 'remove-tree.sh.j2' %}
-      remove_entries "$1" k3sup-restarts.conf
+      remove_entries "$1" k3sup-mounts.conf k3sup-mounts.sh k3sup-restarts.conf
       exit "$failed"
 - name: Remove the node's files
   file:

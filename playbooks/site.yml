@@ -272,4 +272,6 @@
           import_tasks: pod-check.yml
           when: k3sup_setting('pod_check') | bool
 
+- import_playbook: plays/required-mounts.yml
+
 - import_playbook: plays/volume-backups.yml

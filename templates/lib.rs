@@ -45,6 +45,7 @@ pub static K3S: &[(&str, &str)] = embed![
 /// The templates that both distributions use.
 pub static SHARED: &[(&str, &str)] = embed![
     "cloud-init.yaml.j2",
+    "find-mounts.sh.j2",
     "haproxy.cfg.j2",
     "haproxy.service.j2",
     "k3os.yaml.j2",

@@ -305,4 +305,6 @@
       import_tasks: pod-check.yml
       when: k3sup_setting('pod_check') | bool and not run.past_fence and not ansible_check_mode and workload_servers | length > 0
 
+- import_playbook: plays/required-mounts.yml
+
 - import_playbook: plays/volume-backups.yml

@@ -1,0 +1,51 @@
+# Keeps a node from starting at boot on the empty directory below a disk that is late or missing. systemd does not wait for
+# a mount with `nofail`, and its own `RequiresMountsFor` would give up for good after one timeout.
+
+- name: Record the disks of the nodes
+  hosts: servers:agents
+  vars:
+    guard: "{{ layout.unit_file }}.d/k3sup-mounts"
+  tasks:
+    - name: Record the disks of the node
+      when: ansible_facts.service_mgr == 'systemd' and not ansible_facts.lab_root and not k3s_adopted | default(false)
+      block:
+        - name: Find the mounts that the node and its pods use
+          command:
+            argv: [sh, -s, "{{ guard }}.sh"]
+            stdin: "{% include 'find-mounts.sh.j2' %}"
+            expand_argument_vars: false
+          register: k3sup_mounts
+          changed_when: false
+          check_mode: false
+        - name: Require the mounts at boot
+          when: k3sup_mounts.stdout | default('') | length > 0
+          block:
+            - name: Create the service's drop-in directory
+              file:
+                path: "{{ guard | dirname }}"
+                state: directory
+            - name: Write the check of the mounts
+              template:
+                src: require-mounts.sh.j2
+                dest: "{{ guard }}.sh"
+                mode: "0644"
+            - name: Let the service wait for the mounts
+              copy:
+                content: |
+                  # Written by k3sup-rs: the node does not start without the disks that it has used.
+                  [Service]
+                  ExecStartPre=+/bin/sh {{ (guard ~ '.sh') | quote_systemd_argument }}
+                dest: "{{ guard }}.conf"
+                mode: "0644"
+              register: k3sup_mounts_drop_in
+            # The check must not keep a working node from being restarted.
+            - name: Pass the check for this boot
+              copy:
+                content: ""
+                dest: /run/k3sup-mounts-passed
+                mode: "0644"
+              when: k3sup_mounts_drop_in.changed
+            - name: Reload the service manager
+              service:
+                daemon_reload: true
+              when: k3sup_mounts_drop_in.changed
