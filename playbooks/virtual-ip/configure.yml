@@ -12,6 +12,9 @@
         state: directory
         mode: "0755"
       loop: "{{ ['/etc/k3sup-vip', k3sup_vip_check | dirname] | unique }}"
+    # AppArmor may not let curl read the node's certificate.
+    - name: Install the program of the health check
+      import_tasks: helper.yml
     - name: Write the health check of the virtual IP
       template:
         src: virtual-ip/check.sh.j2

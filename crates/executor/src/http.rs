@@ -40,7 +40,7 @@ const GREETING_BYTES_MAX: usize = 64 * 1024;
 const SAVED_BODY_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Sends `request`. If no response arrives, the result has status -1 instead of being an error.
-pub(crate) async fn send(request: &HttpRequest) -> HostResult<HostHttpResponse> {
+pub async fn send(request: &HttpRequest) -> HostResult<HostHttpResponse> {
     let started_at = Instant::now();
     let elapsed_ms = || u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
     let response = match send_following_redirects(request).await {

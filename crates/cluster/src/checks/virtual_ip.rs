@@ -104,7 +104,7 @@ pub fn check_operation(vip: &VirtualIp<'_>) -> Vec<Finding> {
             let message = format!("no server holds the virtual IP {address}");
             let remedy = Remedy::up().or_if(format!(
                 "that does not help, see why the health check fails in the log of the service \
-                 {SERVICE}; it needs curl"
+                 {SERVICE}"
             ));
             let finding = Finding::failure(Check::Endpoint, "no holder", message)
                 .with_action(remedy.to_string());

@@ -10,11 +10,11 @@ fn only_a_start_of_k3s_makes_the_address_wait_for_flannel() {
     let dir = tempfile::tempdir().unwrap();
     let vars = [
         ("distribution", json!("k3s")),
-        ("layout", json!({ "data_dir": ".", "service": "k3s" })),
+        ("layout", json!({ "data_dir": ".", "bin_dir": ".", "service": "k3s" })),
         ("k3sup_vip", super::awkward_text::vrrp_instance()),
     ];
     let check = render(INVENTORY, "server1", "virtual-ip/check.sh.j2", &vars);
-    let check = check.replace("/run/", "./").replace("exec curl", "true");
+    let check = check.replace("/run/", "./").replace("exec ", "true ");
     let passes_after = |event: &str| {
         let script = format!("echo $$ >keepalived-k3sup.pid; {event}\n{check}");
         let mut shell = std::process::Command::new("sh");
