@@ -5,6 +5,8 @@
     name: "{{ layout.service }}"
     state: stopped
     enabled: false
+- name: Remove the files that support the node
+  import_tasks: remove-host-support.yml
 - name: End the volume backups
   import_tasks: volumes/uninstall.yml
 - name: Check whether the node has run pods

@@ -8,15 +8,8 @@
       [ -d /run/systemd/system ] || exit 0
       cat >/run/k3sup-stop-containers.sh <<'END'
       [ "$(systemctl is-system-running)" = stopping ] || exit 0
-      shims=$(for process in /proc/[0-9]*; do
-          case $(readlink "$process/exe") in */containerd-shim*) ;; *) continue ;; esac
-          tr '\0' '\n' <"$process/cmdline" | grep -qx /run/k3s/containerd/containerd.sock && basename "$process"
-      done)
-      containers() { for shim in $shims; do cat /proc/"$shim"/task/*/children; done 2>/dev/null; }
-      kill -TERM $(containers) 2>/dev/null
-      for _ in $(seq "$1"); do [ -n "$(containers)" ] || break; sleep 1; done
-      kill -KILL $(containers) $shims 2>/dev/null
-      exit 0
+      {% include 'stop-containers.sh.j2' %}
+
       END
       systemctl stop k3sup-stop-containers.service 2>/dev/null
       systemd-run --quiet --collect --unit k3sup-stop-containers --remain-after-exit -p "Before=$1.service" \

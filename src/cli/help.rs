@@ -24,7 +24,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         ],
     ),
     ("Diagnostics", &["preflight", "doctor", "logs", "verify", "nodes", "report", "runs"]),
-    ("Maintenance", &["restart", "reboot", "os", "defrag"]),
+    ("Maintenance", &["restart", "reboot", "os", "stop", "start", "defrag"]),
     ("Credentials", &["kubeconfig", "token", "certificate", "secrets-encrypt"]),
     (
         "Inventories and playbooks",

@@ -1,5 +1,6 @@
 //! The hidden `k3sup-rs host` command: the executor that the control node starts on a host.
 
+mod node_task;
 pub(super) mod task;
 
 use k3sup_rs_core::error::Failure;

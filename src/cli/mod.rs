@@ -34,6 +34,7 @@ pub mod os;
 pub mod output;
 pub mod play;
 pub mod playbook;
+mod power;
 pub mod preflight;
 pub mod prompt;
 pub mod reboot;
@@ -211,6 +212,10 @@ enum ExtraCommand {
     /// List, back up and restore the files of local volumes
     #[command(subcommand)]
     Volume(volume::Command),
+    /// Stop all applications and nodes for a planned outage, and keep their data
+    Stop(power::StopArgs),
+    /// Start the nodes of a stopped cluster
+    Start(power::StartArgs),
     /// Run a task on a host
     #[command(subcommand, hide = true)]
     HostTask(host::task::Command),
@@ -226,6 +231,8 @@ impl ExtraCommand {
         match self {
             Self::Logs(args) => block_on(logs::run(args)),
             Self::Volume(command) => block_on(volume::run(command)),
+            Self::Stop(args) => block_on(power::stop(args)),
+            Self::Start(args) => block_on(power::start(args)),
             Self::HostTask(command) => block_on(host::task::run(command)),
         }
     }

@@ -95,3 +95,12 @@ fn a_refused_drain_changes_nothing(fleet: &Fleet, newer: &str) {
     assert_eq!(agent(), before);
     assert_eq!(kubectl(fleet, "get node agent1 --output=jsonpath={.spec.unschedulable}"), "");
 }
+
+#[test]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
+fn manual_real_k3s_passes_the_boot_table() {
+    use crate::built_in_kubernetes::{boots, cluster};
+
+    let fleet = crate::k3s::fleet(&cluster::HOSTS[..3]);
+    boots::Site::new(cluster::Cluster { fleet }).run_table();
+}

@@ -34,7 +34,9 @@ pub use local::{DirectConnection, LocalTransport};
 /// Items for the other crates of k3sup-rs. They may change in any release.
 #[doc(hidden)]
 pub mod __private {
-    pub use crate::maintenance::{Cordons, abandon_maintenance, lasting_budgets};
+    pub use crate::maintenance::{
+        Cordons, abandon_maintenance, lasting_budgets, resume_applications, stop_applications,
+    };
     pub use crate::manifests::applying::rollout_entries;
     pub use crate::rollouts::replacement_note;
 }

@@ -123,6 +123,7 @@ pub mod node_token;
 mod observer;
 mod operation;
 pub mod playbook_run;
+pub mod power;
 pub mod preflight;
 pub mod ready;
 pub mod render;

@@ -6,9 +6,10 @@ use std::path::Path;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// The commands that other tools' commands correspond to.
-const COMMANDS: [(&[&str], &str); 14] = [
-    (&["uninstall", "destroy", "down", "teardown", "purge", "wipe", "nuke"], "reset"),
-    (&["create", "apply", "deploy", "provision", "bootstrap", "setup", "start", "build"], "up"),
+const COMMANDS: [(&[&str], &str); 15] = [
+    (&["down", "halt", "shutdown", "poweroff"], "stop"),
+    (&["uninstall", "destroy", "teardown", "purge", "wipe", "nuke"], "reset"),
+    (&["create", "apply", "deploy", "provision", "bootstrap", "setup", "build"], "up"),
     (&["add", "add-node", "scale", "sync"], "up"),
     (&["backup"], "snapshot save"),
     (&["backups", "snapshots"], "snapshot list"),

@@ -6,6 +6,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_volumes::{Config, Request, Restoration};
 use serde::de::DeserializeOwned;
 
+use super::node_task::{self, Applications};
 use crate::cli::output;
 use crate::ops::snapshot::s3_probe::S3Probe;
 
@@ -27,6 +28,19 @@ pub(in crate::cli) enum Command {
         /// Mention the backups that a new cluster will not use
         #[arg(long)]
         new_cluster: bool,
+    },
+    /// Cordon all nodes, and end the pods of applications
+    StopApplications(Applications),
+    /// Lift those cordons, and wait for the applications
+    ResumeApplications(Applications),
+    /// Test whether this server's API is ready
+    CheckApi {
+        /// The address of its readiness
+        url: String,
+        /// The client's certificate
+        certificate: String,
+        /// The client's key
+        key: String,
     },
     /// Back up the volumes on their schedule
     BackUpVolumes {
@@ -53,6 +67,11 @@ pub(in crate::cli) async fn run(command: Command) -> Result<(), Failure> {
             let warnings =
                 k3sup_rs_volumes::inspect(&input()?, new_cluster).await.map_err(failure)?;
             warnings.iter().try_for_each(|it| output::line(&format!("warning: {it}")))
+        }
+        Command::StopApplications(applications) => applications.stop().await,
+        Command::ResumeApplications(applications) => applications.resume().await,
+        Command::CheckApi { url, certificate, key } => {
+            node_task::check_api(url, certificate, key).await
         }
         Command::BackUpVolumes { file } => {
             k3sup_rs_node::node::host::init_logging(false, None)?;

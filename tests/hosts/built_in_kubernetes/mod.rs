@@ -1,5 +1,6 @@
 //! The life of a Kubernetes cluster on the built-in node, with an application that must keep serving.
 
+pub mod boots;
 pub mod cluster;
 pub mod goals;
 pub mod harm;

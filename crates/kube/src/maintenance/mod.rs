@@ -22,6 +22,7 @@ use serde_json::{Value as Json, json};
 use self::planning::Surroundings;
 pub use self::planning::lasting_budgets;
 use self::recovery::Workload;
+pub use self::shutdown::{resume_applications, stop_applications};
 use crate::Client;
 use crate::client::retry;
 use crate::node_metadata::{node_path, set_annotation};
@@ -40,6 +41,9 @@ struct Record {
     cordoned: bool,
     /// Whether the pods stay on the node.
     keeps_pods: bool,
+    /// Whether the whole cluster was stopped, so that the next start of a server finishes the maintenance.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_stopped: bool,
     workloads: Vec<Workload>,
 }
 
@@ -56,6 +60,15 @@ impl Record {
     fn cordon(&mut self, node: &mut Json) {
         self.cordoned |= node.pointer("/spec/unschedulable") != Some(&Json::Bool(true));
         set_cordon(node, true);
+    }
+
+    /// Adds the `workloads` that it lacks. An earlier count of ready pods is the better one.
+    fn add(&mut self, workloads: &[Workload]) {
+        for new in workloads {
+            if self.workloads.iter().all(|old| old.uid != new.uid) {
+                self.workloads.push(new.clone());
+            }
+        }
     }
 
     fn store(&self, node: &mut Json) {
@@ -153,9 +166,8 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
     let path = node_path(&request.node);
     let record = |node: &mut Json| {
         let mut record = Record::in_json(node).unwrap_or_default();
-        let is_new = |new: &&Workload| record.workloads.iter().all(|old| old.uid != new.uid);
-        let added: Vec<Workload> = workloads.iter().filter(is_new).cloned().collect();
-        record.workloads.extend(added);
+        record.add(&workloads);
+        record.is_stopped = false;
         record.keeps_pods = drain.is_none();
         if drain.is_some() {
             record.cordon(node);

@@ -82,6 +82,13 @@ pub(super) async fn start(
     run.lock.acquire(&run.context, &mut run.hosts).await?;
     envelope.state.lock().locks.extend(run.lock.paths(&run.hosts));
     if !envelope.is_recorded(run) {
+        let spec = envelope.spec;
+        if is_serving
+            && spec.resume == Resume::Unneeded
+            && spec.snapshot == SnapshotPolicy::IfPossible
+        {
+            snapshot.save().await;
+        }
         return Ok(());
     }
     if is_serving && envelope.spec.identity != IdentityPolicy::Erases {

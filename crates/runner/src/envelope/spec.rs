@@ -276,6 +276,32 @@ specifications! {
         snapshot: STORE_UNCHANGED,
         verify: Step::Always,
     }
+    STOP "stop" {
+        goal: Goal::Own("the services have stopped, and no container runs"),
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Unneeded,
+        explains: &[],
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        restarts: RestartPolicy::Never("the power may fail whether or not the nodes can start again"),
+        confirm: Step::Always,
+        snapshot: SnapshotPolicy::IfPossible,
+        verify: Step::Never("it stops all nodes"),
+    }
+    START "start" {
+        goal: Goal::Restored("Started the cluster"),
+        identity: IdentityPolicy::Exact,
+        resume: Resume::Unneeded,
+        explains: &[],
+        markers: &[],
+        settings: SettingsPolicy::Ignore,
+        needs: &[],
+        restarts: RESTARTS_NO_NODE,
+        confirm: UNATTENDED,
+        snapshot: STORE_UNCHANGED,
+        verify: WAITS_FOR_NODES,
+    }
     REMOVE "remove" {
         goal: Goal::Removed,
         identity: IdentityPolicy::Exact,

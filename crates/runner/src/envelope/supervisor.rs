@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 
 use super::goal::nodes::{self, Start};
 use super::observation::{Depth, Observation, observe};
-use super::spec::{IdentityPolicy, Step};
+use super::spec::{IdentityPolicy, Resume, Step};
 use super::{Envelope, Participation, SafetySnapshot, identify, recording, restarts, review};
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
@@ -113,7 +113,10 @@ impl<'a> Supervision<'a> {
             }
             let before = envelope.state.lock().applications.take();
             let mut achieved = None;
-            if result.is_ok() && has_started {
+            // A command that is not recorded has no start, but may have a goal.
+            let is_unrecorded =
+                envelope.spec.resume == Resume::Unneeded && !run.context.options.check;
+            if result.is_ok() && (has_started || is_unrecorded) {
                 let goal =
                     Box::pin(nodes::observe(&mut run, envelope, &self.start, before.as_ref()));
                 result = goal.await.map(|parts| achieved = parts);

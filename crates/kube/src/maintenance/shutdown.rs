@@ -1,0 +1,210 @@
+//! Ends the applications before all nodes stop, and lets them start again afterwards.
+//!
+//! The pods are deleted through the API, so that their hooks, signals and grace periods apply while
+//! storage, DNS and the network still work. Their replacements wait behind the cordons.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use futures::future::try_join_all;
+use k3sup_rs_cluster::protocol::ApiError;
+use serde::Deserialize;
+use serde_json::Value as Json;
+
+use super::recovery::{self, Workload};
+use super::{Record, finish};
+use crate::client::retry;
+use crate::node_metadata::node_path;
+use crate::objects::{Node, Pod};
+use crate::watch::{PODS, Watch};
+use crate::{Client, escape};
+
+/// The lowest priority of the pods that others rely on. Longhorn has it, and the system's classes are above.
+const CRITICAL_PRIORITY: i64 = 1_000_000_000;
+
+/// The collections whose objects name the Services that the API server itself calls.
+const API_EXTENSIONS: [&str; 3] = [
+    "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
+    "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
+    "/apis/apiregistration.k8s.io/v1/apiservices",
+];
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Extension {
+    webhooks: Vec<Extension>,
+    #[serde(alias = "spec")]
+    client_config: Target,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Target {
+    service: Option<ServiceName>,
+}
+
+#[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+struct ServiceName {
+    namespace: String,
+    name: String,
+}
+
+/// The pods behind a Service.
+struct Backend {
+    namespace: String,
+    selector: BTreeMap<String, String>,
+}
+
+impl Backend {
+    fn has(&self, pod: &Pod) -> bool {
+        pod.metadata.namespace == self.namespace
+            && self.selector.iter().all(|(key, value)| pod.metadata.labels.get(key) == Some(value))
+    }
+}
+
+/// Returns the backends of webhooks and aggregated APIs. Without them, the API may refuse to lift a
+/// cordon or to create their own replacements.
+async fn api_backends(client: &Client) -> Result<Vec<Backend>, ApiError> {
+    let mut services = BTreeSet::new();
+    for path in API_EXTENSIONS {
+        for extension in client.list::<Extension>(path).await? {
+            services
+                .extend(extension.webhooks.into_iter().filter_map(|it| it.client_config.service));
+            services.extend(extension.client_config.service);
+        }
+    }
+    let mut backends = Vec::new();
+    for ServiceName { namespace, name } in services {
+        let path = format!("/api/v1/namespaces/{}/services/{}", escape(&namespace), escape(&name));
+        let service = client.find::<Json>(&path).await?.unwrap_or_default();
+        let selector =
+            service.pointer("/spec/selector").and_then(|it| BTreeMap::deserialize(it).ok());
+        backends.extend(selector.map(|selector| Backend { namespace, selector }));
+    }
+    Ok(backends)
+}
+
+/// Returns whether `pod` is deleted. The others stop with their nodes, and restart in place.
+fn is_application(pod: &Pod, priority: i64, api_backends: &[Backend]) -> bool {
+    pod.metadata.controller().is_some()
+        && !pod.spec.node_name.is_empty()
+        && !pod.belongs_to_node()
+        && !pod.has_finished()
+        && priority < CRITICAL_PRIORITY
+        && !api_backends.iter().any(|it| it.has(pod))
+}
+
+/// Returns the pods that are deleted. A node that is down could not confirm their end.
+async fn applications(client: &Client, nodes: &[Node]) -> Result<Vec<Pod>, ApiError> {
+    let backends = api_backends(client).await?;
+    let is_on_working_node = |pod: &Pod| {
+        nodes.iter().any(|it| it.metadata.name == pod.spec.node_name && it.problem().is_none())
+    };
+    let objects: Vec<Json> = client.list(PODS).await?;
+    let pods = objects.iter().filter_map(|object| {
+        let priority = object.pointer("/spec/priority").and_then(Json::as_i64).unwrap_or_default();
+        Pod::deserialize(object).ok().filter(|pod| is_application(pod, priority, &backends))
+    });
+    Ok(pods.filter(is_on_working_node).collect())
+}
+
+/// Cordons all nodes, and deletes the pods of applications regardless of their disruption budgets.
+/// Returns the pods that have not ended within `timeout`.
+pub async fn stop_applications(
+    client: &Client,
+    timeout: Duration,
+) -> Result<Vec<String>, ApiError> {
+    let nodes: Vec<Node> = retry(|| client.list("/api/v1/nodes")).await?;
+    let pods = retry(|| applications(client, &nodes)).await?;
+    for node in &nodes {
+        let local =
+            pods.iter().filter(|it| it.spec.node_name == node.metadata.name && it.is_ready());
+        let workloads: Vec<_> = local.filter_map(|pod| Workload::of(pod, &pods)).collect();
+        let record = |node: &mut Json| {
+            let mut record =
+                Record { is_stopped: true, ..Record::in_json(node).unwrap_or_default() };
+            record.add(&workloads);
+            record.cordon(node);
+            record.store(node);
+        };
+        client.update(&node_path(&node.metadata.name), record).await?;
+    }
+    let (deadline, mut changes) = (Instant::now() + timeout, Watch::start(client, PODS).await);
+    let delete = async |pod: &Pod| {
+        let (namespace, name) = (escape(&pod.metadata.namespace), escape(&pod.metadata.name));
+        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
+        retry(|| client.delete(&path)).await
+    };
+    for batch in pods.chunks(16) {
+        try_join_all(batch.iter().map(&delete)).await?;
+    }
+    let deleted: BTreeSet<_> = pods.iter().map(|it| &it.metadata.uid).collect();
+    loop {
+        let mut running: Vec<Pod> = retry(|| client.list(PODS)).await?;
+        running.retain(|it| deleted.contains(&it.metadata.uid) && !it.has_finished());
+        if running.is_empty() || Instant::now() >= deadline {
+            return Ok(running.iter().map(|it| it.metadata.qualified_name()).collect());
+        }
+        changes.changed().await;
+    }
+}
+
+/// Lifts the cordons of [`stop_applications`], and waits until the applications are ready. Returns a
+/// description of those that are not after `timeout`. No record of the stop remains in either case.
+pub async fn resume_applications(
+    client: &Client,
+    timeout: Duration,
+) -> Result<Option<String>, ApiError> {
+    let nodes: Vec<Node> = client.list("/api/v1/nodes").await?;
+    let (mut stopped, mut all) = (Vec::new(), Record::default());
+    for node in &nodes {
+        if let Some(record) = Record::of(node).filter(|it| it.is_stopped) {
+            all.add(&record.workloads);
+            stopped.push(node.metadata.name.as_str());
+        }
+    }
+    try_join_all(stopped.iter().map(|node| finish(client, node, false, None))).await?;
+    let missing = recovery::wait(client, &all.workloads, timeout, false).await.err();
+    for node in stopped {
+        // A drain or another stop may have begun meanwhile.
+        let forget = |node: &mut Json| {
+            if Record::in_json(node).is_some_and(|it| it.is_stopped && !it.cordoned) {
+                Record::default().store(node);
+            }
+        };
+        client.update(&node_path(node), forget).await?;
+    }
+    Ok(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::samples::{parse, pod};
+
+    #[test]
+    fn only_pods_that_return_and_that_nothing_relies_on_are_deleted() {
+        let mut web = pod("web-1", "a", Some("ReplicaSet"));
+        web.metadata.labels.insert("app".to_owned(), "web".to_owned());
+        let backend = |app: &str| {
+            let selector = BTreeMap::from([("app".to_owned(), app.to_owned())]);
+            [Backend { namespace: "shop".to_owned(), selector }]
+        };
+        assert!(is_application(&web, 1000, &backend("policy")));
+        assert!(!is_application(&web, 0, &backend("web")));
+        assert!(!is_application(&web, CRITICAL_PRIORITY, &[]));
+        assert!(!is_application(&pod("bare", "a", None), 0, &[]));
+        assert!(!is_application(&pod("agent", "a", Some("DaemonSet")), 0, &[]));
+    }
+
+    #[test]
+    fn webhooks_and_aggregated_apis_name_their_services() {
+        let target = json!({ "service": { "namespace": "shop", "name": "policy" } });
+        let webhooks: Extension = parse(json!({ "webhooks": [{ "clientConfig": target }] }));
+        let api: Extension = parse(json!({ "spec": target }));
+        assert!(webhooks.webhooks[0].client_config.service.is_some());
+        assert!(api.client_config.service.is_some());
+    }
+}

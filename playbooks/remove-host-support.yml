@@ -1,0 +1,12 @@
+# Removes the files of helper.yml, stop.yml and plays/prepare-hosts.yml from a host whose node has stopped.
+
+- name: Remove the files that support the node
+  file:
+    path: "{{ item }}"
+    state: absent
+  loop:
+    - "{{ layout.unit_dir }}/{{ layout.service }}.service.wants/k3sup-resume.service"
+    - "{{ layout.unit_dir }}/k3sup-resume{{ '' if ansible_facts.service_mgr == 'openrc' else '.service' }}"
+    - "{{ ansible_facts.lab_root or '' }}/etc/runlevels/default/k3sup-resume"
+    - "{{ layout.bin_dir }}/k3sup-helper"
+    - "{{ ansible_facts.lab_root or '' }}/etc/needrestart/conf.d/k3sup.conf"

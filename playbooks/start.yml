@@ -1,0 +1,44 @@
+# Implements `k3sup-rs start`: starts the nodes that `up` has installed, and ends what `stop` has begun.
+
+- name: Start the servers
+  hosts: servers
+  tasks: &start_node
+    - name: Look for the service
+      stat:
+        path: "{{ layout.unit_file }}"
+        get_checksum: false
+      register: unit
+    - name: Require an installed node
+      fail:
+        msg: "{{ inventory_hostname }} has no node; run `k3sup-rs up`, which installs it"
+      when: not unit.stat.exists
+    - name: Start the service
+      service:
+        name: "{{ layout.service }}"
+        state: started
+        timeout: "{{ k3sup_timeout('start_cluster') }}"
+    - name: Wait until the node is ready
+      ready:
+        timeout: "{{ k3sup_timeout('ready') }}"
+        fail_on_crash: true
+
+- name: Start the agents
+  hosts: agents
+  tasks: *start_node
+
+- name: Resume the applications
+  hosts: servers
+  vars:
+    admin_kubeconfig: "{{ layout.config_dir ~ '/k3s.yaml' if distribution == 'k3s' else layout.data_dir ~ '/kubernetes/admin.kubeconfig' }}"
+    api_hosts: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('k3sup_node.has_api') | map(attribute='inventory_hostname') | list }}"
+  tasks:
+    - name: Lift the cordons and wait for the applications
+      command:
+        argv: [/proc/self/exe, host-task, resume-applications, "{{ admin_kubeconfig }}", "{{ k3sup_setting('drain_ready_timeout') }}"]
+      register: resumption
+      changed_when: false
+      when: inventory_hostname == api_hosts | first | default('')
+    - name: Require the applications
+      fail:
+        msg: "the nodes run, but {{ resumption.stdout }}; run `k3sup-rs doctor` for the cause"
+      when: resumption.stdout | default('') | length > 0

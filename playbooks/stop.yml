@@ -1,0 +1,68 @@
+# Implements `k3sup-rs stop`. A UPS may leave only minutes, so a host that fails does not hold up the others.
+
+- name: Stop the applications
+  hosts: servers
+  vars:
+    admin_kubeconfig: "{{ layout.config_dir ~ '/k3s.yaml' if distribution == 'k3s' else layout.data_dir ~ '/kubernetes/admin.kubeconfig' }}"
+    api_hosts: "{{ k3sup_api_servers | default([]) | select('in', ansible_play_hosts) | list }}"
+    has_openrc: "{{ ansible_facts.service_mgr == 'openrc' }}"
+  tasks:
+    - name: Arrange for the end of the cordons
+      when: inventory_hostname in api_hosts
+      block:
+        - name: Install the helper
+          import_tasks: helper.yml
+        - name: Write the service that lifts the cordons
+          template:
+            src: "resume.{{ 'openrc' if has_openrc else 'service' }}.j2"
+            dest: "{{ layout.unit_dir }}/k3sup-resume{{ '' if has_openrc else '.service' }}"
+            mode: "{{ '0755' if has_openrc else '0644' }}"
+        # One that still waits after an earlier start would not run again.
+        - name: Enable that service for the next start
+          service:
+            name: k3sup-resume
+            state: stopped
+            enabled: true
+    - name: Cordon the nodes and end the pods of applications
+      command:
+        argv: [/proc/self/exe, host-task, stop-applications, "{{ admin_kubeconfig }}", "{{ k3sup_setting('stop_timeout') }}"]
+      register: ending
+      ignore_errors: true
+      when: inventory_hostname == api_hosts | first | default('')
+    - name: Name the pods that are still running
+      debug:
+        msg: "these pods have not ended within `stop_timeout`, and stop with their nodes: {{ ending.stdout_lines | join(', ') }}"
+      when: ending.stdout | default('') | length > 0
+
+- name: Stop the agents
+  hosts: agents
+  tasks: &stop_node
+    - name: Stop the service
+      service:
+        name: "{{ layout.service }}"
+        state: stopped
+    - name: Stop the remaining containers
+      command:
+        argv: [sh, -s, "{{ k3sup_setting('stop_timeout') }}"]
+        stdin: "{% include 'stop-containers.sh.j2' %}"
+      when: not ansible_facts.lab_root
+
+- name: Stop the servers
+  hosts: servers
+  tasks: *stop_node
+
+- name: Switch the hosts off
+  hosts: servers:agents:loadbalancers
+  tasks:
+    # The delay lets this run end, also if it runs on one of the hosts.
+    - name: Schedule the shutdown
+      command:
+        argv:
+          - sh
+          - -c
+          - |
+            PATH=$PATH:/usr/sbin:/sbin
+            [ ! -d /run/systemd/system ] || exec systemd-run --quiet sh -c 'sleep 5; systemctl poweroff'
+            setsid sh -c 'sleep 5; poweroff' </dev/null >/dev/null 2>&1 &
+        expand_argument_vars: false
+      when: k3sup_power_off and not ansible_facts.lab_root

@@ -1,0 +1,66 @@
+//! The host tasks that talk to a server's own API.
+
+use std::time::Duration;
+
+use k3sup_rs_cluster::protocol::{HttpRequest, KubernetesApi};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_kube::__private::{resume_applications, stop_applications};
+use k3sup_rs_kube::{Client, LocalTransport};
+
+use crate::cli::output;
+
+/// keepalived ends its check after six seconds.
+const CHECK_TIMEOUT_MS: u64 = 5000;
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Applications {
+    /// The administrator's kubeconfig
+    kubeconfig: String,
+    /// The seconds to wait for the pods
+    timeout: u64,
+}
+
+impl Applications {
+    fn client(&self) -> Client {
+        let api = KubernetesApi { kubeconfig: self.kubeconfig.clone(), k3s: None };
+        Client::new(LocalTransport::open(&api))
+    }
+
+    /// Prints the pods that are still running.
+    pub(super) async fn stop(&self) -> Result<(), Failure> {
+        let running = stop_applications(&self.client(), Duration::from_secs(self.timeout)).await;
+        running.map_err(failure)?.iter().try_for_each(|pod| output::line(pod))
+    }
+
+    /// Prints the applications that are not ready. It fails only if the API does.
+    pub(super) async fn resume(&self) -> Result<(), Failure> {
+        let missing = resume_applications(&self.client(), Duration::from_secs(self.timeout)).await;
+        missing.map_err(failure)?.iter().try_for_each(|text| output::line(text))
+    }
+}
+
+/// Succeeds if `url` does. It is the host's own server, whose certificate may lack that address.
+pub(super) async fn check_api(
+    url: String,
+    certificate: String,
+    key: String,
+) -> Result<(), Failure> {
+    let request = HttpRequest {
+        url,
+        method: "GET".to_owned(),
+        follow: "none".to_owned(),
+        insecure: true,
+        client_cert: Some((certificate, Some(key))),
+        timeout_ms: CHECK_TIMEOUT_MS,
+        ..HttpRequest::default()
+    };
+    let response = k3sup_rs_executor::__private::send_http(&request).await;
+    match response.map_err(|error| failure(error.message))? {
+        response if response.status == 200 => Ok(()),
+        response => Err(failure(format!("{}: {}", request.url, response.reason))),
+    }
+}
+
+fn failure(reason: impl std::fmt::Display) -> Failure {
+    Failure::new(ExitCode::Error, reason.to_string())
+}

@@ -1,0 +1,251 @@
+//! The boot table: all hosts lose power and boot with something wrong, and no command is run.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+
+use super::cluster::{Cluster, HOSTS};
+use super::virtual_ip;
+use super::volumes::{Store, apply, configure, describe, expect, host_volume, writer};
+use crate::support::kubernetes::VERSION;
+use crate::support::seed::Random;
+use crate::support::wait_for;
+
+const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
+
+/// How long a cause lasts. It is enough for a node that ignores it to start its pods.
+const DELAY_SECONDS: u32 = 30;
+
+/// A cluster of three servers with a virtual IP, backups, and an application whose volume is on `server1`.
+pub struct Site {
+    cluster: Cluster,
+    stores: [Store; 2],
+    files: String,
+}
+
+/// Something that is wrong or late at a boot.
+struct Cause {
+    name: &'static str,
+    /// Acts while all hosts are off.
+    begin: fn(&mut Site),
+    /// The hosts that stay off with it.
+    off: &'static [&'static str],
+    /// Whether those hosts boot when it ends. Otherwise the cluster must return without them.
+    do_they_return: bool,
+    end: fn(&mut Site),
+}
+
+const NOTHING: Cause =
+    Cause { name: "", begin: |_| {}, off: &[], do_they_return: true, end: |_| {} };
+
+const DATA_DISK: Cause = Cause {
+    name: "a late data disk",
+    begin: |site| site.plug("server2", false),
+    end: |site| site.plug("server2", true),
+    ..NOTHING
+};
+
+const VOLUME_DISK: Cause = Cause {
+    name: "a late disk of a volume, behind a link",
+    begin: |site| site.plug("server1", false),
+    end: |site| site.plug("server1", true),
+    ..NOTHING
+};
+
+const CAUSES: &[Cause] = &[
+    DATA_DISK,
+    VOLUME_DISK,
+    Cause {
+        name: "late addresses",
+        begin: |site| site.cluster.fleet.machines().for_each(|it| it.delay_address(DELAY_SECONDS)),
+        ..NOTHING
+    },
+    Cause {
+        name: "a late S3",
+        begin: |site| site.signal_stores(Signal::STOP),
+        end: |site| site.signal_stores(Signal::CONT),
+        ..NOTHING
+    },
+    Cause { name: "the last server first", off: &["server1", "server2"], ..NOTHING },
+    Cause { name: "a server that stays off", off: &["server3"], do_they_return: false, ..NOTHING },
+];
+
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
+fn a_cluster_returns_by_itself_after_a_power_cut_and_after_stop() {
+    let site = &mut Site::new(built_in());
+    crate::scenarios![site.boot_with(&[&DATA_DISK, &VOLUME_DISK]), site.stop_and_return()];
+}
+
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
+fn soak_the_boot_table() {
+    Site::new(built_in()).run_table();
+}
+
+fn built_in() -> Cluster {
+    let mut cluster = Cluster::boot(VERSION, &HOSTS[..3]);
+    cluster.fleet.common =
+        cluster.fleet.common.replace("[web.yaml]", "[]").replace("doctor_image", "#");
+    cluster
+}
+
+impl Site {
+    /// Creates the cluster on three empty servers.
+    pub fn new(mut cluster: Cluster) -> Self {
+        // systemd would create a missing source of a bind mount, but not the target of a link.
+        let attach = |point: &str| {
+            format!(
+                "mkdir -p /srv/disk {point}; ln -s /srv/disk /srv/port
+                echo '/srv/port {point} none bind,nofail 0 0' >>/etc/fstab; mount {point}"
+            )
+        };
+        let data = if cluster.fleet.common.contains("k3s_binary") { "rancher" } else { "k3sup" };
+        cluster.fleet.on("server1", &format!("{}; ln -s /mnt/usb /srv/link", attach("/mnt/usb")));
+        cluster.fleet.on("server2", &attach(&format!("/var/lib/{data}")));
+        let stores = configure(&mut cluster);
+        virtual_ip::configure(&mut cluster);
+        cluster.ok("up", &[]);
+
+        let [claim, mut deployment] = writer("");
+        let pod = &mut deployment["spec"]["template"]["spec"];
+        pod["nodeSelector"]["kubernetes.io/hostname"] = json!("server1");
+        pod["terminationGracePeriodSeconds"] = json!(3);
+        let hook = json!({ "exec": { "command": ["sh", "-c", "echo >/data/.ended"] } });
+        pod["containers"][0]["lifecycle"] = json!({ "preStop": hook });
+        cluster.kubectl("create namespace shop");
+        apply(&cluster, &[host_volume("files", "server1", "/srv/link/files"), claim, deployment]);
+        cluster.kubectl(
+            "-n shop create poddisruptionbudget files --selector=app=files --min-available=1",
+        );
+        let files = wait_for("the files", || {
+            Some(describe(&cluster, "shop")).filter(|it| it.contains("rows 999"))
+        });
+        // The volume is newer than the first run.
+        cluster.ok("up", &[]);
+        Self { cluster, stores, files }
+    }
+
+    /// Boots with each cause alone, and with two seeded pairs. Then stops the cluster.
+    pub fn run_table(&mut self) {
+        for cause in CAUSES {
+            self.boot_with(&[cause]);
+        }
+        let mut random = Random::new();
+        for _ in 0..2 {
+            let mut index = |limit: usize| usize::try_from(random.below(limit as u64)).unwrap();
+            let first = index(CAUSES.len());
+            let second = (first + 1 + index(CAUSES.len() - 1)) % CAUSES.len();
+            self.boot_with(&[&CAUSES[first], &CAUSES[second]]);
+        }
+        self.stop_and_return();
+    }
+
+    fn plug(&self, host: &str, is_plugged: bool) {
+        let root = &self.cluster.fleet.machine(host).root;
+        let mut paths = ["srv/disk", "srv/unplugged"].map(|it| root.join(it));
+        if is_plugged {
+            paths.reverse();
+            // Outside the machine, the mount point shows the directory below it.
+            let below = ["mnt/usb/files", "var/lib/k3sup/server", "var/lib/rancher/k3s"];
+            let below = if host == "server1" { &below[..1] } else { &below[1..] };
+            assert!(
+                below.iter().all(|it| !root.join(it).exists()),
+                "{host} has started without its disk"
+            );
+        }
+        fs::rename(&paths[0], &paths[1]).unwrap();
+    }
+
+    fn signal_stores(&self, signal: Signal) {
+        for store in &self.stores {
+            kill_process(Pid::from_child(&store.0), signal).unwrap();
+        }
+    }
+
+    fn boot_with(&mut self, causes: &[&Cause]) {
+        for host in SERVERS {
+            self.cluster.fleet.switch_off(host);
+        }
+        for cause in causes {
+            (cause.begin)(self);
+        }
+        let holder = |host: &str| causes.iter().find(|it| it.off.contains(&host));
+        let switch_on = |site: &mut Self, is_due: &dyn Fn(Option<bool>) -> bool| {
+            for host in
+                SERVERS.into_iter().filter(|it| is_due(holder(it).map(|it| it.do_they_return)))
+            {
+                site.cluster.fleet.switch_on(host);
+            }
+        };
+        switch_on(self, &|returns| returns.is_none());
+        std::thread::sleep(Duration::from_secs(DELAY_SECONDS.into()));
+        for cause in causes {
+            (cause.end)(self);
+        }
+        switch_on(self, &|returns| returns == Some(true));
+        let ended_at = Instant::now();
+        self.wait_until_serving();
+        let names: Vec<_> = causes.iter().map(|it| it.name).collect();
+        eprintln!("boot with {}: serving {:.0?} later", names.join(" and "), ended_at.elapsed());
+        switch_on(self, &|returns| returns == Some(false));
+        self.wait_for_services();
+    }
+
+    fn wait_until_serving(&self) {
+        virtual_ip::serves_kubectl(&self.cluster);
+        assert_eq!(describe(&self.cluster, "shop"), self.files);
+    }
+
+    fn wait_for_services(&self) {
+        let fleet = &self.cluster.fleet;
+        for machine in fleet.machines() {
+            wait_for("keepalived and the backups", || {
+                let states =
+                    fleet.network.on(machine, "systemctl is-active k3sup-vip k3sup-volumes");
+                (states.stdout == b"active\nactive\n").then_some(())
+            });
+        }
+    }
+
+    fn assert_stopped_gracefully(&self) {
+        let hook_has_run = self.cluster.fleet.machine("server1").root.join("srv/disk/files/.ended");
+        fs::remove_file(hook_has_run).unwrap();
+    }
+
+    fn stop_and_return(&mut self) {
+        self.wait_until_serving();
+        self.cluster.kubectl("cordon server3");
+        let cordons = "get nodes -o jsonpath={.items[?(@.spec.unschedulable)].metadata.name}";
+
+        expect(&mut self.cluster, "stop --yes", 0, "the current state is saved");
+        self.assert_stopped_gracefully();
+        for host in SERVERS {
+            let left = self.cluster.fleet.on(host, "cat /proc/[0-9]*/comm 2>/dev/null || true");
+            assert!(
+                !["busybox", "httpd", "kubelet", "k3s-server"].iter().any(|it| left.contains(it)),
+                "{left}"
+            );
+        }
+        expect(&mut self.cluster, "start", 0, "(not server3)");
+        assert_eq!(self.cluster.kubectl(cordons), "server3");
+        assert_eq!(describe(&self.cluster, "shop"), self.files);
+
+        self.cluster.fleet.ok("stop", &["--power-off", "--yes"]);
+        self.assert_stopped_gracefully();
+        // Each of these waits until its machine is off.
+        for host in SERVERS {
+            self.cluster.fleet.switch_on(host);
+        }
+        self.wait_until_serving();
+        self.cluster.wait_for_output(cordons, "server3");
+        self.wait_for_services();
+        wait_for("the end of the service that lifts the cordons", || {
+            let state =
+                self.cluster.fleet.on("server1", "systemctl is-enabled k3sup-resume || true");
+            (state == "disabled").then_some(())
+        });
+    }
+}
