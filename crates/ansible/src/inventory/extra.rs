@@ -8,6 +8,7 @@ use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value};
 use serde_json::Value as Json;
 
 use super::names::is_variable_name;
+use super::source::InventoryDocument;
 use crate::template::Var;
 
 /// Variables that take precedence over all others.
@@ -57,6 +58,22 @@ pub(super) fn from_document(document: &yaml::Document) -> Result<ExtraVars, Vec<
         return Err(errors);
     }
     Ok(entries.iter().map(|e| (e.key.to_string(), e.value.to_json())).collect())
+}
+
+/// Converts the values of `extra`. One is secret if the last of the `documents` that defines it was encrypted.
+pub(super) fn variables(
+    extra: &ExtraVars,
+    documents: &[InventoryDocument],
+) -> BTreeMap<String, Var> {
+    let convert = |(name, value): (&String, &Json)| {
+        let source = documents.iter().rfind(|it| it.document.root().get(name).is_some());
+        let is_secret = source.is_some_and(|it| it.secret);
+        (
+            name.clone(),
+            if is_secret { secret_variable(value.clone()) } else { variable(name, value.clone()) },
+        )
+    };
+    extra.iter().map(convert).collect()
 }
 
 /// Returns whether a variable name indicates a secret: `token`, `password` and names with such

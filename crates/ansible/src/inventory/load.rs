@@ -13,10 +13,10 @@ use k3sup_rs_core::{vault, yaml};
 use super::extra::{self, ExtraVars};
 use super::model::Inventory;
 use super::origin::InventoryOrigin;
-use super::resolve::ValidationLevel;
+use super::resolve::{COMMAND_LINE, ValidationLevel};
 use super::source::{InventoryDocument, InventorySources, VarsFiles};
 use super::tree::GroupTree;
-use super::{ini, program};
+use super::{ini, program, sops};
 use crate::config::Config;
 use crate::template::LookupContext;
 
@@ -89,7 +89,7 @@ impl Inventory {
 
     fn read_with_documents(
         request: InventoryRequest,
-        extra_documents: &[Document],
+        extra_documents: &[InventoryDocument],
     ) -> Result<Self, Vec<SourceDiagnostic>> {
         let InventoryRequest { sources: names, texts, extra, playbook_dir, need, outside, config } =
             request.clone();
@@ -195,19 +195,19 @@ impl Inventory {
 fn read_extra_vars<S: AsRef<str>>(
     arguments: &[S],
     lookup_context: Option<Arc<dyn LookupContext>>,
-) -> Result<(ExtraVars, Vec<Document>), Vec<SourceDiagnostic>> {
+) -> Result<(ExtraVars, Vec<InventoryDocument>), Vec<SourceDiagnostic>> {
     let mut loader = InventoryLoader { lookup_context, ..InventoryLoader::default() };
     let (mut vars, mut documents) = (ExtraVars::new(), Vec::new());
     for argument in arguments {
         let argument = argument.as_ref();
         let document = match argument.strip_prefix('@') {
             Some(file) => match loader.load_yaml_file(Path::new(file)) {
-                Some(source) => Ok(source.document),
+                Some(source) => Ok(source),
                 None => continue,
             },
-            None => extra::parse(argument),
+            None => extra::parse(argument).map(|it| InventoryDocument::new(COMMAND_LINE, it)),
         };
-        match document.and_then(|document| Ok((extra::from_document(&document)?, document))) {
+        match document.and_then(|it| Ok((extra::from_document(&it.document)?, it))) {
             Ok((parsed_vars, document)) => {
                 vars.extend(parsed_vars);
                 documents.push(document);

@@ -25,7 +25,7 @@ pub struct InventoryOrigin {
     /// The directories whose `group_vars` and `host_vars` apply, in order of precedence.
     pub(super) directories: Vec<PathBuf>,
     /// The arguments of `-e`.
-    pub(super) extra_documents: Vec<Document>,
+    pub(super) extra_documents: Vec<InventoryDocument>,
 }
 
 /// The files may have been encrypted, so their content is left out.

@@ -10,15 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_core::yaml::{Document, SourceDiagnostic};
+use k3sup_rs_core::yaml::SourceDiagnostic;
 use serde_json::{Value as Json, json};
 
 use super::check;
 use super::connection::ConnectionVarsReader;
-use super::extra::variable;
+use super::extra;
 use super::layers::{UnvalidatedHost, VariableLayers};
 use super::model::{Host, Inventory};
 use super::roles::report_hosts_without_role;
+use super::source::InventoryDocument;
 use super::source::InventorySources;
 use super::tree::{ALL, GroupTree, RawHost};
 use super::variables::{self, Definitions};
@@ -65,7 +66,7 @@ impl Inventory {
     pub(super) fn resolve_with_documents(
         sources: &InventorySources,
         need: ValidationLevel,
-        extra_documents: &[Document],
+        extra_documents: &[InventoryDocument],
     ) -> Result<Self, Vec<SourceDiagnostic>> {
         let mut tree = GroupTree::read(&sources.inventory);
         let mut errors = std::mem::take(&mut tree.errors);
@@ -80,6 +81,7 @@ impl Inventory {
         let mut connection_errors = Vec::new();
         let mut inventory = build_inventory(
             sources,
+            extra::variables(&sources.extra, extra_documents),
             &tree,
             groups,
             &mut errors,
@@ -181,6 +183,7 @@ fn depths(tree: &GroupTree) -> BTreeMap<&str, usize> {
 
 fn build_inventory(
     sources: &InventorySources,
+    extra: BTreeMap<String, Var>,
     tree: &GroupTree,
     groups: BTreeMap<String, Vec<String>>,
     errors: &mut Vec<SourceDiagnostic>,
@@ -215,13 +218,7 @@ fn build_inventory(
             "groups".to_owned(),
             Var::Plain(Json::Object(ordered)),
         )])),
-        extra: Arc::new(
-            sources
-                .extra
-                .iter()
-                .map(|(name, value)| (name.clone(), variable(name, value.clone())))
-                .collect(),
-        ),
+        extra: Arc::new(extra),
     };
     let mut raw: BTreeMap<&str, &RawHost> =
         tree.hosts.iter().map(|host| (host.name.as_str(), host)).collect();

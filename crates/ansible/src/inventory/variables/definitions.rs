@@ -6,7 +6,7 @@ use k3sup_rs_core::yaml::{Document, Entry, Node, SourcePosition};
 
 use super::super::k3s_ansible::aliases_of;
 use super::super::model::Host;
-use super::super::source::InventorySources;
+use super::super::source::{InventoryDocument, InventorySources};
 
 /// The place where a variable is written.
 #[derive(Clone)]
@@ -37,13 +37,16 @@ pub(in crate::inventory) struct Definitions<'a> {
 
 impl<'a> Definitions<'a> {
     /// Indexes `sources` and the documents from which its extra variables were read.
-    pub(in crate::inventory) fn new(sources: &'a InventorySources, extra: &'a [Document]) -> Self {
+    pub(in crate::inventory) fn new(
+        sources: &'a InventorySources,
+        extra: &'a [InventoryDocument],
+    ) -> Self {
         let mut definitions =
             Self { sources, by_position: BTreeMap::new(), extra: BTreeMap::new() };
         for file in sources.documents() {
             definitions.index(file.document.root(), &file.document);
         }
-        for document in extra {
+        for InventoryDocument { document, .. } in extra {
             let entries = document.root().as_map().unwrap_or_default().iter();
             definitions.extra.extend(entries.map(|entry| (&*entry.key, (entry, document))));
         }

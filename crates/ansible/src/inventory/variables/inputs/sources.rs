@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_core::yaml::{Document, Node, SourcePosition};
+use k3sup_rs_core::yaml::{Node, SourcePosition};
 
 use super::super::super::model::Inventory;
 use super::super::super::origin::InventoryOrigin;
 use super::super::super::resolve::COMMAND_LINE;
 use super::super::catalog;
 use super::{InputKind, InventoryInput};
+use crate::inventory::InventoryDocument;
 use crate::template::{InputTrace, LookupOutcome};
 
 /// The lookups whose term is a path, which is no secret.
@@ -76,7 +77,12 @@ impl<'a> SourceIndex<'a> {
     }
 
     pub(super) fn is_encrypted(&self, mark: &SourcePosition) -> bool {
-        self.origin.sources.documents().any(|file| file.secret && *file.name == *mark.file)
+        self.documents().any(|file| file.secret && *file.name == *mark.file)
+    }
+
+    /// Returns the inventory's files, and those of the command line.
+    fn documents(&self) -> impl Iterator<Item = &'a InventoryDocument> {
+        self.origin.sources.documents().chain(&self.origin.extra_documents)
     }
 
     /// Returns the name for [`InventoryInput::file`].
@@ -104,8 +110,7 @@ impl<'a> SourceIndex<'a> {
 
     /// Returns the inputs that belong to no host.
     pub(super) fn inputs(&self) -> Vec<InventoryInput> {
-        let documents = self.origin.sources.documents().map(|file| &file.document);
-        let roots = documents.chain(&self.origin.extra_documents).map(Document::root);
+        let roots = self.documents().map(|file| file.document.root());
         let mut inputs = Vec::new();
         for root in roots.filter(|root| !root.is_null()) {
             self.locate_lookups(root);
