@@ -13,4 +13,5 @@ mod preflight;
 mod project;
 mod render;
 mod run_journal;
+mod sops;
 mod variables;

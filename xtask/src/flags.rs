@@ -92,7 +92,7 @@ xflags::xflags! {
         /// Install test tools and print their locations.
         cmd tools {
             /// Default: all. One of etcd-tools, s3, ssh-tools, trouble-tools, balancers, clients,
-            /// patroni, ansible, hosts, etcd-client, kubernetes, kubernetes-hosts, helm, restic,
+            /// patroni, ansible, hosts, etcd-client, kubernetes, kubernetes-hosts, helm, restic, sops,
             /// postgresql, linters.
             repeated name: String
         }

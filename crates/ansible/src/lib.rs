@@ -14,3 +14,12 @@ pub mod pattern;
 pub mod plan;
 pub mod playbook;
 pub mod template;
+
+/// Items for the other crates of k3sup-rs. They may change in any release.
+#[doc(hidden)]
+pub mod __private {
+    /// Decrypts the files that SOPS has encrypted.
+    pub mod sops {
+        pub use crate::inventory::sops::{CIPHERTEXT_PREFIX, decrypt, prefetch};
+    }
+}

@@ -78,6 +78,10 @@ const OTHERS: &[(&str, &[Reason])] = &[
         "runner/src/token/mod.rs",
         &[FollowedIn("the_built_in_node_needs_no_state_on_the_control_node")],
     ),
+    (
+        "runner/src/token/survey.rs",
+        &[FollowedIn("ciphertext_is_never_a_value_and_a_token_of_ciphertext_is_rotated")],
+    ),
     ("runner/src/transaction/comparison.rs", &[NeedsPods]),
     ("runner/src/transaction/domain.rs", &[NeedsPods]),
     ("runner/src/transaction/drains.rs", &[NeedsPods]),

@@ -26,7 +26,7 @@ use crate::workspace::target_dir;
 type Installer = fn(&Shell) -> Result<Option<PathBuf>>;
 
 /// The tools of the full test suite.
-const TEST_TOOLS: [(&str, Installer); 16] = [
+const TEST_TOOLS: [(&str, Installer); 17] = [
     ("etcd-tools", |sh| etcd::install(sh).map(|clients| Some(clients.into()))),
     ("s3", |sh| s3_servers(sh).map(Some)),
     ("ssh-tools", |sh| ssh_tools(sh).map(|()| None)),
@@ -42,6 +42,7 @@ const TEST_TOOLS: [(&str, Installer); 16] = [
     ("kubernetes-hosts", |sh| kubernetes::install_hosts(sh).map(Some)),
     ("helm", |sh| kubernetes::install_helm(sh).map(Some)),
     ("restic", |sh| restic(sh).map(Some)),
+    ("sops", |sh| sops(sh).map(Some)),
     ("linters", |sh| {
         apt::provide(sh, &[("shellcheck", "shellcheck"), ("ruby", "ruby")]).map(|()| None)
     }),
@@ -115,6 +116,16 @@ fn restic(sh: &Shell) -> Result<PathBuf> {
     let program = prefix.join("bin/restic");
     if !program.exists() || !prefix.join("bin/rclone").exists() {
         conda::install(sh, &prefix, &["restic=0.18.1", "rclone"])?;
+    }
+    Ok(program)
+}
+
+/// Installs SOPS and age, and returns the path of `sops`.
+fn sops(sh: &Shell) -> Result<PathBuf> {
+    let prefix = target_dir(sh, "sops")?;
+    let program = prefix.join("bin/sops");
+    if !program.exists() {
+        conda::install(sh, &prefix, &["go-sops=3.13.1", "age"])?;
     }
     Ok(program)
 }

@@ -249,6 +249,11 @@ pub fn vars_text(
     lookup_context: Option<&Arc<dyn LookupContext>>,
 ) -> Result<(String, bool), SourceDiagnostic> {
     let text = yaml::decode(name, bytes)?;
+    let finding = |reason: String| SourcePosition::new(name, 1, 1).finding(reason);
+    if let Some(plain) = sops::decrypt(name, &text).map_err(finding)? {
+        lookup_context.inspect(|context| context.add_plaintext(&text, &plain));
+        return Ok((plain.expose().to_owned(), true));
+    }
     if !vault::is_encrypted(text.as_bytes()) {
         return Ok((text.into_owned(), false));
     }
@@ -256,9 +261,7 @@ pub fn vars_text(
         Some(lookup_context) => lookup_context.open_vault(&text),
         None => Err(vault::VaultError::NoPassword.to_string()),
     };
-    decrypted
-        .map(|text| (text.expose().to_owned(), true))
-        .map_err(|reason| SourcePosition::new(name, 1, 1).finding(reason))
+    decrypted.map(|text| (text.expose().to_owned(), true)).map_err(finding)
 }
 
 /// Parses a list such as `web1,web2,` into hosts without groups or variables.
@@ -386,6 +389,7 @@ impl InventoryLoader {
         (document, errors): (Option<Document>, Vec<SourceDiagnostic>),
     ) -> Option<InventoryDocument> {
         self.errors.extend(errors);
+        self.errors.extend(document.iter().flat_map(|it| sops::stray_values(it.root())));
         self.incomplete |= document.is_none();
         document.map(|document| InventoryDocument::new(name, document))
     }
@@ -442,7 +446,8 @@ impl InventoryLoader {
     }
 
     /// Reads the variable files for each name: the first existing of `name`, `name.yml`,
-    /// `name.yaml` and `name.json`, or all files in the directory `name`.
+    /// `name.yaml` and `name.json`, or all files in the directory `name`. Those of `community.sops`,
+    /// such as `name.sops.yaml`, follow.
     fn load_vars_by_name(
         &mut self,
         directory: &Path,
@@ -455,25 +460,34 @@ impl InventoryLoader {
                 unmatched.insert(name.to_string_lossy().into_owned(), path);
             }
         }
-        let mut collected = BTreeMap::new();
+        let mut found = Vec::new();
         for name in names {
             let file_names = YAML_EXTENSIONS.map(|extension| format!("{name}.{extension}"));
             let mut paths =
                 std::iter::once(name).chain(&file_names).filter_map(|file| unmatched.remove(file));
-            let Some(path) = paths.next() else { continue };
-            for other in paths {
-                let message =
-                    format!("this file is ignored because {} also exists", path.display());
-                let mark = SourcePosition::new(other.display().to_string(), 1, 1);
-                self.warnings
-                    .push(mark.finding(message).hint("Ansible also reads only the first match"));
+            let (first, mut files) = (paths.next(), Vec::new());
+            if let Some(path) = &first {
+                for other in paths {
+                    let message =
+                        format!("this file is ignored because {} also exists", path.display());
+                    let mark = SourcePosition::new(other.display().to_string(), 1, 1);
+                    self.warnings.push(
+                        mark.finding(message).hint("Ansible also reads only the first match"),
+                    );
+                }
+                self.collect_vars_files(path, 0, &mut files);
             }
-            let mut files = Vec::new();
-            self.collect_vars_files(&path, 0, &mut files);
-            collected.insert(
-                name.clone(),
-                files.iter().filter_map(|file| self.load_yaml_file(file)).collect(),
-            );
+            let encrypted = YAML_EXTENSIONS.map(|extension| format!("{name}.sops.{extension}"));
+            files.extend(encrypted.iter().filter_map(|file| unmatched.remove(file)));
+            if first.is_some() || !files.is_empty() {
+                found.push((name.clone(), files));
+            }
+        }
+        sops::prefetch(&found.iter().flat_map(|(_, files)| files.clone()).collect::<Vec<_>>());
+        let mut collected = BTreeMap::new();
+        for (name, files) in found {
+            collected
+                .insert(name, files.iter().filter_map(|file| self.load_yaml_file(file)).collect());
         }
         for (file, path) in unmatched {
             let extension = path.extension().and_then(|extension| extension.to_str());

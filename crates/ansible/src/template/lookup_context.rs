@@ -78,6 +78,12 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
         self.open_vault(encrypted).map(|plain| plain.expose().into())
     }
 
+    /// Treats `plain`, which another program has decrypted, like a result of [`Self::open_vault`].
+    #[doc(hidden)]
+    fn add_plaintext(&self, encrypted: &str, plain: &Secret) {
+        let _ = (encrypted, plain);
+    }
+
     /// Returns whether `text` is the plaintext of a value that [`Self::open_vault`] has decrypted.
     fn is_from_vault(&self, text: &str) -> bool {
         let _ = text;

@@ -2,6 +2,7 @@
 
 use std::cell::OnceCell;
 
+use k3sup_rs_ansible::__private::sops::CIPHERTEXT_PREFIX;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
@@ -23,6 +24,10 @@ pub(crate) struct LocalTokens {
 
 impl LocalTokens {
     pub(crate) fn new(inventory: &Inventory, is_read_only: bool) -> Result<Self, Failure> {
+        if inventory.token.as_ref().is_some_and(|it| it.expose().starts_with(CIPHERTEXT_PREFIX)) {
+            return Err(Failure::new(ExitCode::BadInput, "`token` is SOPS ciphertext")
+                .hint("keep it in an encrypted file of variables, or read its file with the lookup `community.sops.sops`"));
+        }
         let store = TokenStore::of(&inventory.cluster_name)?;
         Ok(Self { configured: inventory.token.clone(), store, is_read_only })
     }

@@ -110,9 +110,14 @@ impl LookupContext for ControlMachine {
             return Ok(plain.clone());
         }
         let plain = self.vault.open(encrypted).map_err(|error| error.to_string())?;
-        self.decrypted.lock().insert(encrypted.to_owned(), plain.clone());
-        self.vault_values.lock().extend(vault_values(plain.expose()));
+        self.add_plaintext(encrypted, &plain);
         Ok(plain)
+    }
+
+    fn add_plaintext(&self, encrypted: &str, plain: &Secret) {
+        if self.decrypted.lock().insert(encrypted.to_owned(), plain.clone()).is_none() {
+            self.vault_values.lock().extend(vault_values(plain.expose()));
+        }
     }
 
     fn open_vault_bytes(&self, encrypted: &str) -> Result<Vec<u8>, String> {

@@ -141,6 +141,12 @@ impl TokenSurvey {
         let hashes = parsed.ca_hash.as_ref().zip(actual.ca_hash.as_ref());
         // K3s takes a short token that contains a colon for a password.
         let is_same_password = [&parsed.password, configured].contains(&&actual.password);
+        // A parser may have taken the start of the ciphertext for a user's name.
+        if !is_same_password && actual.password.expose().ends_with(",type:str]") {
+            let message = "the cluster's token is SOPS ciphertext, which anybody who can read the encrypted file knows";
+            return Err(Failure::new(ExitCode::Refused, message)
+                .hint("run `k3sup-rs token rotate`, which changes it to the decrypted `token`"));
+        }
         let message = if !is_same_password {
             "`token` in the inventory is not the token that the servers have"
         } else if hashes.is_some_and(|(configured, actual)| configured != actual) {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use k3sup_rs_ansible::template::{Engine, Var, Vars, detection};
+use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_volumes::{Config, HostFile};
 use serde::{Deserialize, Serialize};
@@ -49,9 +50,23 @@ impl File {
         if self.dest.ends_with('/') {
             self.dest.push_str(&path.file_name().unwrap_or_default().to_string_lossy());
         }
+        if let Some(plain) = self.decrypt(&path)? {
+            self.has_empty_source = plain.is_empty();
+            self.content = Some(plain);
+            return Ok(true);
+        }
         self.has_empty_source = path.metadata().is_ok_and(|metadata| metadata.len() == 0);
         self.src = Some(std::path::absolute(&path).unwrap_or(path).display().to_string());
         Ok(false)
+    }
+
+    /// Returns the plaintext of `source` if SOPS has encrypted it, unless the host is meant to get it so.
+    fn decrypt(&self, source: &Path) -> Result<Option<String>, String> {
+        let stays_encrypted =
+            self.dest.rsplit('/').next().is_some_and(|name| name.contains(".sops."));
+        let is_small = source.metadata().is_ok_and(|it| it.len() <= YAML_BYTES_MAX as u64);
+        let text = (is_small && !stays_encrypted).then(|| std::fs::read_to_string(source).ok());
+        text.flatten().map_or(Ok(None), |text| sources::open_sops(source, &text))
     }
 }
 

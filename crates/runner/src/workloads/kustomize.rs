@@ -7,6 +7,8 @@ use std::process::Command;
 pub(super) const FILE_NAMES: [&str; 3] =
     ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 
+use k3sup_rs_ansible::__private::sops::CIPHERTEXT_PREFIX;
+
 /// `$ANSIBLE_VAULT;` in base64, as a generated Secret would have it.
 const ENCODED_VAULT_HEADER: &str = "JEFOU0lCTEVfVkFVTFQ7";
 
@@ -32,6 +34,13 @@ pub(super) fn build(dir: &Path) -> Result<(String, String), String> {
         if objects.contains(ENCODED_VAULT_HEADER) {
             let reason =
                 "kustomize cannot decrypt a vault: list the Secret as a manifest of its own";
+            return Err(reason.to_owned());
+        }
+        let is_encrypted = |object: &str| {
+            object.contains(CIPHERTEXT_PREFIX) && object.lines().any(|it| it == "sops:")
+        };
+        if objects.split("\n---\n").any(|it| is_encrypted(it) && !it.contains("kind: SopsSecret")) {
+            let reason = "kustomize cannot decrypt what SOPS has encrypted: list the Secret as a manifest of its own";
             return Err(reason.to_owned());
         }
         return Ok((objects, messages));

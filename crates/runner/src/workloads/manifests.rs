@@ -139,6 +139,7 @@ impl SourceReader<'_, '_> {
             entries.map_err(|error| format!("{}: {error}", path.display()))?;
         entries.sort();
         entries.iter().try_for_each(|entry| refuse_other_tools(entry))?;
+        k3sup_rs_ansible::__private::sops::prefetch(&entries);
         let mut is_empty = true;
         for entry in entries {
             let name = entry.file_name().unwrap_or_default();

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_ansible::__private::sops;
 use k3sup_rs_ansible::template::{Engine, RenderedText, Vars};
 use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
@@ -63,7 +64,7 @@ pub(super) fn has_template_suffix(path: &Path) -> bool {
     path.extension().is_some_and(|suffix| suffix == "j2")
 }
 
-/// Returns the text of a file in UTF-8 or UTF-16, decrypted if `ansible-vault` encrypted it.
+/// Returns the text of a file in UTF-8 or UTF-16, decrypted if `ansible-vault` or SOPS encrypted it.
 pub(super) fn read(vars: &Vars, path: &Path) -> Result<RenderedText, String> {
     let name = path.display().to_string();
     if path.is_symlink() && !path.exists() {
@@ -88,7 +89,15 @@ pub(super) fn read(vars: &Vars, path: &Path) -> Result<RenderedText, String> {
         String::from_utf8(bytes)
             .map_err(|_| format!("{name} is not UTF-8 text: save it as UTF-8"))?
     };
-    Ok(RenderedText { text, secret })
+    let plain = open_sops(path, &text)?;
+    Ok(RenderedText { secret: secret || plain.is_some(), text: plain.unwrap_or(text) })
+}
+
+/// Returns the plaintext of the file at `path`, if SOPS has encrypted its `text`.
+pub(super) fn open_sops(path: &Path, text: &str) -> Result<Option<String>, String> {
+    let name = path.display().to_string();
+    let plain = sops::decrypt(&name, text).map_err(|reason| format!("{name}: {reason}"))?;
+    Ok(plain.map(|plain| plain.expose().to_owned()))
 }
 
 /// Renders `template`, the content of the file at `path`.

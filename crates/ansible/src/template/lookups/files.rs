@@ -107,6 +107,21 @@ pub(super) fn file(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
     Ok(results)
 }
 
+pub(super) fn sops(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
+    let rstrip = call.options.flag("rstrip", true)?;
+    call.scope.state.mark_secret();
+    let mut results = Vec::new();
+    for name in call.texts()? {
+        let encrypted = find_and_decode(call.scope, &name, Encoding::default())?;
+        let plain = crate::inventory::sops::decrypt(&name, &encrypted)
+            .and_then(|plain| plain.ok_or_else(|| "SOPS has not encrypted this file".to_owned()))
+            .map_err(|reason| invalid(format!("{name}: {reason}")))?;
+        lookup_context()?.add_plaintext(&encrypted, &plain);
+        results.push(Value::from(if rstrip { plain.expose().trim_end() } else { plain.expose() }));
+    }
+    Ok(results)
+}
+
 pub(super) fn unvault(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
     let texts = call.texts()?.into_iter();
     texts

@@ -103,6 +103,9 @@ static LOOKUPS: [Lookup; 26] = [
     lookup("vars", external::vars, Trusted, &["default"]),
 ];
 
+/// The lookup that stands in for the collection's own, which has more options, if that is not installed.
+static SOPS: Lookup = lookup("community.sops.sops", files::sops, Untrusted, &["rstrip"]);
+
 /// The built-in lookups that run a command, send a request or write a file.
 const WITH_SIDE_EFFECTS: [&str; 4] = ["lines", "password", "pipe", "url"];
 
@@ -229,7 +232,9 @@ fn run(
     named: Vec<(String, Value)>,
     loop_module: Option<&str>,
 ) -> Result<Result<Vec<Value>, Error>, Error> {
-    let lookup = find(name);
+    let has_plugin =
+        || scope.vars.outside().is_some_and(|it| it.has_plugin(PluginKind::Lookup, name));
+    let lookup = find(name).or_else(|| (name == SOPS.name && !has_plugin()).then_some(&SOPS));
     if scope.vars.is_speculative()
         && lookup.is_none_or(|lookup| WITH_SIDE_EFFECTS.contains(&lookup.name))
     {

@@ -1,0 +1,167 @@
+//! Recognises the files that SOPS has encrypted, and decrypts them with the user's own `sops`.
+//!
+//! The ciphertext goes to the program's standard input, and the plaintext stays in memory.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::{Arc, OnceLock};
+
+use k3sup_rs_core::limits::YAML_BYTES_MAX;
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_core::yaml::{self, Node, SourceDiagnostic, Value};
+use parking_lot::Mutex;
+use serde_json::{Map, Value as Json};
+
+/// The start of every value that SOPS has encrypted.
+pub const CIPHERTEXT_PREFIX: &str = "ENC[AES256_GCM,data:";
+
+/// The number of programs that run at once.
+const PARALLEL_MAX: usize = 8;
+
+type Decryption = Arc<OnceLock<Result<Secret, String>>>;
+
+/// The results by ciphertext. A command reads its inventory several times, and a key may need a
+/// passphrase or a touch for each use.
+static DECRYPTIONS: Mutex<BTreeMap<String, Decryption>> = Mutex::new(BTreeMap::new());
+
+/// Returns the type by which `sops` knows the file `name`, if it is encrypted. The `SopsSecret` of
+/// sops-secrets-operator does not count, because the cluster decrypts it.
+fn file_type(name: &str, text: &str) -> Option<&'static str> {
+    if !text.contains(CIPHERTEXT_PREFIX) {
+        return None;
+    }
+    let has_line = |line: &str| text.lines().any(|it| it.trim_end() == line);
+    if let Ok(object) = serde_json::from_str::<Map<String, Json>>(text) {
+        object.get("sops")?.get("mac")?;
+        let is_json = name.rsplit('.').next() == Some("json");
+        let is_wrapped = object.len() == 2 && object.get("data").is_some_and(Json::is_string);
+        let is_for_operator = object.get("kind").is_some_and(|it| it == "SopsSecret");
+        (!is_for_operator).then_some(if is_wrapped && !is_json { "binary" } else { "json" })
+    } else if has_line("sops:") {
+        (!has_line("kind: SopsSecret")).then_some("yaml")
+    } else if has_line("[sops]") {
+        Some("ini")
+    } else {
+        text.lines().any(|line| line.starts_with("sops_mac=")).then_some("dotenv")
+    }
+}
+
+/// Returns the plaintext of the file `name`, or `None` if SOPS has not encrypted its `text`.
+///
+/// # Errors
+/// Fails if `sops` is not installed, lacks the key, or finds the file damaged.
+pub fn decrypt(name: &str, text: &str) -> Result<Option<Secret>, String> {
+    let Some(file_type) = file_type(name, text) else { return Ok(None) };
+    let decryption = Arc::clone(DECRYPTIONS.lock().entry(text.to_owned()).or_default());
+    decryption.get_or_init(|| run(file_type, text)).clone().map(Some)
+}
+
+/// Decrypts those of `paths` that are encrypted, in parallel, so that [`decrypt`] finds its results.
+pub fn prefetch(paths: &[PathBuf]) {
+    let encrypted = paths.iter().filter_map(|path| {
+        path.metadata().ok().filter(|it| it.is_file() && it.len() <= YAML_BYTES_MAX as u64)?;
+        let name = path.display().to_string();
+        let text = yaml::decode(&name, &std::fs::read(path).ok()?).ok()?.into_owned();
+        file_type(&name, &text).map(|_| (name, text))
+    });
+    let encrypted: Vec<_> = encrypted.collect();
+    // The first file may ask for a passphrase, which an agent then keeps for the others.
+    let Some(((name, text), others)) = encrypted.split_first() else { return };
+    if decrypt(name, text).is_err() {
+        return;
+    }
+    for batch in others.chunks(PARALLEL_MAX) {
+        std::thread::scope(|scope| {
+            for (name, text) in batch {
+                scope.spawn(|| drop(decrypt(name, text)));
+            }
+        });
+    }
+}
+
+fn run(file_type: &str, text: &str) -> Result<Secret, String> {
+    let mut command = Command::new("sops");
+    command.args([
+        "--decrypt",
+        "--input-type",
+        file_type,
+        "--output-type",
+        file_type,
+        "/dev/stdin",
+    ]);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let output = command.spawn().and_then(|mut child| {
+        let input = child.stdin.take();
+        std::thread::scope(|scope| {
+            // The exit status reports a program that has stopped reading.
+            scope.spawn(|| input.map(|mut input| input.write_all(text.as_bytes())));
+            child.wait_with_output()
+        })
+    });
+    let output = output.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            "SOPS has encrypted this file, but `sops` is not in PATH; install it".to_owned()
+        }
+        _ => format!("cannot run `sops`: {error}"),
+    })?;
+    if !output.status.success() {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let reason = errors
+            .lines()
+            .map(str::trim)
+            .find(|line| !line.is_empty())
+            .unwrap_or("it gave no reason");
+        return Err(format!(
+            "`sops` cannot decrypt this file ({reason}); run `sops --decrypt` on it for the details, and give it the key, for example in SOPS_AGE_KEY_FILE"
+        ));
+    }
+    String::from_utf8(output.stdout)
+        .map(Secret::new)
+        .map_err(|_| "what SOPS has encrypted is not UTF-8 text".to_owned())
+}
+
+/// Reports the encrypted values below `node`, which lack the metadata to decrypt them. Recursion is
+/// bounded by the parser's depth limit.
+pub(super) fn stray_values(node: &Node) -> Vec<SourceDiagnostic> {
+    match &node.value {
+        Value::String(text) if text.starts_with(CIPHERTEXT_PREFIX) => {
+            let finding = node
+                .mark
+                .finding("SOPS has encrypted this value, but the file lacks its key `sops`");
+            vec![finding.hint("keep the value in the file that `sops` has written")]
+        }
+        Value::Seq(items) => items.iter().flat_map(stray_values).collect(),
+        // A whole document that is passed on, for example to an operator, stays encrypted.
+        Value::Map(entries) if node.get("sops").is_none() => {
+            entries.iter().flat_map(|entry| stray_values(&entry.value)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_content_gives_the_type_of_an_encrypted_file() {
+        for (name, text, expected) in [
+            ("a.yml", "a: ENC\r\nsops:\r\n  mac: ENC", Some("yaml")),
+            ("a.yml", "kind: SopsSecret\nsops:\n  mac: ENC", None),
+            ("a.yml", "object:\n  sops:\n    mac: ENC", None),
+            ("a.yml", "sops:\n  version: 3", None),
+            ("a.json", r#"{"data": "ENC", "sops": {"mac": "ENC"}}"#, Some("json")),
+            ("a.pem", r#"{"data": "ENC", "sops": {"mac": "ENC"}}"#, Some("binary")),
+            ("a.env", "A=ENC\nsops_mac=ENC", Some("dotenv")),
+            ("a.ini", "[sops]\nmac = ENC", Some("ini")),
+        ] {
+            assert_eq!(
+                file_type(name, &text.replace("ENC", CIPHERTEXT_PREFIX)),
+                expected,
+                "{text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Variables and files that the real `sops` has encrypted.
+
+use std::fs;
+use std::process::Command;
+
+use crate::support::{Lab, prerequisites, shown};
+
+/// A lab of one server, with an age key in `key`.
+struct Project(Lab);
+
+impl Project {
+    fn new() -> Self {
+        let project = Self(Lab::new(1, 0));
+        project.sh("age-keygen -o key 2>/dev/null; mkdir -p group_vars/all host_vars");
+        project
+    }
+
+    fn with_tools(&self, command: &mut Command) {
+        let sops = prerequisites::tool("K3SUP_TEST_SOPS", "sops/bin/sops");
+        command.env("PATH", format!("{}:/usr/bin:/bin", sops.parent().unwrap().display()));
+        command.env("SOPS_AGE_KEY_FILE", self.0.dir.path().join("key"));
+    }
+
+    #[track_caller]
+    fn sh(&self, script: &str) -> String {
+        let mut shell = Command::new("sh");
+        self.with_tools(shell.args(["-ec", script]).current_dir(&self.0.dir));
+        let output = shell.output().unwrap();
+        assert!(output.status.success(), "{script}: {}", shown(&output));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn encrypt(&self, name: &str, text: &str) {
+        fs::write(self.0.dir.path().join(name), text).unwrap();
+        self.sh(&format!("sops --encrypt --in-place --age $(age-keygen -y key) {name}"));
+    }
+
+    /// Runs `line` with the further `variables`, and requires its exit `code`.
+    #[track_caller]
+    fn run(&self, line: &str, variables: &[(&str, &str)], code: i32) -> String {
+        let mut command = self.0.command(line.split(' ').chain(["-i", self.0.inventory_path()]));
+        self.with_tools(&mut command);
+        let output = command.envs(variables.iter().copied()).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {}", shown(&output));
+        shown(&output)
+    }
+
+    fn on_server(&self, path: &str) -> String {
+        fs::read_to_string(self.0.host_dir("server1").join(path)).unwrap()
+    }
+}
+
+#[test]
+#[ignore = "needs sops: run `cargo xtask test`"]
+fn decrypted_values_reach_the_hosts_and_nothing_else() {
+    let project = Project::new();
+    project.encrypt("group_vars/all/secrets.sops.yaml", "token: hush-token\n");
+    project.encrypt("host_vars/server1.sops.json", r#"{"first": "hush-host"}"#);
+    project.encrypt("extra.yaml", "second: hush-extra\n");
+    project.encrypt("values.yaml", "third: hush-lookup\n");
+    project.encrypt("key.pem", "hush-file\n");
+    project.0.add_vars(
+        "    chart: \"{{ lookup('community.sops.sops', 'values.yaml') | from_yaml }}\"\n    files:\n    \
+         - {dest: /etc/joined, content: '{{ first }} {{ second }} {{ chart.third }}'}\n    \
+         - {dest: /etc/key.pem, src: key.pem}\n    - {dest: /etc/key.sops.pem, src: key.pem}\n",
+    );
+    let up = "up --yes --diff -vv -e @extra.yaml";
+
+    assert!(project.run(up, &[("PATH", "/nowhere")], 5).contains("`sops` is not in PATH"));
+    let output = project.run("up --yes", &[("SOPS_AGE_KEY_FILE", "/dev/null")], 5);
+    assert!(output.contains("secrets.sops.yaml:1:1: `sops` cannot decrypt"), "{output}");
+    assert!(!project.0.host_dir("server1").join("etc/k3sup").exists());
+
+    // This program counts its runs.
+    project.sh("mkdir counting; printf '#!/bin/sh\\necho >>%s/runs; exec %s \"$@\"' $PWD $(command -v sops) >counting/sops; chmod +x counting/sops");
+    let path = format!("{}/counting:/usr/bin:/bin", project.0.dir.path().display());
+    let mut output = project.run(up, &[("PATH", &path)], 0);
+    assert_eq!(project.sh("wc -l <runs").trim(), "5");
+    assert!(project.on_server("etc/k3sup/token").contains("hush-token"));
+    assert_eq!(project.on_server("etc/joined"), "hush-host hush-extra hush-lookup");
+    assert_eq!(project.on_server("etc/key.pem"), "hush-file\n");
+    assert!(project.on_server("etc/key.sops.pem").contains("ENC[AES256_GCM"));
+
+    project.encrypt("key.pem", "hush-changed\n");
+    output += &project.run(up, &[], 0);
+    output += &project.run("inventory host server1 -e @extra.yaml", &[], 0);
+    assert!(!output.contains("hush-"), "{output}");
+    let scan = "grep -rl hush- --exclude-dir=labs . labs/*/server1/var/lib/k3sup-rs || true";
+    assert_eq!(project.sh(scan), "");
+}
+
+#[test]
+#[ignore = "needs sops: run `cargo xtask test`"]
+fn ciphertext_is_never_a_value_and_a_token_of_ciphertext_is_rotated() {
+    let project = Project::new();
+    let secrets = "group_vars/all/secrets.sops.yaml";
+    project.encrypt(secrets, "token: hush-token\n");
+    project.sh(&format!("mv {secrets} saved; head -n 1 saved >{secrets}"));
+    assert!(
+        project
+            .run("up --yes", &[], 5)
+            .contains("secrets.sops.yaml:1:8: SOPS has encrypted this value")
+    );
+
+    // Earlier releases created the cluster with that value.
+    project.sh(&format!("cut -d ' ' -f 2 {secrets} >ciphertext; rm {secrets}"));
+    project.run("up --yes", &[], 0);
+    project.run("token rotate --yes --new-token-file ciphertext", &[], 0);
+    project.sh(&format!("mv saved {secrets}"));
+    let refusal = project.run("up --yes", &[], 6);
+    assert!(
+        refusal.contains("is SOPS ciphertext") && refusal.contains("`k3sup-rs token rotate"),
+        "{refusal}"
+    );
+    project.run("token rotate --yes", &[], 0);
+    project.run("up --yes", &[], 0);
+    assert!(project.on_server("etc/k3sup/token").contains("hush-token"));
+}
