@@ -23,12 +23,20 @@
             name: k3sup-resume
             state: stopped
             enabled: true
+          register: resume_service
+      rescue:
+        - name: Continue without that service
+          debug:
+            msg: "{{ inventory_hostname }} cannot lift cordons at its next start: {{ ansible_failed_result.msg }}"
     - name: Cordon the nodes and end the pods of applications
       command:
         argv: [/proc/self/exe, host-task, stop-applications, "{{ admin_kubeconfig }}", "{{ k3sup_setting('stop_timeout') }}"]
       register: ending
       ignore_errors: true
-      when: inventory_hostname == api_hosts | first | default('')
+      # Cordons that no server would lift are worse than pods that stop with their nodes.
+      when: >-
+        inventory_hostname == api_hosts | map('extract', hostvars) | selectattr('resume_service', 'defined')
+        | rejectattr('resume_service', 'failed') | map(attribute='inventory_hostname') | first | default('')
     - name: Name the pods that are still running
       debug:
         msg: "these pods have not ended within `stop_timeout`, and stop with their nodes: {{ ending.stdout_lines | join(', ') }}"
@@ -37,15 +45,21 @@
 - name: Stop the agents
   hosts: agents
   tasks: &stop_node
-    - name: Stop the service
-      service:
-        name: "{{ layout.service }}"
-        state: stopped
-    - name: Stop the remaining containers
-      command:
-        argv: [sh, -s, "{{ k3sup_setting('stop_timeout') }}"]
-        stdin: "{% include 'stop-containers.sh.j2' %}"
-      when: not ansible_facts.lab_root
+    - name: Stop the node
+      block:
+        - name: Stop the service
+          service:
+            name: "{{ layout.service }}"
+            state: stopped
+        - name: Stop the remaining containers
+          command:
+            argv: [sh, -s, "{{ k3sup_setting('stop_timeout') }}"]
+            stdin: "{% include 'stop-containers.sh.j2' %}"
+          when: not ansible_facts.lab_root
+      rescue:
+        - name: Report the failure at the end
+          set_fact:
+            k3sup_stop_failure: "{{ ansible_failed_result.msg }}"
 
 - name: Stop the servers
   hosts: servers
@@ -66,3 +80,7 @@
             setsid sh -c 'sleep 5; poweroff' </dev/null >/dev/null 2>&1 &
         expand_argument_vars: false
       when: k3sup_power_off and not ansible_facts.lab_root
+    - name: Report a node that has not stopped
+      fail:
+        msg: "{{ k3sup_stop_failure }}"
+      when: k3sup_stop_failure is defined

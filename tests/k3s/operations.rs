@@ -250,3 +250,13 @@ fn a_server_without_data_rejoins_servers_that_were_stopped() {
     let is_old = |member: &&Json| before.iter().any(|old| old["name"] == member["name"]);
     assert_eq!((after.len(), after.iter().filter(is_old).count()), (3, 2));
 }
+
+#[test]
+#[ignore = "needs Python: run `cargo xtask test`"]
+fn a_stopped_cluster_of_k3s_starts_again() {
+    let lab = crate::support::k3s::lab(1, 1, "");
+    lab.up(&["--force"]);
+    lab.operate_ok(&["stop"]);
+    let output = lab.operate_ok(&["start"]);
+    assert!(output.contains("Started the cluster; 2 of 2 nodes"), "{output}");
+}

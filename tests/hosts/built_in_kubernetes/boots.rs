@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::cluster::{Cluster, HOSTS};
 use super::virtual_ip;
-use super::volumes::{Store, apply, configure, describe, expect, host_volume, writer};
+use super::volumes::{Store, advised, apply, configure, describe, expect, host_volume, writer};
 use crate::support::kubernetes::VERSION;
 use crate::support::seed::Random;
 use crate::support::wait_for;
@@ -141,6 +141,41 @@ impl Site {
             self.boot_with(&[&CAUSES[first], &CAUSES[second]]);
         }
         self.stop_and_return();
+        self.update_the_system();
+        self.stop_without_a_host();
+    }
+
+    /// Replaces a program that `server3` runs, as an unattended upgrade does.
+    fn update_the_system(&mut self) {
+        let replace =
+            "mkdir -p /etc/needrestart/conf.d; cd /usr/sbin; cp keepalived new; mv new keepalived";
+        self.cluster.fleet.on("server3", replace);
+        self.cluster.ok("up", &[]);
+        let exempts = r#"do "/etc/needrestart/conf.d/k3sup.conf"; ($re) = keys %{$nrconf{override_rc}};
+            print join " ", grep /$re/, qw(k3s.service k3sup-vip.service ssh.service)"#;
+        let exempted = self.cluster.fleet.on("server3", &format!("perl -e '{exempts}'"));
+        assert_eq!(exempted, "k3s.service k3sup-vip.service");
+        let report = self.cluster.run("doctor", &[]).1;
+        assert!(report.contains("such as /usr/sbin/keepalived"), "{report}");
+        let advice = advised(&report, "k3sup-rs restart");
+        expect(
+            &mut self.cluster,
+            &format!("{} --yes", advice.split(" -i ").next().unwrap()),
+            0,
+            "Restarted 1 host",
+        );
+        assert!(!self.cluster.run("doctor", &[]).1.contains("an update has replaced"));
+    }
+
+    /// A host is off during `stop`, and `up` starts the cluster instead of `start`.
+    fn stop_without_a_host(&mut self) {
+        self.cluster.fleet.switch_off("server3");
+        expect(&mut self.cluster, "stop --yes -e stop_timeout=10", 4, "Stop the servers");
+        self.assert_stopped_gracefully();
+        self.cluster.fleet.switch_on("server3");
+        self.cluster.fleet.network.wait_for_logins(self.cluster.fleet.machine("server3"));
+        self.cluster.ok("up", &[]);
+        self.wait_until_serving();
     }
 
     fn plug(&self, host: &str, is_plugged: bool) {
@@ -220,7 +255,7 @@ impl Site {
         self.cluster.kubectl("cordon server3");
         let cordons = "get nodes -o jsonpath={.items[?(@.spec.unschedulable)].metadata.name}";
 
-        expect(&mut self.cluster, "stop --yes", 0, "the current state is saved");
+        expect(&mut self.cluster, "stop --yes -e stop_timeout=10", 0, "the current state is saved");
         self.assert_stopped_gracefully();
         for host in SERVERS {
             let left = self.cluster.fleet.on(host, "cat /proc/[0-9]*/comm 2>/dev/null || true");

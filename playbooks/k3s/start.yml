@@ -1,0 +1,3 @@
+# Implements `k3sup-rs start` for `distribution: k3s`. The steps are the same as for the built-in node.
+
+- import_playbook: start.yml
