@@ -175,6 +175,7 @@ fn a_restore_brings_back_the_files() {
         a_dead_node_is_replaced(cluster, original),
         a_host_that_is_reinstalled_during_an_outage_gets_its_files(cluster, original),
         a_drain_spares_a_job_without_retries(cluster),
+        a_drain_spares_a_pod_whose_key_is_gone(cluster),
         remove_spares_a_claim_that_is_being_deleted(cluster),
         remove_leaves_the_files(cluster),
         the_backup_of_a_node_without_a_host_is_restored_elsewhere(cluster),
@@ -364,6 +365,20 @@ fn a_drain_spares_a_job_without_retries(cluster: &mut Cluster) {
     );
     assert_eq!(cluster.kubectl(phase), "Running");
     cluster.kubectl("delete job once");
+}
+
+fn a_drain_spares_a_pod_whose_key_is_gone(cluster: &mut Cluster) {
+    cluster.kubectl("-n shop create configmap settings --from-literal=port=80");
+    cluster.kubectl("-n shop set env deployment/files --from=configmap/settings");
+    cluster.kubectl("-n shop rollout status deployment/files --timeout=300s");
+    cluster.kubectl(r#"-n shop patch configmap settings '--patch={"data":{"port":null}}'"#);
+    expect(
+        cluster,
+        "reboot --all --limit agent1 --yes",
+        6,
+        "the ConfigMap settings has no key port",
+    );
+    cluster.kubectl(r#"-n shop patch configmap settings '--patch={"data":{"port":"80"}}'"#);
 }
 
 fn remove_spares_a_claim_that_is_being_deleted(cluster: &mut Cluster) {

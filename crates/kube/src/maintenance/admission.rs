@@ -1,6 +1,6 @@
 //! Asks the API server whether it would admit the pods that replace evicted ones.
 //!
-//! Running pods outlive a dead webhook, a stricter Pod Security level or a deleted service account.
+//! Running pods outlive a dead webhook, a stricter Pod Security level, or a deleted service account or key.
 //! Such a fault only becomes an outage when a drain evicts them.
 
 use std::time::{Duration, Instant};
@@ -67,8 +67,11 @@ async fn rejection(
         format!("/apis/apps/v1/namespaces/{namespace}/{resource}/{}", escape(&controller.name));
     let pod = new_pod(&client.get(&path).await.ok()?)?;
     let path = format!("/api/v1/namespaces/{namespace}/pods?dryRun=All");
-    let error = client.write(ApiVerb::Create, &path, &pod).await.err().filter(counts)?;
-    Some(format!("{} could not replace an evicted pod: {}", workload.name, error.message))
+    let reason = match client.write(ApiVerb::Create, &path, &pod).await.err().filter(counts) {
+        Some(error) => error.message,
+        None => super::references::missing(client, &workload.namespace, pod.get("spec")?).await?,
+    };
+    Some(format!("{} could not replace an evicted pod: {reason}", workload.name))
 }
 
 /// Returns the pod that `controller` would create, unless it wants none.

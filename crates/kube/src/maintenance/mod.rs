@@ -10,6 +10,7 @@ mod drain;
 mod jobs;
 mod planning;
 mod recovery;
+mod references;
 mod shutdown;
 
 use std::collections::BTreeSet;

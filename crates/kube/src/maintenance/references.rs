@@ -1,0 +1,94 @@
+//! Finds the `ConfigMap` or Secret without which a new pod would not start. A running pod outlives its loss.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value as Json;
+
+use crate::json::{items, text};
+use crate::{Client, escape};
+
+/// An object, and a key in it unless that is empty.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Reference<'a> {
+    kind: &'static str,
+    name: &'a str,
+    key: &'a str,
+}
+
+/// Returns the references of the pod `spec` that are not optional.
+fn required(spec: &Json) -> BTreeSet<Reference<'_>> {
+    let containers = || items(spec, "/containers").iter().chain(items(spec, "/initContainers"));
+    let variables =
+        containers().flat_map(|it| items(it, "/env")).filter_map(|it| it.get("valueFrom"));
+    let volumes = items(spec, "/volumes");
+    let sources = variables
+        .chain(containers().flat_map(|it| items(it, "/envFrom")))
+        .chain(volumes)
+        .chain(volumes.iter().flat_map(|it| items(it, "/projected/sources")));
+    let mut references = BTreeSet::new();
+    for (field, source) in sources.filter_map(Json::as_object).flatten() {
+        let kind = match field.as_str() {
+            "configMap" | "configMapRef" | "configMapKeyRef" => "ConfigMap",
+            "secret" | "secretRef" | "secretKeyRef" => "Secret",
+            _ => continue,
+        };
+        if source.get("optional") != Some(&Json::Bool(true)) {
+            let name = text(source, "/name").max(text(source, "/secretName"));
+            let keys = items(source, "/items").iter().chain([source]).map(|it| text(it, "/key"));
+            references.extend(keys.map(|key| Reference { kind, name, key }));
+        }
+    }
+    references
+}
+
+/// Describes the first object or key that the pod `spec` needs and `namespace` is known to lack.
+pub(super) async fn missing(client: &Client, namespace: &str, spec: &Json) -> Option<String> {
+    let references = Vec::from_iter(required(spec));
+    for group in references.chunk_by(|one, other| (one.kind, one.name) == (other.kind, other.name))
+    {
+        let Reference { kind, name, .. } = group.first()?;
+        let path = format!(
+            "/api/v1/namespaces/{}/{}s/{}",
+            escape(namespace),
+            kind.to_lowercase(),
+            escape(name)
+        );
+        let Some(object) = client.find::<Json>(&path).await.ok()? else {
+            return Some(format!("the {kind} {name} does not exist"));
+        };
+        let has = |key: &str| {
+            ["data", "binaryData"]
+                .iter()
+                .any(|it| object.get(it).and_then(|it| it.get(key)).is_some())
+        };
+        if let Some(Reference { key, .. }) =
+            group.iter().find(|it| !it.key.is_empty() && !has(it.key))
+        {
+            return Some(format!("the {kind} {name} has no key {key}"));
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn variables_and_volumes_need_their_objects_unless_they_are_optional() {
+        let container = json!({
+            "env": [{ "valueFrom": { "configMapKeyRef": { "name": "a", "key": "port" } } }],
+            "envFrom": [{ "secretRef": { "name": "b" } }, { "secretRef": { "name": "c", "optional": true } }],
+        });
+        let volumes =
+            json!([{ "name": "v", "secret": { "secretName": "d", "items": [{ "key": "crt" }] } }]);
+        let spec = json!({ "containers": [container], "volumes": volumes });
+        let found: Vec<_> = required(&spec)
+            .iter()
+            .map(|it| format!("{} {}/{}", it.kind, it.name, it.key))
+            .collect();
+        assert_eq!(found, ["ConfigMap a/port", "Secret b/", "Secret d/", "Secret d/crt"]);
+    }
+}
