@@ -24,6 +24,7 @@ pub fn run_scenarios(cluster: &mut Cluster, release: &str, versions: [&str; 2]) 
         a_corrected_image_replaces_the_pod_of_a_stateful_set(cluster),
         a_failure_ends_with_its_exemption_or_its_manifest(cluster),
         a_port_that_no_longer_matches_its_service_fails(cluster),
+        a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster),
         a_later_failure_is_only_counted(cluster),
         the_advice_for_a_downgrade_undoes_the_upgrade(cluster, release, versions),
     ];
@@ -193,6 +194,18 @@ fn a_port_that_no_longer_matches_its_service_fails(cluster: &mut Cluster) {
         let output = up(cluster, &objects("new", 9090), &IMPATIENT, 2);
         assert_has(&output, "Service default/blog accepts no connection");
     }
+}
+
+fn a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster: &mut Cluster) {
+    let on = |node: &str| {
+        [workload("DaemonSet", "radio", |it| {
+            it["template"]["spec"]["nodeSelector"] = json!({ "kubernetes.io/hostname": node });
+        })]
+    };
+    up(cluster, &on("server1"), &[], 0);
+    up(cluster, &on("server-1"), &IMPATIENT, 2);
+    assert_has(&up(cluster, &on("server-1"), &IMPATIENT, 2), "default/radio has lost its pods");
+    up(cluster, &on("server1"), &[], 0);
 }
 
 fn a_later_failure_is_only_counted(cluster: &mut Cluster) {

@@ -52,6 +52,16 @@ impl Situation<'_> {
         })
     }
 
+    /// Returns the failure of a `DaemonSet` that must have a pod, while no node fits it.
+    pub(super) fn stranded(&self, namespace: &str, name: &str) -> Option<Rollout> {
+        let (kind, set) = self.controllers.iter().find(|(kind, it)| {
+            *kind == "DaemonSet" && it.metadata.namespace == namespace && it.metadata.name == name
+        })?;
+        let state = RolloutState::Failed("has lost its pods, because no node fits it".to_owned());
+        (set.is_observed() && set.desired() == 0)
+            .then(|| self.rollout(format!("{kind} {namespace}/{name}"), &[], state))
+    }
+
     /// Returns the rollouts of the workloads of a Helm release.
     pub(super) fn release(&self, namespace: &str, name: &str) -> Vec<Rollout> {
         let parts =

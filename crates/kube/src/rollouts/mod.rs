@@ -23,6 +23,15 @@ use crate::{Client, escape};
 /// The kind of the entries for releases that the built-in node installs.
 pub(crate) const RELEASE: &str = "Helm release";
 
+/// The kind of the entries for a `DaemonSet` that a run has left without a node. Any other may have none on purpose.
+const STRANDED: &str = "Stranded DaemonSet";
+
+/// Returns the entry by which later runs remember that the workload `entry` has lost all its pods, if its own
+/// entry would not show that.
+pub fn stranded_entry(entry: &str) -> Option<String> {
+    entry.strip_prefix("DaemonSet ").map(|name| format!("{STRANDED} {name}"))
+}
+
 /// Returns whether the objects of this kind have a rollout.
 pub(crate) fn is_followed(name: &ObjectName) -> bool {
     match name.group() {
@@ -89,6 +98,7 @@ async fn assess(
     let (kind, namespace, name) = split(entry);
     Ok(match kind {
         RELEASE => situation.release(namespace, name),
+        STRANDED => situation.stranded(namespace, name).into_iter().collect(),
         "HelmChart" => {
             let path = path(entry, "helm.cattle.io/v1");
             let Some(chart) = client.find::<Json>(&path).await? else { return Ok(Vec::new()) };

@@ -10,7 +10,7 @@ use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
-use k3sup_rs_kube::__private::{replacement_note, rollout_entries};
+use k3sup_rs_kube::__private::{replacement_note, rollout_entries, stranded_entry};
 
 use super::course::{Course, problem};
 use super::{conclusion, count, describe_applications};
@@ -37,6 +37,10 @@ fn qualified_name(object: &str) -> &str {
     object.rsplit(' ').next().unwrap_or_default()
 }
 
+fn with_stranded(entries: impl IntoIterator<Item = String>) -> BTreeSet<String> {
+    entries.into_iter().flat_map(|entry| [stranded_entry(&entry), Some(entry)]).flatten().collect()
+}
+
 fn setting(run: &Run<'_>, expression: &str) -> Option<String> {
     let server = run.hosts.iter().find(|host| host.is_server())?;
     eval_host_var(&run.context.engine, &server.fleet.vars, expression)
@@ -53,12 +57,9 @@ impl Scope {
         let mut agents = run.fleet.hosts.iter().filter(|host| host.role == Some(Role::Agent));
         let options = &run.context.options;
         Self {
-            entries: run
-                .cluster
-                .workloads
-                .iter()
-                .flat_map(|it| rollout_entries(&it.objects))
-                .collect(),
+            entries: with_stranded(
+                run.cluster.workloads.iter().flat_map(|it| rollout_entries(&it.objects)),
+            ),
             exemptions: patterns.split_whitespace().flat_map(glob::Pattern::new).collect(),
             is_binding: !options.check
                 && !envelope.keeps_changes
@@ -124,7 +125,7 @@ pub(in crate::envelope) async fn observe(
         let mut comparison =
             Comparison { is_strict, has_settled: has_rollouts, ..Comparison::default() };
         let result = compare(run, &before, &mut comparison).await;
-        record(run, &comparison.lost & &scope.entries, BTreeSet::new()).await?;
+        record(run, with_stranded(&comparison.lost & &scope.entries), BTreeSet::new()).await?;
         result?;
         // An edited workload may no longer listen where its Service expects, or may still be starting.
         if scope.is_binding && !comparison.closed.is_empty() {
@@ -269,11 +270,18 @@ fn failure(run: &Run<'_>, failed: &[&Rollout]) -> Failure {
     let names: BTreeSet<&str> = failed.iter().map(|it| qualified_name(&it.object)).collect();
     let namespace = names.first().and_then(|it| it.split('/').next()).unwrap_or_default();
     let mask = |text: &str| run.context.masker.mask(text);
+    let mut correction = "correct the manifest or chart, and run the same command again".to_owned();
+    for job in failed.iter().filter_map(|it| it.object.strip_prefix("Job ")?.split_once('/')) {
+        correction = format!(
+            "{correction}. A Job cannot be edited, so first run `kubectl -n {} delete job {}`",
+            job.0, job.1
+        );
+    }
     Failure::new(ExitCode::HostFailed, mask(&message))
         .hint(mask(&format!(
             "`kubectl -n {namespace} describe pods` has the details, once `k3sup-rs kubeconfig` has set up kubectl"
         )))
-        .hint("correct the manifest or chart, and run the same command again")
+        .hint(mask(&correction))
         .hint("if it is only slow, run the command again as it is, or raise `manifests_timeout`")
         .hint(mask(&format!(
             "to accept this state, add --keep-changes. If it is not meant to be ready, set `manifests_no_wait: [{}]`",
