@@ -5,6 +5,16 @@ use super::finding::{Check, Finding, Severity};
 /// The start of the message of an acknowledged warning.
 pub const ACKNOWLEDGED: &str = "acknowledged: ";
 
+/// The words for an application that is down. An entry for a mere risk must not hide that.
+const OUTAGE: &str = "has no ready pod";
+
+/// Returns whether `message` has `text`, and not only as the start of a longer name.
+fn has_phrase(message: &str, text: &str) -> bool {
+    let is_in_name = |it: char| it.is_alphanumeric() || it == '-';
+    !text.ends_with(is_in_name) && message.contains(text)
+        || message.split(text).skip(1).any(|rest| !rest.starts_with(is_in_name))
+}
+
 /// Splits an entry into the name of a check, and a part of a message.
 fn split(entry: &str) -> (&str, &str) {
     let (check, text) = entry.split_once(' ').unwrap_or((entry, ""));
@@ -23,7 +33,8 @@ pub fn acknowledgement_problem(entry: &str) -> Option<String> {
 /// Lets `finding` pass if it is a warning that one of `entries` matches. A bad finding stays.
 pub fn acknowledge<'a>(finding: &mut Finding, mut entries: impl Iterator<Item = &'a str>) {
     let matches = |(check, text): (&str, &str)| {
-        check == finding.check.name() && finding.message.contains(text)
+        let hides_outage = finding.message.contains(OUTAGE) && !text.contains(OUTAGE);
+        check == finding.check.name() && has_phrase(&finding.message, text) && !hides_outage
     };
     if finding.severity == Severity::Warning && entries.any(|entry| matches(split(entry))) {
         (finding.severity, finding.action) = (Severity::Good, None);
@@ -41,6 +52,7 @@ mod tests {
             ("workloads", Severity::Warning, Severity::Good),
             ("workloads shop/db", Severity::Warning, Severity::Good),
             ("workloads shop/web", Severity::Warning, Severity::Warning),
+            ("workloads shop/d", Severity::Warning, Severity::Warning),
             ("volumes", Severity::Warning, Severity::Warning),
             ("workloads", Severity::Bad, Severity::Bad),
         ] {
@@ -48,6 +60,15 @@ mod tests {
                 Finding { severity, ..Finding::warning(Check::Workloads, "", "shop/db is alone") };
             acknowledge(&mut finding, [entry].into_iter());
             assert_eq!(finding.severity, expected, "{entry}");
+        }
+        for (entry, expected) in [
+            ("workloads shop/db", Severity::Warning),
+            ("workloads shop/db has no ready pod", Severity::Good),
+        ] {
+            let mut outage =
+                Finding::warning(Check::Workloads, "", "Deployment shop/db has no ready pod");
+            acknowledge(&mut outage, [entry].into_iter());
+            assert_eq!(outage.severity, expected, "{entry}");
         }
         assert!(acknowledgement_problem("workload").is_some());
     }
