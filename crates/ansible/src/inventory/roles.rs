@@ -76,7 +76,7 @@ pub(super) fn report_hosts_without_role(
             tree.groups.get(group).and_then(|group| group.mark.as_ref()).unwrap_or(&first.mark);
         let meant = role_group(role);
         let hint = format!(
-            "`{group}` is probably meant: rename it to `{meant}`, or make it a child of `{meant}`"
+            "`{group}` is probably meant as `{meant}`: rename it, or make it a child of `{meant}`"
         );
         if role == Role::Server && inventory.servers().next().is_none() {
             errors.push(mark.finding("no host is in the group `servers`").hint(hint));

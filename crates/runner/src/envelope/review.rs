@@ -209,7 +209,12 @@ fn creation(run: &Run<'_>) -> Creation {
     };
     let variables = run.fleet.hosts.iter().flat_map(|host| host.vars.iter());
     let blank = variables.filter(|(_, var)| is_blank(var)).map(|(name, _)| name.to_string());
-    Creation { has_kubernetes: run.cluster.has_kubernetes(), blank_variables: blank.collect() }
+    let idle_hosts = run.fleet.hosts.iter().filter(|host| host.role.is_none());
+    Creation {
+        has_kubernetes: run.cluster.has_kubernetes(),
+        blank_variables: blank.collect(),
+        idle_groups: idle_hosts.flat_map(|host| host.groups.iter().cloned()).collect(),
+    }
 }
 
 fn find_slips(

@@ -194,10 +194,7 @@ fn variables_without_effect_cause_warnings() {
             k3s("") + "agents: {hosts: {a1: {config: {disable: a}}}}",
             "`disable` has no effect on agents",
         ),
-        (
-            k3s("") + "k3s_workers: {hosts: {w1: }}",
-            "`k3s_workers` is probably meant: rename it to `agents`",
-        ),
+        (k3s("") + "k3s_workers: {hosts: {w1: }}", "`k3s_workers` is probably meant as `agents`"),
         (
             k3s("") + "db: {hosts: {d1: }}",
             "`d1` has no role and is not part of the cluster (the groups",

@@ -54,6 +54,21 @@ pub(in crate::envelope) struct Creation {
     pub(in crate::envelope) has_kubernetes: bool,
     /// The variables that are set to nothing, as in inventories that list all that they know.
     pub(in crate::envelope) blank_variables: BTreeSet<String>,
+    /// The groups of the hosts that have no role.
+    pub(in crate::envelope) idle_groups: BTreeSet<String>,
+}
+
+impl Creation {
+    /// Finds the groups whose hosts the cluster would lack because of a misspelt name.
+    fn misspelt_groups(&self) -> impl Iterator<Item = Slip> {
+        self.idle_groups.iter().filter_map(|group| {
+            let meant = did_you_mean(group, ["servers", "agents", "loadbalancers"])?;
+            let message =
+                format!("the hosts of `{group}` have no role; the group may be meant as `{meant}`");
+            (group.len().abs_diff(meant.len()) <= 1 && group.get(..1) == meant.get(..1))
+                .then_some(Slip { message, hint: CHECK_SPELLING })
+        })
+    }
 }
 
 impl SlipSearch<'_> {
@@ -71,6 +86,7 @@ impl SlipSearch<'_> {
         if let Some(creation) = &self.creation {
             let unused = self.difference.current.of_kind(InputKind::Unused);
             slips.extend(unused.filter_map(|input| self.without_effect(input, creation)));
+            slips.extend(creation.misspelt_groups());
             let unreached = self.difference.current.of_kind(InputKind::Unreached);
             slips.extend(unreached.filter_map(|input| self.beside_vars(input)));
         }
@@ -309,8 +325,9 @@ impl SlipSearch<'_> {
             )
         } else {
             // A name such as `bucket` is only evidence beside the mapping that has such a key.
-            let is_likely =
-                |meant: &String| meant.split_once('.').is_none_or(|it| self.is_set(it.0));
+            let is_likely = |meant: &String| {
+                name.contains('-') || meant.split_once('.').is_none_or(|it| self.is_set(it.0))
+            };
             let meant = intended_setting(name)
                 .filter(|it| it != name && !self.is_set(it))
                 .filter(is_likely)?;

@@ -220,6 +220,7 @@ fn a_first_run_creates_no_cluster_that_a_slip_has_turned_into_another() {
         (Embedded, "snapshot: {compress: true}\nretention: 60", Some("`snapshot.retention`")),
         (K3s, "cni: none", Some("ignore `cni`: it needs `distribution: builtin`")),
         (K3s, "api_vpi: 10.0.0.99", Some("may be meant as `api_vip`")),
+        (K3s, "cluster-cidr: 10.52.0.0/16", Some("may be meant as `config.cluster-cidr`")),
         (K3s, "agent_config: {node-label: [a=b]}", Some("may be meant as `config`")),
         (K3s, "kubernetes_version: v1.34.3", None),
         (Embedded, "owner: team-a\nretention: 60\nmanifests: []\nagent_batch: 2", None),
@@ -234,6 +235,13 @@ fn a_first_run_creates_no_cluster_that_a_slip_has_turned_into_another() {
         }
         project.up().unwrap_or_else(|failure| panic!("{site}: {failure:?}"));
     }
+}
+
+#[test]
+fn a_first_run_refuses_a_misspelt_group() {
+    let mut project = Project::new(Distribution::Embedded, &["s1", "a1"]);
+    project.edit("inventory.yaml", "agents:", "agnets:");
+    project.assert_refused("the group may be meant as `agents`");
 }
 
 #[test]

@@ -109,7 +109,13 @@ pub fn intended_setting(name: &str) -> Option<String> {
     let has_key =
         |variable: &&Variable| catalog::find_path(&format!("{}.{name}", variable.name)).is_some();
     let as_key = || catalog::all().find(has_key).map(|it| format!("{}.{name}", it.name));
-    similar_variable(name).map(str::to_owned).or_else(as_key)
+    // No variable has a hyphen, so this key of `config` lacks its indentation.
+    let is_flag =
+        name.contains('-') && k3sup_rs_cluster::k3s::flags::setting_names().any(|it| it == name);
+    similar_variable(name)
+        .map(str::to_owned)
+        .or_else(as_key)
+        .or_else(|| is_flag.then(|| format!("config.{name}")))
 }
 
 /// Returns the reason that no node of such a cluster has the setting `name`, and what would change that.
