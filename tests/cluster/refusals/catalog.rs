@@ -155,7 +155,7 @@ pub(super) const MISTAKES: &[Refusal] = &[
                 fs::remove_file(lab.host_dir(server).join(CLIENT_CA_KEY)).unwrap();
             }
         },
-        command: "restore --snapshot latest",
+        command: "restore --snapshot latest --to server1",
         message: "client-ca.key is missing",
         choice: "copy it from another server",
         advice: ByHand(|lab| {
@@ -163,24 +163,6 @@ pub(super) const MISTAKES: &[Refusal] = &[
             for server in ["server1", "server2"] {
                 fs::copy(key("server3"), key(server)).unwrap();
             }
-        }),
-    },
-    Refusal {
-        source: "runner/src/envelope/identify.rs",
-        provoke: |lab| {
-            lab.replace_in_inventory(
-                &format!("cluster_name: {}", lab.name),
-                "cluster_name: renamed",
-            );
-        },
-        command: "up",
-        message: "renamed",
-        choice: "set `cluster_name",
-        advice: ByHand(|lab| {
-            lab.replace_in_inventory(
-                "cluster_name: renamed",
-                &format!("cluster_name: {}", lab.name),
-            );
         }),
     },
 ];

@@ -69,7 +69,7 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("runner/src/envelope/agent_settings.rs", &[NeedsPods]),
     ("runner/src/envelope/components.rs", &[NeedsPods; 2]),
     ("runner/src/envelope/hazards.rs", &[NeedsPods; 3]),
-    ("runner/src/envelope/identify.rs", &[NeedsAnotherCluster; 2]),
+    ("runner/src/envelope/identify.rs", &[NeedsAnotherCluster; 3]),
     ("runner/src/phases/bootstrap.rs", &[FollowedIn("run_all_advice")]),
     ("runner/src/phases/eviction.rs", &[NeedsPods]),
     ("runner/src/phases/server_roles.rs", &[NeedsK3s]),
