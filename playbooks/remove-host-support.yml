@@ -1,5 +1,10 @@
 # Removes the files of helper.yml, stop.yml and plays/prepare-hosts.yml from a host whose node has stopped.
 
+- name: Stop the service that lifts the cordons
+  service:
+    name: k3sup-resume
+    state: stopped
+  failed_when: false
 - name: Remove the files that support the node
   file:
     path: "{{ item }}"

@@ -4,6 +4,7 @@
   hosts: servers
   vars:
     admin_kubeconfig: "{{ layout.config_dir ~ '/k3s.yaml' if distribution == 'k3s' else layout.data_dir ~ '/kubernetes/admin.kubeconfig' }}"
+    kubectl_binary: "{{ layout.binary if distribution == 'k3s' else '' }}"
     api_hosts: "{{ k3sup_api_servers | default([]) | select('in', ansible_play_hosts) | list }}"
     has_openrc: "{{ ansible_facts.service_mgr == 'openrc' }}"
   tasks:
@@ -30,7 +31,7 @@
             msg: "{{ inventory_hostname }} cannot lift cordons at its next start: {{ ansible_failed_result.msg }}"
     - name: Cordon the nodes and end the pods of applications
       command:
-        argv: [/proc/self/exe, host-task, stop-applications, "{{ admin_kubeconfig }}", "{{ k3sup_setting('stop_timeout') }}"]
+        argv: [/proc/self/exe, host-task, stop-applications, "{{ admin_kubeconfig }}", "{{ k3sup_setting('stop_timeout') }}", "{{ kubectl_binary }}"]
       register: ending
       ignore_errors: true
       # Cordons that no server would lift are worse than pods that stop with their nodes.

@@ -18,11 +18,14 @@ pub(in crate::cli) struct Applications {
     kubeconfig: String,
     /// The seconds to wait for the pods
     timeout: u64,
+    /// The K3s whose kubectl serves if the kubeconfig cannot be used directly; empty for the built-in node
+    k3s: String,
 }
 
 impl Applications {
     fn client(&self) -> Client {
-        let api = KubernetesApi { kubeconfig: self.kubeconfig.clone(), k3s: None };
+        let k3s = Some(self.k3s.clone()).filter(|it| !it.is_empty());
+        let api = KubernetesApi { kubeconfig: self.kubeconfig.clone(), k3s };
         Client::new(LocalTransport::open(&api))
     }
 

@@ -109,7 +109,9 @@ impl Site {
         virtual_ip::configure(&mut cluster);
         cluster.ok("up", &[]);
 
-        let [claim, mut deployment] = writer("");
+        let [mut claim, mut deployment] = writer("");
+        // A scheduled backup would add its dump to the files.
+        claim["metadata"]["annotations"] = json!({});
         let pod = &mut deployment["spec"]["template"]["spec"];
         pod["nodeSelector"]["kubernetes.io/hostname"] = json!("server1");
         pod["terminationGracePeriodSeconds"] = json!(3);
@@ -128,8 +130,11 @@ impl Site {
         Self { cluster, stores, files }
     }
 
-    /// Boots with each cause alone, and with two seeded pairs. Then stops the cluster.
+    /// Stops and updates the cluster. Then boots it with each cause alone, and with two seeded pairs.
     pub fn run_table(&mut self) {
+        self.stop_and_return();
+        self.update_the_system();
+        self.stop_without_a_host();
         for cause in CAUSES {
             self.boot_with(&[cause]);
         }
@@ -140,9 +145,6 @@ impl Site {
             let second = (first + 1 + index(CAUSES.len() - 1)) % CAUSES.len();
             self.boot_with(&[&CAUSES[first], &CAUSES[second]]);
         }
-        self.stop_and_return();
-        self.update_the_system();
-        self.stop_without_a_host();
     }
 
     /// Replaces a program that `server3` runs, as an unattended upgrade does.

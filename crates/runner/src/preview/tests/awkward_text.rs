@@ -18,6 +18,7 @@ const AWKWARD: [&str; 6] = [
 /// Returns the variables that templates read, each with `text` in one place.
 fn variables(text: &str) -> Vec<(&'static str, Json)> {
     let scalars = [
+        "admin_kubeconfig",
         "api_endpoint",
         "api_port",
         "cloud_init_binary_sha256",
@@ -29,6 +30,7 @@ fn variables(text: &str) -> Vec<(&'static str, Json)> {
         "k3s_channel_url",
         "k3s_version",
         "kube_vip_image",
+        "kubectl_binary",
         "loadbalancer_bind",
         "loadbalancer_check_interval",
         "loadbalancer_check_path",
@@ -63,6 +65,7 @@ fn variables(text: &str) -> Vec<(&'static str, Json)> {
     variables.extend([
         ("loadbalancer_ports", json!([6443, text])),
         ("config", json!({ "etcd-snapshot-dir": text, "node-label": [format!("a={text}")] })),
+        ("k3sup_mounts", json!({ "stdout_lines": [text] })),
         ("k3s_config", json!({ "kubelet-arg": [text] })),
         ("snapshot", json!({ "s3": { "config_secret": text } })),
         ("snapshot", json!({ "s3": { "folder": text }, "monitor": { "image": text, "schedule": text, "max_age_minutes": text } })),
@@ -153,6 +156,8 @@ fn no_value_changes_the_structure_of_a_file() {
             for (name, value) in [
                 ("k3sup_vip", vrrp_instance()),
                 ("k3sup_vip_check", json!("/check")),
+                ("admin_kubeconfig", json!("/admin")),
+                ("kubectl_binary", json!("/k3s")),
                 ("enter", json!(false)),
                 ("datastore_endpoint", json!("postgres://db")),
                 ("cloud_init_binary_url", json!("https://example.com")),
@@ -186,7 +191,14 @@ fn no_value_changes_the_structure_of_a_file() {
                     }
                     Err(error) => {
                         // A run computes these, so an error names the setting that they come from.
-                        let computed = ["kubernetes_node", "layout", "node_name"];
+                        let computed = [
+                            "admin_kubeconfig",
+                            "k3sup_mounts",
+                            "kubectl_binary",
+                            "kubernetes_node",
+                            "layout",
+                            "node_name",
+                        ];
                         let is_named = error.message.contains(name) || computed.contains(name);
                         assert!(
                             is_named || error.message.contains("would not start"),

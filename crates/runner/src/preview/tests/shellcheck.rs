@@ -44,6 +44,9 @@ fn the_scripts_for_hosts_pass_shellcheck() {
     let vars = [
         ("kubernetes_node", kubernetes_node()),
         ("k3sup_vip", vrrp_instance()),
+        ("k3sup_mounts", serde_json::json!({ "stdout_lines": ["/mnt/a", "/mnt/b"] })),
+        ("admin_kubeconfig", "/admin".into()),
+        ("kubectl_binary", "".into()),
         ("ansible_facts", serde_json::json!({ "lab_root": null, "service_mgr": "systemd" })),
     ];
     for (path, text) in embedded_files() {
