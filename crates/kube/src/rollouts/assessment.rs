@@ -5,11 +5,16 @@ use std::time::Duration;
 use k3sup_rs_cluster::__private::{Rollout, RolloutState};
 use k3sup_rs_cluster::health::{NodeState, WorkloadCause};
 
-use crate::objects::{Controller, Event, Job, Metadata, NetworkPolicy, Pod, Service, TargetPort};
+use crate::objects::{
+    Controller, Event, Job, Metadata, NetworkPolicy, Pod, Service, TargetPort, age,
+};
 use crate::workloads::{name_of, problems};
 
 /// The time for which an outdated pod may be unready, as it is after a restart of its kubelet.
 const UNREADY_TIME: Duration = Duration::from_secs(10);
+
+/// The time after a failed liveness probe in which the next failure would show. The default period is 10 s.
+const LIVENESS_TIME: Duration = Duration::from_secs(25);
 
 type Problem = (WorkloadCause, String);
 
@@ -75,6 +80,17 @@ impl Situation<'_> {
         unready.map(|pod| problems::explain(pod, self.nodes, self.events)).max()
     }
 
+    /// Returns the message of a recent failure of a liveness probe. The pod stays ready until it is killed.
+    fn liveness_failure(&self, pods: &[&Pod]) -> Option<&str> {
+        let is_recent = |it: &&Event| {
+            it.last_timestamp.as_deref().is_some_and(|time| age(Some(time)) < LIVENESS_TIME)
+                && pods.iter().any(|pod| pod.metadata.uid == it.involved_object.uid)
+        };
+        let mut messages =
+            self.events.iter().filter(is_recent).filter_map(|it| it.message.lines().next());
+        messages.find(|it| it.starts_with("Liveness probe failed"))
+    }
+
     /// Describes `object`, whose text for `state` does not name it yet.
     fn rollout(&self, object: String, pods: &[&Pod], state: RolloutState) -> Rollout {
         let mut rollout = Rollout::default();
@@ -107,7 +123,12 @@ impl Situation<'_> {
                 && pods.iter().all(|pod| pod.failure().is_none());
         let count = with_reason(&format!("has {ready} of {desired} pods ready"), problem.as_ref());
         let state = match controller.outdated() {
-            _ if controller.is_rolled_out() => RolloutState::Complete,
+            _ if controller.is_rolled_out() => match self.liveness_failure(&pods) {
+                Some(message) => {
+                    RolloutState::Pending(format!("is about to be restarted ({message})"))
+                }
+                None => RolloutState::Complete,
+            },
             _ if !controller.is_observed() => {
                 RolloutState::Pending("has not been seen by its controller".to_owned())
             }

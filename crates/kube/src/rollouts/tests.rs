@@ -95,6 +95,23 @@ fn a_workload_serves_only_with_its_new_revision_unless_the_user_holds_it_back() 
 }
 
 #[test]
+fn a_ready_pod_that_fails_its_liveness_probe_does_not_serve() {
+    let (pods, nodes) = (pods(&[("new", "ready"), ("new", "ready")]), [node("a").state()]);
+    let controllers = &[("StatefulSet", set(json!({}), &pods))];
+    let now = humantime::format_rfc3339(std::time::SystemTime::now()).to_string();
+    for (time, is_complete) in [(now.as_str(), false), ("2020-01-01T00:00:00Z", true)] {
+        let object = json!({ "uid": pods[0].metadata.uid });
+        let events = &[parse(
+            json!({ "involvedObject": object, "message": "Liveness probe failed: 404", "lastTimestamp": time }),
+        )];
+        let situation =
+            Situation { nodes: &nodes, pods: &pods, controllers, events, ..Situation::default() };
+        let state = situation.object("StatefulSet", "shop", "db").unwrap().state;
+        assert_eq!(state == RolloutState::Complete, is_complete, "{state:?}");
+    }
+}
+
+#[test]
 fn a_status_from_before_the_edit_proves_nothing() {
     let mut controller = set(json!({}), &pods(&[("new", "ready"), ("new", "ready")]));
     controller.metadata.generation += 1;
