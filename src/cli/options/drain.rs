@@ -18,7 +18,7 @@ pub(in crate::cli) struct DrainArgs {
     /// Evict only the pods that this label selector matches
     #[arg(long, value_name = "SELECTOR")]
     drain_selector: Option<String>,
-    /// Also evict pods that no controller would recreate
+    /// Also evict pods that no controller would recreate, and those of Jobs without a retry
     #[arg(long)]
     drain_force: bool,
 }

@@ -223,7 +223,8 @@ impl ApiAction {
     pub fn wait_ms(&self) -> u64 {
         match self {
             Self::StartMaintenance(Maintenance { drain: Some(drain), .. }) => {
-                drain.timeout_ms + drain.ready_timeout_ms + 2 * API_WAIT_MS
+                // Jobs get the drain's timeout before the evictions do.
+                2 * drain.timeout_ms + drain.ready_timeout_ms + 2 * API_WAIT_MS
             }
             Self::ApplyManifestSet { set: ManifestSet { helm: Some(helm), .. }, timeout_ms } => {
                 helm.wait_ms(timeout_ms.unwrap_or_default())

@@ -49,6 +49,6 @@ pub(crate) fn refuse_obstacles(run: &mut Run<'_>) -> Result<(), Failure> {
     let message = run.context.masker.mask(&format!("these nodes cannot be drained\n{lines}"));
     Err(Failure::new(ExitCode::Refused, message)
         .hint("no pod was evicted from them. Remove the cause, and run the command again")
-        .hint("to leave those pods out of the drain, select the others: `-e 'drain_selector=app!=NAME'`")
+        .hint("to leave those pods out of the drain, set `drain_selector` to a label selector that matches only the others")
         .hint("to skip the drains, add `-e drain=false`. A pod that is not evicted stops when its host reboots"))
 }
