@@ -11,7 +11,7 @@ use super::virtual_ip;
 use super::volumes::{Store, advised, apply, configure, describe, expect, host_volume, writer};
 use crate::support::kubernetes::VERSION;
 use crate::support::seed::Random;
-use crate::support::wait_for;
+use crate::support::{shown, wait_for};
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
@@ -172,7 +172,11 @@ impl Site {
     /// A host is off during `stop`, and `up` starts the cluster instead of `start`.
     fn stop_without_a_host(&mut self) {
         self.cluster.fleet.switch_off("server3");
-        expect(&mut self.cluster, "stop --yes -e stop_timeout=10", 4, "Stop the servers");
+        // `Cluster::run` would switch the host on again.
+        let fleet = &self.cluster.fleet;
+        let output =
+            fleet.run(&["stop", "--yes", "-e", "stop_timeout=10", "-i", &fleet.inventory()]);
+        assert_eq!(output.status.code(), Some(4), "{}", shown(&output));
         self.assert_stopped_gracefully();
         self.cluster.fleet.switch_on("server3");
         self.cluster.fleet.network.wait_for_logins(self.cluster.fleet.machine("server3"));
