@@ -166,6 +166,8 @@ const STEPS: &[Step] = &[
         ..step(OperationSpec::RECOVER, "--yes")
     },
     real(etcd_step(OperationSpec::VERIFY, "--seconds 2 --yes")),
+    step(OperationSpec::STOP, "--yes"),
+    Step { check: assert_schedulable, ..step(OperationSpec::START, "") },
     step(OperationSpec::REBOOT, "--all --limit server1,NODE --yes"),
     step(OperationSpec::OS_UPGRADE, "--yes"),
     step(OperationSpec::REPLACE, "NODE --force --yes"),
@@ -219,6 +221,8 @@ impl Step {
             name.clone_into(snapshot);
         }
         match command {
+            // The next step starts the cluster again.
+            "stop" => return assert_eq!(cluster.kubectl(&["get", "configmaps"]), None),
             "reset" => assert_eq!(cluster.kubectl(&["get", "configmaps"]), None),
             "remove" => assert_healthy(cluster, shape.servers()),
             _ => assert_healthy(cluster, shape.servers() + 1),
