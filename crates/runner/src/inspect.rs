@@ -212,8 +212,13 @@ fn bad_input(reason: String) -> Failure {
 
 /// Returns whether a host is the control node.
 pub(super) fn is_local_host(vars: &Vars) -> bool {
+    has_connection(vars, "local")
+}
+
+/// Returns whether a host's `ansible_connection` is literally `kind`.
+pub(crate) fn has_connection(vars: &Vars, kind: &str) -> bool {
     let connection = vars.get("ansible_connection");
-    matches!(connection, Some(Var::Template(Json::String(text)) | Var::Plain(Json::String(text))) if text == "local")
+    matches!(connection, Some(Var::Template(Json::String(text)) | Var::Plain(Json::String(text))) if text == kind)
 }
 
 /// Returns whether `step` may create files on the control node.

@@ -15,6 +15,7 @@ use crate::event::{Event, Status, TaskResult};
 use crate::execution::items::loop_iterations;
 use crate::execution::job;
 use crate::firewall_rules::prepare_firewall_rules;
+use crate::inspect::has_connection;
 use crate::phases::addresses::plan_addresses;
 use crate::phases::has_phase;
 use crate::phases::servers::select_participants;
@@ -199,7 +200,8 @@ pub(crate) fn mark_host_lost(
     };
     host.mark_lost();
     host.lost_reason = Some(context.masker.mask(&error.to_string()));
-    host.lost_hint = recovery_advice(host.name(), error, hint.as_deref());
+    let is_lab = has_connection(&host.fleet.connection_vars(), "lab");
+    host.lost_hint = recovery_advice(host.name(), is_lab, error, hint.as_deref());
     // A host that responds but refuses privilege escalation has failed and is not unreachable.
     let is_become_error = matches!(error, RemoteError::Become { .. });
     if is_become_error {
@@ -225,10 +227,15 @@ pub(crate) fn mark_host_lost(
 }
 
 /// Returns the advice of `preflight` and `doctor` for a lost host. After any error other than a
-/// failed connection, the host has responded and is known to be running.
-fn recovery_advice(name: &str, error: &RemoteError, hint: Option<&str>) -> Option<String> {
-    let is_lab_hint = hint.is_some_and(|hint| hint.contains("k3sup-rs lab "));
-    if is_lab_hint || !matches!(error, RemoteError::Unreachable { .. }) {
+/// failed connection, the host has responded and is known to be running. A lab host has no
+/// power switch and no cable.
+fn recovery_advice(
+    name: &str,
+    is_lab: bool,
+    error: &RemoteError,
+    hint: Option<&str>,
+) -> Option<String> {
+    if (is_lab && hint.is_some()) || !matches!(error, RemoteError::Unreachable { .. }) {
         return hint.map(str::to_owned);
     }
     Some(format!(
@@ -246,8 +253,9 @@ mod tests {
     fn only_a_silent_host_may_be_switched_off() {
         let (message, hint) = (String::new(), None);
         let silent = RemoteError::Unreachable { message: message.clone(), hint: hint.clone() };
-        assert!(recovery_advice("pi", &silent, None).unwrap().contains("pi is switched on"));
+        assert!(recovery_advice("pi", false, &silent, None).unwrap().contains("pi is switched on"));
+        assert_eq!(recovery_advice("pi", true, &silent, Some("start it")).unwrap(), "start it");
         let no_binary = RemoteError::Executor { message, hint };
-        assert_eq!(recovery_advice("pi", &no_binary, Some("build it")).unwrap(), "build it");
+        assert_eq!(recovery_advice("pi", false, &no_binary, Some("build it")).unwrap(), "build it");
     }
 }
