@@ -5,6 +5,7 @@
 //! bring back a server with old data mid-operation. All unrelated commands refuse to run while a
 //! fence exists. The fence also holds the state from which the next run resumes an interrupted one.
 
+use k3sup_rs_core::__private::Remedy;
 use serde::{Deserialize, Serialize};
 
 /// The operation that a fence belongs to.
@@ -98,20 +99,23 @@ impl Fence {
 
     /// Returns the commands to run on the control node to resolve the fence.
     pub fn advice(&self) -> String {
+        self.remedy().into()
+    }
+
+    /// Returns the steps that remove the fence.
+    #[doc(hidden)]
+    pub fn remedy(&self) -> Remedy {
+        let (resume, rollback) =
+            (Remedy::run("restore --resume"), Remedy::run("restore --rollback"));
         match self.operation {
-            FenceOperation::Superseded => {
-                "`k3sup-rs restore --resume` moves the server's old data aside as a \
-                     backup and joins it to the restored cluster"
-                    .to_owned()
-            }
-            FenceOperation::Rollback => {
-                "`k3sup-rs restore --rollback` continues the rollback".to_owned()
-            }
-            FenceOperation::Restore | FenceOperation::Recover => {
-                "`k3sup-rs restore --resume` continues the operation, `k3sup-rs restore \
-                     --rollback` returns to the previous state"
-                    .to_owned()
-            }
+            FenceOperation::Superseded => resume.which(
+                "moves the server's old data aside as a backup and joins it to the \
+                 restored cluster",
+            ),
+            FenceOperation::Rollback => rollback.which("continues the rollback"),
+            FenceOperation::Restore | FenceOperation::Recover => resume
+                .which("continues the operation")
+                .or(rollback.which("returns to the previous state").when("it was a mistake")),
         }
     }
 

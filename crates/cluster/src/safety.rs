@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
 use super::view::ClusterView;
@@ -86,6 +87,13 @@ impl SafetyFinding {
         self.hint = Some(hint.into());
         self
     }
+
+    /// Returns the hint as steps.
+    #[doc(hidden)]
+    pub fn remedy(&self) -> Remedy {
+        let doctor = || Remedy::run("doctor").which("names the repair").then_again();
+        self.hint.as_deref().map_or_else(doctor, Remedy::from_hint)
+    }
 }
 
 impl fmt::Display for SafetyFinding {
@@ -116,7 +124,7 @@ pub fn may_stop(view: &ClusterView, node: &str) -> Result<(), SafetyFinding> {
                 quorum(voters.len())
             ),
         )
-        .hint("bring the other servers up first: `k3sup-rs status` shows which are down")),
+        .hint(Remedy::up().to("bring the other servers up first").then_again())),
     }
 }
 

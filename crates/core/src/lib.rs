@@ -14,6 +14,7 @@
 //! - [`digest`]: SHA-256 for bulk data.
 
 pub mod address;
+mod advice;
 mod compat;
 pub mod digest;
 pub mod duration;
@@ -27,3 +28,9 @@ pub mod secret;
 pub mod vault;
 pub mod version;
 pub mod yaml;
+
+/// Items for the other crates of k3sup-rs. They may change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::advice::{Refusal, Remedy};
+}

@@ -32,7 +32,7 @@ pub fn known_token(inventory: &Inventory) -> Result<Option<Secret>, Failure> {
     }
     let store = TokenStore::of(&inventory.cluster_name)?;
     if store.pending()?.is_some() {
-        return Err(token::unfinished_rotation());
+        return Err(token::unfinished_rotation().into());
     }
     Ok(store.current()?.map(|token| token.text()))
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::protocol::KubernetesApi;
 use k3sup_rs_cluster::view::CertificateView;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::limits::{AGENT_HEALTH_PORT, SUPERVISOR_PORT};
 use k3sup_rs_core::secret::Secret;
@@ -89,7 +90,12 @@ impl LocalNode {
 fn to_failure(error: &ClientError) -> Failure {
     let failure = Failure::new(ExitCode::Error, chain(error));
     match error {
-        ClientError::Refused { status: 409, .. } => Failure { code: ExitCode::Refused, ..failure },
+        ClientError::Refused { status: 409, .. } => {
+            let remedy = Remedy::manual(
+                "remove that cause, and complete the previous stage on every server",
+            );
+            Refusal::new(failure.message, remedy.then_again()).into()
+        }
         ClientError::Http { .. } => failure.hint(
             "check that the node is running; `--server` sets its address and `--data-dir` \
                  its data directory",

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use super::catalog::{MISTAKES, OUTAGES, UNFINISHED};
+use super::catalog::{CHOICES, MISTAKES, OUTAGES, UNFINISHED};
 
 /// Why the catalog does not follow the hint of a refusal.
 #[derive(Clone, Copy)]
 enum Reason {
-    /// It needs Kubernetes or K3s, and this function in `tests` follows the hint there.
+    /// This function in `tests` follows the hint, in a situation that it has set up anyway.
     FollowedIn(&'static str),
     /// It needs a cluster with pods, where each case takes minutes. The hint is a flag or an edit.
     NeedsPods,
@@ -23,12 +23,12 @@ enum Reason {
     NeedsOldRelease,
     /// The node prints it when it is started by hand, with etcd's advice.
     OfTheDaemon,
-    /// The hint asks the user to choose a name, a file or a directory.
-    NeedsChoice,
+    /// It needs a run that has stopped at one particular step, or two runs at once.
+    NeedsInterruption,
 }
 
 use Reason::{
-    FollowedIn, NeedsAnotherCluster, NeedsChoice, NeedsDamage, NeedsK3s, NeedsOldRelease,
+    FollowedIn, NeedsAnotherCluster, NeedsDamage, NeedsInterruption, NeedsK3s, NeedsOldRelease,
     NeedsPods, OfTheDaemon,
 };
 
@@ -44,27 +44,34 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("node/src/etcd/server.rs", &[OfTheDaemon; 3]),
     ("node/src/node/fence.rs", &[NeedsDamage, OfTheDaemon]),
     ("node/src/node/server.rs", &[NeedsDamage]),
-    ("ops/src/adopt/mod.rs", &[NeedsChoice]),
+    ("ops/src/adopt/mod.rs", &[NeedsK3s]),
     ("ops/src/defrag/checks.rs", &[NeedsDamage, NeedsAnotherCluster, NeedsDamage]),
-    ("ops/src/distribution/builtin/credentials.rs", &[NeedsPods]),
+    (
+        "ops/src/distribution/builtin/credentials.rs",
+        &[FollowedIn("ca_rotation_keeps_clients_working_and_retires_the_old_cas")],
+    ),
     ("ops/src/distribution/builtin/encryption.rs", &[NeedsPods]),
     ("ops/src/distribution/builtin/key_rotation.rs", &[NeedsOldRelease, NeedsDamage, NeedsDamage]),
+    ("ops/src/distribution/k3s/restore/check.rs", &[NeedsK3s; 6]),
+    ("ops/src/distribution/k3s/restore/peer_url.rs", &[NeedsK3s]),
     ("ops/src/distribution/k3s/restore/versions.rs", &[NeedsK3s; 2]),
     ("ops/src/distribution/k3s/verify/mod.rs", &[NeedsK3s]),
     ("ops/src/kubernetes/mod.rs", &[NeedsK3s]),
     ("ops/src/kubernetes/removed_apis.rs", &[NeedsPods]),
     ("ops/src/local_node.rs", &[OfTheDaemon]),
-    ("ops/src/membership/mod.rs", &[NeedsDamage, NeedsChoice]),
+    ("ops/src/membership/mod.rs", &[NeedsK3s]),
     ("ops/src/preflight/mod.rs", &[NeedsAnotherCluster]),
-    ("ops/src/restore/job.rs", &[NeedsAnotherCluster]),
-    ("ops/src/restore/mod.rs", &[NeedsChoice]),
+    ("ops/src/restore/check.rs", &[NeedsDamage]),
+    ("ops/src/restore/job.rs", &[NeedsInterruption]),
+    ("ops/src/restore/mod.rs", &[NeedsInterruption]),
     ("ops/src/restore/namespace/mod.rs", &[NeedsPods]),
-    ("ops/src/snapshot/fetch.rs", &[NeedsChoice, NeedsDamage, NeedsChoice]),
-    ("ops/src/snapshot/push.rs", &[NeedsChoice; 4]),
+    ("ops/src/restore/release.rs", &[NeedsPods; 2]),
+    ("ops/src/restore/servers.rs", &[NeedsK3s]),
+    ("ops/src/snapshot/push.rs", &[NeedsK3s; 2]),
     ("ops/src/snapshot/s3_checks.rs", &[NeedsAnotherCluster]),
     ("ops/src/token/policy.rs", &[NeedsK3s, NeedsDamage]),
     ("ops/src/volume/leaving.rs", &[NeedsPods]),
-    ("ops/src/volume/rehearsal.rs", &[NeedsChoice]),
+    ("ops/src/volume/rehearsal.rs", &[NeedsPods]),
     ("ops/src/volume/restore.rs", &[FollowedIn("one_claim_is_restored")]),
     ("runner/src/envelope/agent_settings.rs", &[NeedsPods]),
     ("runner/src/envelope/components.rs", &[NeedsPods; 2]),
@@ -89,8 +96,15 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("runner/src/transaction/metadata.rs", &[NeedsPods]),
 ];
 
+/// The files that create refusals from the exit code. The daemons print etcd's own advice.
+const WITHOUT_REMEDIES: [&str; 3] =
+    ["node/", "runner/src/transaction/drains.rs", "runner/src/transaction/judge.rs"];
+
+/// The files that name the exit code in order to define it for a `Refusal` or a finding.
+const DEFINITIONS: [&str; 2] = ["core/src/advice.rs", "cluster/src/checks/finding.rs"];
+
 /// Returns the text of the Rust files below `directory`, by their paths in it.
-fn sources(directory: &str) -> BTreeMap<String, String> {
+pub(super) fn sources(directory: &str) -> BTreeMap<String, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
     let (mut pending, mut files) = (vec![root.clone()], BTreeMap::new());
     while let Some(path) = pending.pop() {
@@ -103,20 +117,36 @@ fn sources(directory: &str) -> BTreeMap<String, String> {
     files
 }
 
+/// Returns the code of the crates and of the command line, without their tests.
+pub(super) fn product() -> BTreeMap<String, String> {
+    let files = sources("crates").into_iter().chain(sources("src"));
+    let code = |text: &str| text.split("#[cfg(test)]\nmod tests {").next().unwrap().to_owned();
+    files
+        .filter(|(file, _)| !file.contains("tests"))
+        .map(|(file, text)| (file, code(&text)))
+        .collect()
+}
+
 #[test]
 fn every_refusal_is_followed_or_has_a_reason() {
-    let followed = || [OUTAGES, UNFINISHED, MISTAKES].into_iter().flatten();
+    let followed = || [OUTAGES, UNFINISHED, MISTAKES, CHOICES].into_iter().flatten();
     let mut unlisted: BTreeSet<_> = followed().map(|it| it.source).collect();
     unlisted.extend(OTHERS.iter().map(|(file, _)| file));
     let mut problems = Vec::new();
-    for (file, text) in sources("crates").iter().filter(|(file, _)| !file.contains("tests")) {
-        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-        let creates = |line: &&str| line.contains("ExitCode::Refused") && !line.contains("==");
-        let sites = product.lines().filter(creates).count();
+    for (file, code) in &product() {
+        let creates = |line: &&str| {
+            line.contains("ExitCode::Refused") && !line.contains("== ExitCode::Refused")
+        };
+        let untyped = code.lines().filter(creates).count();
+        let mut sites = code.matches("Refusal::new(").count();
+        if WITHOUT_REMEDIES.iter().any(|it| file.starts_with(it)) {
+            sites += untyped;
+        } else if untyped > 0 && !DEFINITIONS.contains(&file.as_str()) {
+            problems.push(format!("{file} creates a refusal without `Refusal::new`"));
+        }
         let others = OTHERS.iter().filter(|(it, _)| it == file).map(|(_, all)| all.len());
         let listed = followed().filter(|it| it.source == file).count() + others.sum::<usize>();
-        // All findings become refusals in one place, which names the exit code several times.
-        if listed < sites && !(file.ends_with("checks/finding.rs") && listed > 0) {
+        if listed < sites {
             problems.push(format!("{file} has {sites} refusals, of which {listed} are listed"));
         }
         if sites > 0 {

@@ -17,18 +17,12 @@ struct Refusal {
     message: &'static str,
     /// Words of the hint that the user chooses.
     choice: &'static str,
-    advice: Advice,
+    /// Takes the hint's manual step, which may be an edit of the command.
+    by_hand: Option<fn(&Lab, &mut String)>,
 }
 
-/// What a hint tells the user to do.
-enum Advice {
-    /// To run another command, or the same one with a flag, instead.
-    Instead,
-    /// To run a command that removes the obstacle. The refused one must then succeed.
-    First,
-    /// To remove the obstacle by hand, as this function does. The refused command must then succeed.
-    ByHand(fn(&Lab)),
-}
+/// The commands that only inspect, and fail while they find a fault.
+const INSPECTIONS: [&str; 2] = ["doctor", "snapshot verify"];
 
 /// Runs `line`, with the consent that a user at a terminal would give.
 fn run(lab: &Lab, line: &str) -> Output {
@@ -36,42 +30,50 @@ fn run(lab: &Lab, line: &str) -> Output {
     if !words.iter().any(|it| it == "-i") {
         words.extend(["-i", lab.inventory_path()].map(str::to_owned));
     }
-    lab.run(words.iter().map(String::as_str).chain(["--yes"]))
+    if !line.starts_with("snapshot") || line.starts_with("snapshot rm") {
+        words.push("--yes".to_owned());
+    }
+    lab.run(words)
 }
 
 #[track_caller]
 fn run_successfully(lab: &Lab, line: &str) {
     let output = run(lab, line);
-    assert!(output.status.success(), "{line}: {}", shown(&output));
+    let may_fail = INSPECTIONS.iter().any(|it| line.starts_with(it));
+    assert!(output.status.success() || may_fail, "{line}: {}", shown(&output));
 }
 
-/// Returns the first command of `hint`, or else `command` with the flag that the hint adds.
-fn advised_command(hint: &str, command: &str) -> String {
-    let quoted = hint.split('`').skip(1).step_by(2).find_map(|it| it.strip_prefix("k3sup-rs "));
-    let flag = || Some(format!("{command} {}", hint.split_once("add ")?.1.split(' ').next()?));
-    quoted.map(str::to_owned).or_else(flag).unwrap_or_else(|| panic!("no step in: {hint}"))
+/// Takes the steps of `hint` up to its alternatives. `crates/core/src/advice.rs` has their grammar.
+fn take_steps(lab: &Lab, refusal: &Refusal, hint: &str) {
+    let (mut command, mut by_hand) = (refusal.command.to_owned(), refusal.by_hand);
+    for step in hint.split(". If ").next().unwrap().split("; then ") {
+        if let Some((_, rest)) = step.split_once("run `k3sup-rs ") {
+            run_successfully(lab, rest.split('`').next().unwrap());
+        } else if let Some((_, rest)) = step.split_once("add -") {
+            run_successfully(lab, &format!("{command} -{}", rest.split(", ").next().unwrap()));
+        } else if step == "run the command again" {
+            run_successfully(lab, &command);
+        } else {
+            by_hand.take().unwrap_or_else(|| panic!("nobody takes this step: {step}"))(
+                lab,
+                &mut command,
+            );
+        }
+    }
+    assert!(by_hand.is_none(), "no manual step in: {hint}");
 }
 
 /// Each of the `refusals` leaves a healthy cluster for the next.
 fn follow(refusals: &[Refusal]) {
     let lab = Lab::new(3, 1);
     lab.up(&[]);
-    for Refusal { provoke, command, message, choice, advice, .. } in refusals {
+    for refusal @ Refusal { provoke, command, message, choice, .. } in refusals {
         provoke(&lab);
-        let refusal = run(&lab, command);
-        let text = shown(&refusal);
-        assert!(refusal.status.code() == Some(6) && text.contains(message), "{message}: {text}");
+        let output = run(&lab, command);
+        let text = shown(&output);
+        assert!(output.status.code() == Some(6) && text.contains(message), "{message}: {text}");
         let hint = text.lines().find(|it| it.starts_with("hint:") && it.contains(choice));
-        let hint = hint.expect(&text);
-        match advice {
-            Advice::Instead | Advice::First => {
-                run_successfully(&lab, &advised_command(hint, command));
-            }
-            Advice::ByHand(repair) => repair(&lab),
-        }
-        if !matches!(advice, Advice::Instead) {
-            run_successfully(&lab, command);
-        }
+        take_steps(&lab, refusal, hint.expect(&text));
         lab.wait_until_healthy(3, 4);
     }
 }
@@ -92,4 +94,10 @@ fn hints_lead_out_of_unfinished_operations() {
 #[ignore = "slow: run `cargo xtask test`"]
 fn hints_lead_out_of_mistakes() {
     follow(catalog::MISTAKES);
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn hints_lead_to_a_choice_that_works() {
+    follow(catalog::CHOICES);
 }

@@ -6,7 +6,8 @@ use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::ReadResult;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore, Version, check_version_skew};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{RunHost, RunState};
 
 use super::{NodeSettings, VERSION, bad_input, current_release_read};
@@ -99,9 +100,13 @@ pub(super) fn check_unchanged(run: &dyn RunState, is_enabled: bool) -> Result<()
         {
             let message =
                 format!("{name} runs Kubernetes {current}, but the inventory has {target}");
-            return Err(Failure::new(ExitCode::Refused, message).hint(
-                "`k3sup-rs upgrade` changes the version, with a snapshot and drains; nothing was changed",
-            ));
+            let upgrade =
+                Remedy::run("upgrade").which("changes the version, with a snapshot and drains");
+            let keep = Remedy::manual(format!("set `{VERSION}: {current}`")).then_again();
+            return Err(Refusal::new(message, upgrade)
+                .or(keep.to("keep the version"))
+                .nothing_changed()
+                .into());
         }
     }
     Ok(())

@@ -6,7 +6,8 @@ mod tests;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::quorum::quorum;
 use k3sup_rs_core::yaml;
 
@@ -143,14 +144,10 @@ pub struct Obstacle {
 
 /// Fails with all `obstacles`, if there are any.
 pub fn refuse(obstacles: &[&Obstacle]) -> Result<(), Failure> {
-    if obstacles.is_empty() {
-        return Ok(());
-    }
+    let mut remedies = obstacles.iter().map(|it| Remedy::from_hint(&it.hint));
+    let Some(first) = remedies.next() else { return Ok(()) };
     let messages: Vec<&str> = obstacles.iter().map(|it| it.message.as_str()).collect();
-    let mut failure = Failure::new(ExitCode::Refused, messages.join("\n"));
-    failure.hints.extend(obstacles.iter().map(|it| it.hint.clone()));
-    failure.hints.dedup();
-    Err(failure)
+    Err(remedies.fold(Refusal::new(messages.join("\n"), first), Refusal::or).into())
 }
 
 /// The differences between the inventory's addresses and the cluster's.
@@ -203,9 +200,10 @@ impl AddressPlan {
             return;
         }
         let hint = if staying + cluster.unreachable_servers >= quorum(voters) {
-            "switch the other servers on, then run `k3sup-rs up`"
+            Remedy::manual("switch the other servers on").then(Remedy::up())
         } else {
-            "`k3sup-rs recover` moves all servers, through a cluster reset that keeps the data"
+            Remedy::run("recover")
+                .which("moves all servers, through a cluster reset that keeps the data")
         };
         for change in &mut self.changes {
             if change.replaced_member.take().is_some() {
@@ -216,7 +214,7 @@ impl AddressPlan {
                         "{change}, but it cannot join again: {staying} of {voters} etcd members \
                          are reachable at their old addresses, which is not a quorum"
                     ),
-                    hint: hint.to_owned(),
+                    hint: hint.to_string(),
                 });
             }
         }

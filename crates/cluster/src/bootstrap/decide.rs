@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::quorum::quorum;
 
 use super::{Action, BootstrapPlan, Observation, Step};
@@ -61,11 +62,17 @@ fn check_single_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
     let parts: Vec<String> =
         ids.iter().map(|id| format!("{} of cluster {id}", servers_in(id))).collect();
     let message = format!("servers hold data of different clusters: {}", parts.join(", "));
-    Some(SafetyFinding::new(SafetyRule::TwoClusters, message).hint(
-        "nothing was changed; keep the cluster that has your data, and move the data \
-             directory of the other servers aside (or reset them with `k3sup-rs reset \
-             --limit`)",
-    ))
+    let keep = Remedy::manual(
+        "keep the cluster that has your data, and move the data directory of the other \
+         servers aside",
+    );
+    let erase = ids.iter().map(|id| {
+        let members = servers.iter().filter(|server| cluster_of(server) == Some(id));
+        let names: Vec<&str> = members.map(|server| server.name.as_str()).collect();
+        Remedy::run(&format!("reset --limit {}", names.join(",")))
+            .when(&format!("the data of cluster {id} is not needed"))
+    });
+    Some(SafetyFinding::new(SafetyRule::TwoClusters, message).hint(erase.fold(keep, Remedy::or)))
 }
 
 fn check_single_store(servers: &[Observation]) -> Option<SafetyFinding> {
@@ -76,11 +83,10 @@ fn check_single_store(servers: &[Observation]) -> Option<SafetyFinding> {
     let name = &servers.iter().find(is_apart)?.name;
     let others: Vec<&str> = main_view.members.iter().map(|member| node_of(&member.name)).collect();
     let message = format!("{name} runs a store separate from that of {}", others.join(", "));
-    Some(SafetyFinding::new(SafetyRule::TwoClusters, message).hint(format!(
-        "nothing was changed; use kubectl on each server to find which one has your data; \
-             `k3sup-rs replace {name}` moves that server's data aside and joins it to the \
-             others"
-    )))
+    let remedy = Remedy::manual("use kubectl on each server to find which one has your data").then(
+        Remedy::replace(name).which("moves that server's data aside and joins it to the others"),
+    );
+    Some(SafetyFinding::new(SafetyRule::TwoClusters, message).hint(remedy))
 }
 
 pub(super) fn check_single_ca(servers: &[Observation]) -> Option<SafetyFinding> {
@@ -93,10 +99,11 @@ pub(super) fn check_single_ca(servers: &[Observation]) -> Option<SafetyFinding> 
         return None;
     }
     let message = "servers of one cluster trust different CAs".to_owned();
-    Some(
-        SafetyFinding::new(SafetyRule::DifferentCa, message)
-            .hint("compare server/tls/server-ca.crt in the servers' data directories"),
-    )
+    let remedy = Remedy::manual(
+        "compare server/tls/server-ca.crt in the servers' data directories, and give the server \
+         that differs the CAs of the others",
+    );
+    Some(SafetyFinding::new(SafetyRule::DifferentCa, message).hint(remedy))
 }
 
 /// Refuses Dqlite data. K3s used Dqlite before 1.19, and no later release can read it (see the K3s
@@ -113,10 +120,11 @@ pub(super) fn check_no_dqlite(servers: &[Observation]) -> Option<SafetyFinding> 
         "{} has data in Dqlite, which cannot be migrated to etcd and would be lost",
         join_names(with_dqlite.into_iter())
     );
-    Some(SafetyFinding::new(SafetyRule::UnsupportedData, message).hint(
-        "nothing was changed; export the cluster's objects with kubectl, move server/db \
-             aside in the data directory, run again, and apply the objects to the new cluster",
-    ))
+    let remedy = Remedy::manual("export the cluster's objects with kubectl")
+        .then(Remedy::manual("move server/db aside in the data directory"))
+        .then(Remedy::up())
+        .then(Remedy::manual("apply the objects to the new cluster"));
+    Some(SafetyFinding::new(SafetyRule::UnsupportedData, message).hint(remedy))
 }
 
 /// Plans a new cluster when no server has data: the first server initializes it, and the others
@@ -166,10 +174,11 @@ fn check_removed_from_other_cluster(servers: &[Observation]) -> Option<SafetyFin
         "{} was removed from cluster {cluster}, to which no server in the inventory belongs",
         server.name
     );
-    Some(SafetyFinding::new(SafetyRule::MayHaveData, message).hint(
-        "add that cluster's servers to the inventory, or reset this server with `k3sup-rs \
-             reset --limit` to create a new cluster",
-    ))
+    let reset = Remedy::run(&format!("reset --limit {}", server.name)).then(Remedy::up());
+    let remedy = Remedy::manual("add that cluster's servers to the inventory")
+        .then(Remedy::up())
+        .or(reset.when("you want a new cluster"));
+    Some(SafetyFinding::new(SafetyRule::MayHaveData, message).hint(remedy))
 }
 
 /// Plans for an existing cluster: the servers with data start, then the others join.

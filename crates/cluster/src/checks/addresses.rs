@@ -8,7 +8,7 @@ use crate::addresses::AddressPlan;
 pub fn address_findings(plan: &AddressPlan) -> Vec<Finding> {
     let obstacles = plan.obstacles.iter().map(|obstacle| {
         Finding::failure(Check::Identity, "address", &obstacle.message)
-            .with_action(&obstacle.hint)
+            .with_action(Remedy::from_hint(&obstacle.hint))
             .for_host(&obstacle.host)
     });
     let changes = plan.changes.iter().filter(|_| plan.obstacles.is_empty()).map(|change| {
@@ -19,7 +19,7 @@ pub fn address_findings(plan: &AddressPlan) -> Vec<Finding> {
         } else {
             Finding::warning(Check::Identity, "address", message)
         };
-        finding.with_action(Remedy::up().to_string()).for_host(&change.host)
+        finding.with_action(Remedy::up()).for_host(&change.host)
     });
     let why = "a node listens on its configured address, and the others connect to it there";
     obstacles.chain(changes).map(|finding| Finding { why, ..finding }).collect()

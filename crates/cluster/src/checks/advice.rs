@@ -70,9 +70,8 @@ fn or_recover(cluster: &ClusterFacts, remedy: Remedy) -> Remedy {
     if names.is_empty() || cluster.servers().all(|host| host.disk.is_none()) {
         return remedy;
     }
-    remedy.or_if(format!(
-        "the hosts are permanently lost, run `k3sup-rs recover --leave-out {names}`"
-    ))
+    let recover = Remedy::run(&format!("recover --leave-out {names}"));
+    remedy.or(recover.when("the hosts are permanently lost"))
 }
 
 /// Returns the first cause on the symptom's own host, or else one that affects the whole cluster.

@@ -3,6 +3,7 @@
 use super::cluster_facts::ClusterFacts;
 use super::finding::{Check, Finding};
 use super::limits::{SKEW_REFUSED_MS, SKEW_WARNED_MS};
+use super::remedy::Remedy;
 
 /// Returns one finding for each host whose clock was read. The reference is the median, not the
 /// control node's clock, so one wrong clock does not make all others look wrong. Skew above
@@ -40,8 +41,10 @@ fn classify_skew(offset_ms: i64, error_ms: u64) -> Finding {
         skew_ms / 1000,
         skew_ms % 1000 / 100
     );
-    let action = "synchronize the clock with a time server: `timedatectl set-ntp true`, or \
-             `chronyc makestep`";
+    let action = Remedy::manual(
+        "synchronize the clock with a time server: `timedatectl set-ntp true`, or \
+         `chronyc makestep`",
+    );
     if certain_skew_ms <= SKEW_REFUSED_MS {
         return Finding::warning(Check::Clock, value, message).with_action(action);
     }

@@ -3,6 +3,7 @@
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
+use super::remedy::Remedy;
 use crate::safety::{SafetyFinding, SafetyRule};
 use crate::view::{Datastore, DiskView};
 
@@ -19,8 +20,10 @@ pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     }
     findings.extend(cluster.differences.iter().map(|difference| {
         Finding::failure(Check::Settings, "different", difference.clone()).with_action(
-            "set the setting once for the group `servers` in the inventory, not on \
+            Remedy::manual(
+                "set the setting once for the group `servers` in the inventory, not on \
                  individual hosts",
+            ),
         )
     }));
     if cluster.differences.is_empty() {
@@ -42,11 +45,9 @@ fn check_existing_data(cluster: &ClusterFacts, host: &HostObservation) -> Findin
             "{} holds data of another cluster ({}), which does not match the token",
             host.data_dir, disk.cluster_id
         );
-        let action = format!(
-            "use the inventory and token of that cluster. If its data is no longer needed, run \
-             `k3sup-rs reset --limit {}`",
-            host.name
-        );
+        let reset = Remedy::run(&format!("reset --limit {}", host.name));
+        let action = Remedy::manual("use the inventory and token of that cluster")
+            .or(reset.when("its data is no longer needed"));
         return Finding::failure(Check::Data, value, message)
             .with_action(action)
             .for_host(&host.name);
@@ -76,13 +77,14 @@ fn from_safety_finding(finding: &SafetyFinding) -> Option<Finding> {
         }
         SafetyRule::QuorumLost => Finding::failure(Check::Quorum, name, finding.message.clone()),
         SafetyRule::UnknownMember => {
-            Finding::warning(Check::Members, name, finding.message.clone())
-                .with_action("add its host to the inventory, which may be an outdated copy")
+            Finding::warning(Check::Members, name, finding.message.clone()).with_action(
+                Remedy::manual("add its host to the inventory, which may be an outdated copy"),
+            )
         }
         _ => Finding::failure(Check::Data, name, finding.message.clone()),
     };
     Some(match &finding.hint {
-        Some(hint) => converted.with_action(hint.clone()),
+        Some(hint) => converted.with_action(Remedy::from_hint(hint)),
         None => converted,
     })
 }

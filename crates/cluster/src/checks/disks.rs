@@ -9,6 +9,7 @@ use super::limits::{
     DISK_AMPLE_BYTES, DISK_FULL_PERCENT, DISK_LOW_PERCENT, FSYNC_GOOD_US, FSYNC_REFUSED_US,
     STORE_HEADROOM_BYTES,
 };
+use super::remedy::Remedy;
 use super::text::{format_mib, format_ms, format_size, percent};
 use crate::protocol::DiskSpeed;
 
@@ -20,10 +21,12 @@ pub(super) fn check(host: &HostObservation, data_mount: Option<&str>) -> Vec<Fin
 }
 
 /// Anything on the file system may have filled it, such as the volume of an application.
-fn space_advice(space: &SpaceObservation, mount: Option<&str>) -> String {
+fn space_advice(space: &SpaceObservation, mount: Option<&str>) -> Remedy {
     let root = mount.unwrap_or(&space.path);
     let root = if root.contains(' ') { format!("'{root}'") } else { root.to_owned() };
-    format!("free up space: `du -xh {root} | sort -h | tail -20` shows the largest directories")
+    Remedy::manual(format!(
+        "free up space: `du -xh {root} | sort -h | tail -20` shows the largest directories"
+    ))
 }
 
 fn check_space(host: &HostObservation, data_mount: Option<&str>) -> Vec<Finding> {
@@ -49,10 +52,12 @@ fn check_path(space: &SpaceObservation, mount: Option<&str>) -> Option<Finding> 
     let path = &space.path;
     if let Some(reason) = &space.not_writable {
         let message = format!("{reason}; {path} cannot be written");
-        return Some(Finding::failure(Check::Disk, "not writable", message).with_action(format!(
-            "make the file system writable: `findmnt -T {path}` names it, and `dmesg` shows \
+        return Some(Finding::failure(Check::Disk, "not writable", message).with_action(
+            Remedy::manual(format!(
+                "make the file system writable: `findmnt -T {path}` names it, and `dmesg` shows \
              disk errors; repair and remount it, or use `become` if only permission is missing"
-        )));
+            )),
+        ));
     }
     (space.free_bytes < space.needed_bytes).then(|| {
         let free = format_mib(space.free_bytes);
@@ -114,12 +119,14 @@ pub(super) fn check_mount(host: &HostObservation, inspection: &HostInspection) -
     let point = inspection.missing_mount.as_ref()?;
     let message = format!("/etc/fstab has a disk for the node's data, but {point} is not mounted");
     Some(if host.disk.is_some() {
-        Finding::warning(Check::Disk, "not mounted", message)
-            .with_action("remove that entry, because mounting it would hide the current data")
-    } else {
-        Finding::failure(Check::Disk, "not mounted", message).forceable().with_action(format!(
-            "mount it: `mount {point}`. If the disk is lost, remove its entry from /etc/fstab"
+        Finding::warning(Check::Disk, "not mounted", message).with_action(Remedy::manual(
+            "remove that entry, because mounting it would hide the current data",
         ))
+    } else {
+        Finding::failure(Check::Disk, "not mounted", message).forceable().with_action(
+            Remedy::manual(format!("mount it: `mount {point}`"))
+                .or_if("the disk is lost, remove its entry from /etc/fstab"),
+        )
     })
 }
 
@@ -134,9 +141,9 @@ pub(super) fn check_inodes(host: &HostObservation, inspection: &HostInspection) 
         1..DISK_LOW_PERCENT => Finding::warning(Check::Disk, value, message("filling up")),
         _ => return None,
     };
-    Some(finding.with_action(format!(
+    Some(finding.with_action(Remedy::manual(format!(
         "free up inodes by deleting unneeded files: `df -i {path}` names the file system"
-    )))
+    ))))
 }
 
 /// Warns if the next snapshot, which may be as large as the store, does not fit.
@@ -150,7 +157,7 @@ pub(super) fn check_snapshot_space(
         let (free, needed) = (format_size(*free), format_size(needed));
         let message = format!("{path} has {free} free, but a snapshot may need {needed}");
         Finding::warning(Check::Snapshots, format!("{free} free"), message)
-            .with_action(format!("free up space: `df -h {path}` shows the usage"))
+            .with_action(Remedy::manual(format!("free up space: `df -h {path}` shows the usage")))
     })
 }
 
@@ -175,10 +182,10 @@ fn check_speed(host: &HostObservation, speed: &Result<DiskSpeed, String>) -> Fin
     } else {
         Finding::failure(Check::DiskSpeed, value, message).forceable()
     };
-    finding.with_action(format!(
+    finding.with_action(Remedy::manual(format!(
         "put {} on an SSD with power-loss protection, or on a dedicated disk",
         host.data_dir
-    ))
+    )))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The results of checks.
 
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde::{Serialize, Serializer};
 
@@ -164,9 +165,9 @@ impl Finding {
         Self::new(check, Severity::Bad, value.into(), message.into())
     }
 
-    /// Adds the recommended action.
-    pub(super) fn with_action(mut self, action: impl Into<String>) -> Self {
-        self.action = Some(action.into());
+    /// Writes `remedy` into the finding.
+    pub(super) fn with_action(mut self, remedy: Remedy) -> Self {
+        self.action = Some(remedy.into());
         self
     }
 
@@ -216,18 +217,16 @@ impl Finding {
 /// Builds the error for a run that these findings stop before it changes anything.
 pub fn refusal(blocking: &[&Finding]) -> Failure {
     let lines: Vec<String> = blocking.iter().map(|finding| finding.line()).collect();
-    let mut failure = Failure::new(exit_code(blocking), lines.join("\n"))
-        .hint("nothing was changed on any host; fix this and run the same command again");
-    let mut fixes: Vec<&String> =
-        blocking.iter().filter_map(|finding| finding.action.as_ref()).collect();
-    fixes.dedup();
-    for fix in fixes {
-        failure = failure.hint(fix.clone());
-    }
+    let actions = blocking.iter().filter_map(|finding| finding.action.as_deref());
+    let mut remedies = actions.map(Remedy::from_hint);
+    let first = remedies.next().unwrap_or_else(|| Remedy::manual("remove the cause"));
+    let mut refusal = remedies.fold(Refusal::new(lines.join("\n"), first), Refusal::or);
     if blocking.iter().all(|finding| finding.forceable) {
-        return failure.hint("use `--force` to continue anyway");
+        refusal = refusal.or(Remedy::again_with("--force").to("continue anyway"));
     }
-    failure
+    let refusal = refusal
+        .unchanged("nothing was changed on any host; fix this and run the same command again");
+    Failure { code: exit_code(blocking), ..refusal.into() }
 }
 
 /// Returns the exit code of a run that these findings stop. Risk of data loss takes precedence,

@@ -2,6 +2,7 @@
 
 use super::finding::{Check, Finding};
 use super::inspection::HostInspection;
+use super::remedy::Remedy;
 
 /// Parts of a listing which show that the user admits pods by other means than their network.
 const OTHER_RULES: [&str; 3] = ["allow (incoming)", "cni0", "10.0.0.0/8"];
@@ -18,7 +19,7 @@ pub(super) fn check(inspection: &HostInspection) -> Option<Finding> {
          cluster's rules"
     );
     let finding = Finding::warning(Check::Network, program, message)
-        .with_action("set `firewall: true` in the inventory, and run `k3sup-rs up`");
+        .with_action(Remedy::manual("set `firewall: true` in the inventory").then(Remedy::up()));
     Some(Finding { why: "pods connect to the API servers and kubelets on the hosts", ..finding })
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
+use super::remedy::Remedy;
 
 /// Returns one finding for each value that a host shares, or a passing finding if it shares none.
 pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
@@ -14,9 +15,9 @@ pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let hostname = |host: &HostObservation| host.facts.as_ref().map(|facts| facts.hostname.clone());
     let mut findings = find_duplicates(cluster, &address, |value, others| {
         let message = format!("its address {value} is also used by {others}");
-        Finding::failure(Check::Identity, value, message).forceable().with_action(
+        Finding::failure(Check::Identity, value, message).forceable().with_action(Remedy::manual(
             "set `node_ip` to each host's own address, or remove one host from the inventory",
-        )
+        ))
     });
     findings.extend(find_duplicates(cluster, &machine, |value, others| {
         let short = value.get(..8).unwrap_or(value);
@@ -25,14 +26,14 @@ pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
              then reboot";
         Finding::failure(Check::Identity, format!("id {short}"), message)
             .forceable()
-            .with_action(action)
+            .with_action(Remedy::manual(action))
     }));
     findings.extend(find_duplicates(cluster, &hostname, |value, others| {
         let message = format!("its host name {value} is also used by {others}");
-        Finding::warning(Check::Identity, value, message).with_action(
+        Finding::warning(Check::Identity, value, message).with_action(Remedy::manual(
             "give each host a unique name with `hostnamectl set-hostname`; nodes are \
                  named as in the inventory",
-        )
+        ))
     }));
     for host in cluster.hosts.iter().filter(|host| host.facts.is_some()) {
         let is_unique = !findings.iter().any(|finding| finding.host.as_ref() == Some(&host.name));

@@ -1,6 +1,7 @@
 //! Checks whether the link of a node's address keeps going down.
 
 use super::finding::{Check, Finding};
+use super::remedy::Remedy;
 use super::text::format_duration;
 
 /// A boot and a new cable each take a link down once.
@@ -39,10 +40,16 @@ impl LinkInspection {
 pub(super) fn check(link: &LinkInspection) -> Option<Finding> {
     let LinkInspection { interface, losses, uptime_s } = link;
     (*losses > LOSSES_TOLERATED.max(uptime_s / DAY_S)).then(|| {
-        let message = format!("its link {interface} has gone down {losses} times in {}", format_duration(*uptime_s));
-        Finding::warning(Check::Network, format!("{losses} link losses"), message).with_action(format!(
-            "check its cable, its switch port and its power saving; `dmesg -T | grep {interface}` shows the times"
-        ))
+        let message = format!(
+            "its link {interface} has gone down {losses} times in {}",
+            format_duration(*uptime_s)
+        );
+        let step = format!(
+            "check its cable, its switch port and its power saving; `dmesg -T | grep {interface}` \
+             shows the times"
+        );
+        Finding::warning(Check::Network, format!("{losses} link losses"), message)
+            .with_action(Remedy::manual(step))
     })
 }
 

@@ -8,6 +8,7 @@ use super::limits::{
     AGENT_MEMORY_BYTES, LOAD_PER_CPU_MILLI, MEMORY_AVAILABLE_MIN_BYTES, SERVER_CPUS,
     SERVER_MEMORY_BYTES,
 };
+use super::remedy::Remedy;
 use super::text::format_size;
 use crate::layout::Role;
 use crate::protocol::Facts;
@@ -39,13 +40,14 @@ fn check_system(facts: &Facts) -> Finding {
     let value = format!("{} {}", os.trim(), facts.architecture);
     if facts.service_manager == "none" {
         let message = "neither systemd nor OpenRC is running, so the node cannot be started";
-        return Finding::failure(Check::System, value, message).with_action(
+        return Finding::failure(Check::System, value, message).with_action(Remedy::manual(
             "use a machine that was booted with systemd or OpenRC, not a plain container",
-        );
+        ));
     }
     if !ARCHITECTURES.contains(&facts.architecture.as_str()) {
         let message = format!("the architecture {} is untested", facts.architecture);
-        return Finding::warning(Check::System, value, message);
+        return Finding::warning(Check::System, value, message)
+            .with_action(Remedy::manual("use a machine with x86_64 or aarch64"));
     }
     Finding::passed(Check::System, value)
 }
@@ -60,12 +62,13 @@ fn check_processors(host: &HostObservation, facts: &Facts) -> Finding {
         let message =
             format!("a server needs {SERVER_CPUS} CPUs, but this host has {}", facts.cpus);
         return Finding::warning(Check::Processors, value, message)
-            .with_action("add a CPU to the machine");
+            .with_action(Remedy::manual("add a CPU to the machine"));
     }
     if is_overloaded(host) {
         let message = "the CPUs are overloaded";
-        return Finding::warning(Check::Processors, value, message)
-            .with_action("`top` shows the busy processes; move them, or add CPUs to the machine");
+        return Finding::warning(Check::Processors, value, message).with_action(Remedy::manual(
+            "`top` shows the busy processes; move them, or add CPUs to the machine",
+        ));
     }
     Finding::passed(Check::Processors, value)
 }
@@ -86,7 +89,7 @@ fn check_memory(host: &HostObservation, facts: &Facts) -> Finding {
     if facts.memory_bytes < required_bytes {
         let message = format!("{requirement} of memory, but this host has {value}");
         return Finding::warning(Check::Memory, value, message)
-            .with_action("give the machine more memory");
+            .with_action(Remedy::manual("give the machine more memory"));
     }
     if let Some(available) = available.filter(|available| *available < MEMORY_AVAILABLE_MIN_BYTES) {
         let message = format!("only {} of memory are left", format_size(available));
@@ -95,7 +98,9 @@ fn check_memory(host: &HostObservation, facts: &Facts) -> Finding {
             format!("{} left", format_size(available)),
             message,
         )
-        .with_action("`ps aux --sort -rss | head` shows the largest processes");
+        .with_action(Remedy::manual(
+            "free up memory: `ps aux --sort -rss | head` shows the largest processes",
+        ));
     }
     Finding::passed(Check::Memory, value)
 }
@@ -116,20 +121,19 @@ pub(super) fn check_cgroups(
         let message = "the memory cgroup is disabled in the kernel, so containers cannot start";
         let cgroups = Finding::failure(Check::ControlGroups, "no memory", message);
         return Some(if is_raspberry_pi(facts) {
+            let fix = Remedy::run("preflight --fix");
             let action = if host.view.is_some() {
-                format!(
-                    "enable it with `k3sup-rs preflight --fix`, then run `k3sup-rs reboot --all --limit {}`",
-                    host.name
-                )
+                fix.which("enables it")
+                    .then(Remedy::run(&format!("reboot --all --limit {}", host.name)))
             } else {
-                "`k3sup-rs preflight --fix` enables it and reboots the machine".to_owned()
+                fix.which("enables it and reboots the machine")
             };
             cgroups.with_action(action).fixable()
         } else {
-            cgroups.with_action(format!(
+            cgroups.with_action(Remedy::manual(format!(
                 "add `{MEMORY_CONTROL_GROUP}` to the kernel command line, and reboot the \
                      machine"
-            ))
+            )))
         });
     }
     // A new host gets the cluster's version. The warning comes one minor version before it matters.
@@ -139,9 +143,11 @@ pub(super) fn check_cgroups(
     if cgroups.version == 1 && !is_old_version {
         let message = "the host uses cgroup v1, on which Kubernetes 1.35 and later does not start";
         return Some(Finding::warning(Check::ControlGroups, value, message).with_action(
-            "boot the host with `systemd.unified_cgroup_hierarchy=1` on the kernel \
+            Remedy::manual(
+                "boot the host with `systemd.unified_cgroup_hierarchy=1` on the kernel \
                  command line, or use a newer system. If it must stay on cgroup v1, set \
                  `kubelet_config: {failCgroupV1: false}` and apply that before any upgrade",
+            ),
         ));
     }
     Some(Finding::passed(Check::ControlGroups, value))
@@ -156,10 +162,13 @@ fn check_default_route(cluster: &ClusterFacts, facts: &Facts) -> Finding {
     let action = "add a default route, even a dummy one: `ip link add dummy0 type dummy && ip link set \
          dummy0 up && ip route add default dev dummy0 metric 1000`";
     if cluster.distribution.profile().needs_default_route {
-        return Finding::failure(Check::Route, "none", message).forceable().with_action(action);
+        return Finding::failure(Check::Route, "none", message)
+            .forceable()
+            .with_action(Remedy::manual(action));
     }
-    Finding::warning(Check::Route, "none", message)
-        .with_action("set `node_ip` for this host if its detected address is not the right one")
+    Finding::warning(Check::Route, "none", message).with_action(Remedy::manual(
+        "set `node_ip` for this host if its detected address is not the right one",
+    ))
 }
 
 fn ports(host: &HostObservation) -> Vec<Finding> {
@@ -174,7 +183,9 @@ fn ports(host: &HostObservation) -> Vec<Finding> {
                 "stop that process on {} (`ss -ltnp 'sport = :{}'` identifies it)",
                 host.name, observation.port
             );
-            findings.push(Finding::failure(Check::Ports, value, message).with_action(action));
+            findings.push(
+                Finding::failure(Check::Ports, value, message).with_action(Remedy::manual(action)),
+            );
         }
     }
     if findings.is_empty() {

@@ -9,7 +9,6 @@ use super::installation::{credential_faults, describe_credentials};
 use super::nodes::last_failure;
 use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
-use crate::fence::FenceOperation;
 use crate::layout::Distribution;
 use crate::view::{Datastore, MemberView};
 
@@ -64,7 +63,7 @@ pub(super) fn check(
         DataFault::Authorities(message) => failure("damaged", message).with_remedy(
             Remedy::manual(format!("copy these files to {name} from another server or a backup"))
                 .then(Remedy::up())
-                .or_if("there is no copy, run `k3sup-rs restore --snapshot latest`"),
+                .or(Remedy::run("restore --snapshot latest").when("there is no copy")),
         ),
     })
 }
@@ -117,13 +116,7 @@ fn has_started(host: &HostObservation) -> bool {
 /// assumed to have its data, so that no advice discards what it may hold.
 pub(super) fn cluster_repair(cluster: &ClusterFacts, inspections: &Inspections) -> Option<Remedy> {
     if let Some(fence) = inspections.values().find_map(|inspection| inspection.fence.as_ref()) {
-        let advice = match fence.operation {
-            FenceOperation::Superseded => Remedy::run("restore --resume"),
-            FenceOperation::Rollback => Remedy::run("restore --rollback"),
-            FenceOperation::Restore | FenceOperation::Recover => Remedy::run("restore --resume")
-                .or_if("the operation was a mistake, run `k3sup-rs restore --rollback` instead"),
-        };
-        return Some(advice);
+        return Some(fence.remedy());
     }
     let (mut intact, mut lost) = (0, 0);
     // `recover` judges a store by its log alone, so it could choose one that is damaged elsewhere.

@@ -117,8 +117,11 @@ fn unreachable_finding(host: &HostObservation, reason: &str) -> Finding {
 }
 
 /// Returns the recommended action for an unreachable host.
-fn unreachable_host_action(host: &HostObservation) -> String {
-    host.lost_hint.clone().unwrap_or_else(|| format!("check that `ssh {}` works", host.name))
+fn unreachable_host_action(host: &HostObservation) -> Remedy {
+    match &host.lost_hint {
+        Some(hint) => Remedy::from_hint(hint),
+        None => Remedy::manual(format!("check that `ssh {}` works", host.name)),
+    }
 }
 
 /// Sorts findings by host in inventory order, with cluster-wide findings first, and then by check.

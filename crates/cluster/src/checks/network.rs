@@ -8,6 +8,7 @@ use super::cluster_facts::{ClusterFacts, HostObservation, ProbeObservation};
 use super::finding::{Check, Finding};
 use super::inspection::Inspections;
 use super::limits::RTT_WARNED_US;
+use super::remedy::Remedy;
 use super::text::format_ms;
 use crate::layout::{Distribution, Role};
 use crate::protocol::ProbeOutcome;
@@ -104,7 +105,9 @@ fn failed_probe_findings(host: &HostObservation) -> Vec<Finding> {
             host.node_ip.as_deref().unwrap_or(&host.name),
         );
         let action = mtu_action(reason, &host.name, to).unwrap_or(action);
-        Finding::failure(Check::Network, value.clone(), message).forceable().with_action(action)
+        Finding::failure(Check::Network, value.clone(), message)
+            .forceable()
+            .with_action(Remedy::manual(action))
     };
     failed.iter().map(finding).collect()
 }
@@ -141,7 +144,7 @@ pub(super) fn blocked_ports(cluster: &ClusterFacts, inspections: &Inspections) -
         );
         let action = mtu_action(&reason, from, to).unwrap_or(action);
         let finding = Finding::failure(Check::Network, format!("{ports} blocked"), message);
-        findings.push(finding.forceable().with_action(action).for_host(host));
+        findings.push(finding.forceable().with_action(Remedy::manual(action)).for_host(host));
     }
     findings
 }
@@ -206,7 +209,7 @@ fn check_round_trip(host: &HostObservation) -> Option<Finding> {
          [heartbeat-interval={heartbeat_ms}, election-timeout={}]`",
         heartbeat_ms * 10,
     );
-    Some(Finding::warning(Check::RoundTrip, value, message).with_action(action))
+    Some(Finding::warning(Check::RoundTrip, value, message).with_action(Remedy::manual(action)))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding, Severity};
 use super::machine::check_cgroups;
+use super::remedy::Remedy;
 use crate::rolling::skew::Version;
 
 /// A major and a minor version.
@@ -124,10 +125,10 @@ fn containerd(kubelet: &KubeletInspection, target: Series) -> Option<Finding> {
         let message = format!("{value} is older than recommended for Kubernetes {target}");
         Finding::warning(Check::System, value, message)
     };
-    Some(finding.with_action(format!(
+    Some(finding.with_action(Remedy::manual(format!(
         "install containerd {advised} or later, from a newer release of the system or as the \
          package containerd.io of Docker's repository"
-    )))
+    ))))
 }
 
 /// Returns the finding for a host of K3s, which starts without the module.
@@ -162,9 +163,9 @@ fn missing(prerequisite: Prerequisite, target: Series) -> Finding {
         ),
     };
     if prerequisite == Prerequisite::Glibc && target > LAST_WITH_GLIBC {
-        return Finding::warning(Check::System, value, message).with_action(action);
+        return Finding::warning(Check::System, value, message).with_action(Remedy::manual(action));
     }
-    Finding::failure(Check::System, value, message).with_action(action)
+    Finding::failure(Check::System, value, message).with_action(Remedy::manual(action))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use super::cluster_facts::ClusterFacts;
 use super::finding::{Check, Finding};
 use super::inspection::HostInspection;
+use super::remedy::Remedy;
 
 /// The prefixes of the interfaces that network plugins create. `*` marks Calico's blackhole routes.
 const PLUGIN_INTERFACES: &[&str] = &[
@@ -82,7 +83,7 @@ pub(super) fn check(cluster: &ClusterFacts, inspection: &HostInspection) -> Vec<
         let why = "an address in both networks is reached in only one of them";
         Some(
             Finding { why, ..Finding::warning(Check::Route, "overlap", message) }
-                .with_action(action),
+                .with_action(Remedy::manual(action)),
         )
     };
     let routes = inspection.route_table.lines().filter_map(Route::parse);

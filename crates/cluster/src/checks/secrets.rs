@@ -1,6 +1,7 @@
 //! Checks that the datastore holds no Secret in plain text.
 
 use super::finding::{Check, Finding};
+use super::remedy::Remedy;
 use super::workloads::names;
 use crate::protocol::store::StoredSecrets;
 
@@ -25,7 +26,7 @@ pub fn check_secrets(stored: Result<&StoredSecrets, &str>, is_configured: bool) 
         Some(problem) => Finding {
             why: "whoever can read a server's disk or a snapshot can read those Secrets",
             ..Finding::warning(Check::Kubernetes, "Secrets in plain text", problem)
-                .with_action("run `k3sup-rs secrets-encrypt enable`")
+                .with_action(Remedy::run("secrets-encrypt enable"))
         },
     })
 }

@@ -2,6 +2,7 @@
 
 use super::cluster_facts::ClusterFacts;
 use super::finding::{Check, Finding};
+use super::remedy::Remedy;
 use super::store::best_view;
 use super::text::format_duration;
 use crate::snapshots::ServerSnapshotStatus;
@@ -23,8 +24,8 @@ fn check_server(cluster: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Fi
     let to_failure = |warning: String| {
         let message = warning.trim_start_matches(&format!("{}: ", status.node)).to_owned();
         Finding::failure(Check::Snapshots, value.clone(), message).with_action(
-            "check the server's snapshot directory and S3 settings; then run `k3sup-rs \
-                 snapshot save --all`",
+            Remedy::manual("check the server's snapshot directory and S3 settings")
+                .then(Remedy::run("snapshot save --all")),
         )
     };
     // A failure to list S3 does not prove that a snapshot is missing there.
@@ -33,10 +34,9 @@ fn check_server(cluster: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Fi
         confirmed_status.warnings().into_iter().map(to_failure).collect();
     if let Some(message) = status.s3_warning() {
         let finding = Finding::warning(Check::Snapshots, value.clone(), message);
-        findings.push(
-            finding
-                .with_action("check the server's S3 settings and its connection to the endpoint"),
-        );
+        findings.push(finding.with_action(Remedy::manual(
+            "check the server's S3 settings and its connection to the endpoint",
+        )));
     }
     if findings.is_empty() {
         findings.push(Finding::passed(Check::Snapshots, value));

@@ -122,10 +122,9 @@ fn member_down_finding(
     let name = display_name(member);
     let (cause, remedy) = match host {
         None => ("its host is not in the inventory".to_owned(), stray_member_remedy(member)),
-        Some(host @ HostObservation { lost: Some(reason), .. }) => (
-            format!("its host cannot be reached: {reason}"),
-            Remedy::from_hint(&super::unreachable_host_action(host)),
-        ),
+        Some(host @ HostObservation { lost: Some(reason), .. }) => {
+            (format!("its host cannot be reached: {reason}"), super::unreachable_host_action(host))
+        }
         Some(host) if host.view.is_none() => {
             (describe_unresponsive(host, symptoms).1, Remedy::up())
         }
@@ -166,9 +165,7 @@ fn check_learner(
     let age_s = view.nodes.iter().find(|node_view| node_view.name == node);
     let age_s = age_s.map(|node_view| cluster.now_unix_s.saturating_sub(node_view.created_unix_s));
     let remedy = match cluster.host_of_member(member) {
-        Some(host) => {
-            Remedy::up().or_if(format!("that fails, run `k3sup-rs replace {}`", host.name))
-        }
+        Some(host) => Remedy::up().or(Remedy::replace(&host.name).when("that fails")),
         None => stray_member_remedy(member),
     };
     if !member.healthy {

@@ -38,7 +38,7 @@ pub fn in_use(vip: &VirtualIp<'_>, host: &str, mac: &str) -> Finding {
 
 fn unusable(vip: &VirtualIp<'_>, host: &str, problem: &str) -> Finding {
     Finding::failure(Check::Endpoint, "unusable", format!("`api_vip` {} {problem}", vip.address))
-        .with_action(Remedy::manual("correct the inventory").then(Remedy::up()).to_string())
+        .with_action(Remedy::manual("correct the inventory").then(Remedy::up()))
         .for_host(host)
 }
 
@@ -106,8 +106,8 @@ pub fn check_operation(vip: &VirtualIp<'_>) -> Vec<Finding> {
                 "that does not help, see why the health check fails in the log of the service \
                  {SERVICE}"
             ));
-            let finding = Finding::failure(Check::Endpoint, "no holder", message)
-                .with_action(remedy.to_string());
+            let finding =
+                Finding::failure(Check::Endpoint, "no holder", message).with_action(remedy);
             findings.extend(ready().map(|it| finding.clone().for_host(it.name)));
         }
         several => {
@@ -118,7 +118,7 @@ pub fn check_operation(vip: &VirtualIp<'_>) -> Vec<Finding> {
                 Some(host) => format!("remove {address} from {}", host.name),
                 None => "allow VRRP (IP protocol 112) between the servers".to_owned(),
             };
-            let finding = finding.with_action(Remedy::manual(step).then(Remedy::up()).to_string());
+            let finding = finding.with_action(Remedy::manual(step).then(Remedy::up()));
             findings.extend(several.iter().map(|host| finding.clone().for_host(host)));
         }
     }
@@ -142,7 +142,7 @@ fn check_service<'a>(vip: &VirtualIp<'a>, server: &VirtualIpHost<'a>) -> Option<
     let message = format!("the service {SERVICE} (keepalived for the virtual IP) {problem}");
     Some(
         Finding::failure(Check::Endpoint, value, message)
-            .with_action(Remedy::up().to_string())
+            .with_action(Remedy::up())
             .for_host(server.name),
     )
 }

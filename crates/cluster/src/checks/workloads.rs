@@ -1,6 +1,7 @@
 //! Checks whether applications survive the loss of a node, and whether their network works.
 
 use super::finding::{Check, Finding};
+use super::remedy::Remedy;
 
 /// The number of objects that a finding names.
 const NAMES_MAX: usize = 10;
@@ -87,7 +88,7 @@ pub fn blocking_budget(description: &str) -> Finding {
         "blocks drains",
         format!("{problem}, so `reboot` and `upgrade` cannot drain its nodes"),
     )
-    .with_action(advice)
+    .with_action(Remedy::manual(advice))
 }
 
 /// Checks the address in the kubeconfig. `server` is the only server that it leads to, if any.
@@ -96,8 +97,9 @@ pub fn check_endpoint(url: &str, server: Option<&str>) -> Finding {
     let message = format!(
         "the kubeconfig points at {server} ({url}); if that server dies, kubectl fails although the cluster runs"
     );
-    Finding::warning(Check::Endpoint, url, message)
-        .with_action("set `api_vip` to a free address, add a load balancer, or set `api_endpoint` to a name for all servers; see docs/guide/loadbalancers.md")
+    let step = "set `api_vip` to a free address, add a load balancer, or set `api_endpoint` to a \
+                name for all servers; see docs/guide/loadbalancers.md";
+    Finding::warning(Check::Endpoint, url, message).with_action(Remedy::manual(step))
 }
 
 fn check_scheduling(node: &NodeLoss) -> Option<Finding> {
@@ -105,7 +107,8 @@ fn check_scheduling(node: &NodeLoss) -> Option<Finding> {
     if let Some(problem) = &node.problem {
         let message = format!("Kubernetes reports the node as not Ready: {problem}");
         return Some(
-            Finding::failure(Check::Kubernetes, "not ready", message).with_action(describe),
+            Finding::failure(Check::Kubernetes, "not ready", message)
+                .with_action(Remedy::manual(describe)),
         );
     }
     node.is_cordoned.then(|| {
@@ -114,7 +117,10 @@ fn check_scheduling(node: &NodeLoss) -> Option<Finding> {
             "cordoned",
             "the node is cordoned, so it cannot take over the pods of another",
         )
-        .with_action(format!("if its maintenance is over: kubectl uncordon {}", node.node))
+        .with_action(Remedy::manual(format!(
+            "if its maintenance is over: kubectl uncordon {}",
+            node.node
+        )))
     })
 }
 
@@ -132,8 +138,10 @@ fn check_services(node: &NodeLoss) -> Finding {
         return Finding::passed(Check::Workloads, "redundant");
     }
     let value = format!("{} at risk", node.services.len() + node.unmanaged_pods.len());
+    let step = "run two or more replicas, and spread them with `topologySpreadConstraints` or \
+                `podAntiAffinity`";
     Finding::warning(Check::Workloads, value, format!("if this node dies, {}", effects.join("; ")))
-        .with_action("run two or more replicas, and spread them with `topologySpreadConstraints` or `podAntiAffinity`")
+        .with_action(Remedy::manual(step))
 }
 
 fn check_volumes(node: &NodeLoss) -> Finding {
@@ -144,23 +152,27 @@ fn check_volumes(node: &NodeLoss) -> Finding {
         "if this node dies, the pods of these claims cannot start elsewhere, because the volumes are on it: {}",
         names(&node.claims)
     );
-    Finding::warning(Check::Volumes, format!("{} local", node.claims.len()), message).with_action(
-        "back up their contents, which no snapshot of the cluster has, or use replicated storage",
-    )
+    let step =
+        "back up their contents, which no snapshot of the cluster has, or use replicated storage";
+    Finding::warning(Check::Volumes, format!("{} local", node.claims.len()), message)
+        .with_action(Remedy::manual(step))
 }
 
 fn check_dns(dns_nodes: &[String], node_count: usize) -> Finding {
     match dns_nodes {
         [] if node_count > 0 => {
-            Finding::failure(Check::Dns, "down", "the cluster's DNS has no ready pod")
-                .with_action("to inspect: kubectl -n kube-system describe pods -l k8s-app=kube-dns")
+            Finding::failure(Check::Dns, "down", "the cluster's DNS has no ready pod").with_action(
+                Remedy::manual(
+                    "to inspect: kubectl -n kube-system describe pods -l k8s-app=kube-dns",
+                ),
+            )
         }
         [only] if node_count > 1 => {
             let message = format!(
                 "CoreDNS runs only on {only}; if that node dies, no pod resolves names until it is rescheduled"
             );
             Finding::warning(Check::Dns, "1 node", message)
-                .with_action("run a ready replica on a second node")
+                .with_action(Remedy::manual("run a ready replica on a second node"))
         }
         nodes => Finding::passed(Check::Dns, format!("{} nodes", nodes.len())),
     }
@@ -172,20 +184,25 @@ fn check_network(result: &NetworkResult, has_dns: bool) -> Finding {
             Check::PodNetwork,
             "untested",
             format!("the pod of the network test did not run: {problem}"),
-        );
+        )
+        .with_action(Remedy::manual("remove that cause, and repeat the test"));
     }
     if !result.unreachable.is_empty() {
         let message = format!("its pods cannot reach the pods on {}", names(&result.unreachable));
+        let step = "check that firewalls pass the pod network and its overlay's UDP port, and the \
+                    nodes' routes";
         return Finding::failure(Check::PodNetwork, "unreachable", message)
-            .with_action("check that firewalls pass the pod network and its overlay's UDP port, and the nodes' routes");
+            .with_action(Remedy::manual(step));
     }
     if !result.stalled.is_empty() {
         let message = format!(
             "small responses arrive from the pods on {}, but large ones stall",
             names(&result.stalled)
         );
+        let step = "lower the MTU of the nodes' interfaces to that of the path between them, and \
+                    restart the nodes";
         return Finding::failure(Check::PodNetwork, "mtu", message)
-            .with_action("lower the MTU of the nodes' interfaces to that of the path between them, and restart the nodes");
+            .with_action(Remedy::manual(step));
     }
     if has_dns && !result.resolves_names {
         return Finding::failure(
@@ -193,9 +210,9 @@ fn check_network(result: &NetworkResult, has_dns: bool) -> Finding {
             "no dns",
             "its pods cannot resolve the names of Services",
         )
-        .with_action(
+        .with_action(Remedy::manual(
             "check kube-proxy on this node, and: kubectl -n kube-system logs -l k8s-app=kube-dns",
-        );
+        ));
     }
     Finding::passed(Check::PodNetwork, "connected")
 }

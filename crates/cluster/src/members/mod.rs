@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod tests;
 
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
 use super::safety::{SafetyFinding, SafetyRule, node_of};
@@ -49,20 +50,23 @@ pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, S
     }
     if remaining == 0 {
         let message = format!("{node} is the only server: the cluster would end");
-        return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(
-            "`k3sup-rs reset` removes a cluster; to move it to another host, add that \
-                 host as a server, run `k3sup-rs up`, and then remove this one",
-        ));
+        let remedy = Remedy::manual("add that host as a server")
+            .then(Remedy::up())
+            .then_again()
+            .to("move it to another host")
+            .or(Remedy::run("reset").when("the cluster is to end"));
+        return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(remedy));
     }
     if view.leader_id.is_none() {
         let message = format!(
             "the cluster has no leader: {healthy_count} of {remaining} voters other than {node} \
              respond, so the membership cannot change"
         );
-        return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(
-            "bring a server back (`k3sup-rs up`); if too many are permanently lost, use \
-                 `k3sup-rs recover`",
-        ));
+        let remedy = Remedy::up()
+            .to("bring a server back")
+            .then_again()
+            .or(Remedy::run("recover").when("too many are permanently lost"));
+        return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(remedy));
     }
     let needed = quorum(remaining);
     if healthy_count < needed {
@@ -74,10 +78,11 @@ pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, S
             "without {node}, {healthy_count} of {remaining} voters are left and {needed} are needed: {} is down",
             down.join(", ")
         );
-        return Err(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(format!(
-            "bring {} back (`k3sup-rs up`), or replace that one first",
-            down.join(", ")
-        )));
+        let start = Remedy::up().to(&format!("bring {} back", down.join(", "))).then_again();
+        let replace =
+            |name: &&str| Remedy::replace(name).then_again().when(&format!("{name} is damaged"));
+        let remedy = down.iter().map(replace).fold(start, Remedy::or);
+        return Err(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(remedy));
     }
     Ok(impact)
 }

@@ -11,6 +11,7 @@ pub mod skew;
 mod tests;
 mod version;
 
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::quorum::quorum;
 
 use self::server_order::ServerCondition;
@@ -41,8 +42,7 @@ pub fn check_feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<
     let Some(view) = view.filter(|view| !view.members.is_empty()) else { return Ok(()) };
     if view.leader_id.is_none() {
         let message = "the cluster has no leader that a quorum follows";
-        let hint = "`k3sup-rs up` starts the servers that are down; `k3sup-rs status` shows which \
-             are missing";
+        let hint = Remedy::up().which("starts the servers that are down").then_again();
         return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(hint));
     }
     let voters: Vec<&MemberView> = view.members.iter().filter(|member| member.voter).collect();
@@ -64,10 +64,12 @@ pub fn check_feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<
         voters.len(),
         down.join(", ")
     );
-    Err(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(
-        "bring the server that is down back (`k3sup-rs up`), or `k3sup-rs replace` or \
-             `remove` it, and run this again",
-    ))
+    let start = Remedy::up().to("bring the server that is down back").then_again();
+    let remove = |name: &&str| {
+        Remedy::run(&format!("remove {name}")).when(&format!("{name} is lost for good"))
+    };
+    let remedy = down.iter().map(remove).fold(start, Remedy::or);
+    Err(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(remedy))
 }
 
 /// Checks that the server `node` may stop: there is a leader, no learner, and enough other voters

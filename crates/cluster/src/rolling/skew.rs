@@ -3,6 +3,8 @@
 //! The rules are the Kubernetes version skew policy and etcd's supported upgrade paths.
 
 pub use super::version::{Version, is_newer};
+use k3sup_rs_core::__private::Remedy;
+
 use crate::safety::{SafetyFinding, SafetyRule};
 
 /// The maximum number of minor versions that a kubelet may be behind the API servers.
@@ -256,8 +258,8 @@ impl SkewChecker<'_> {
                  versions ahead",
             self.describe_versions(is_too_old)
         );
-        Err(skew_finding(message)
-            .hint(format!("upgrade the agents first: `--limit agents --to {current}`")))
+        let agents = Remedy::run(&format!("upgrade --limit agents --to {current}"));
+        Err(skew_finding(message).hint(agents.to("upgrade the agents first").then_again()))
     }
 
     /// Formats the current versions, as in "server1, server2 run v1.30.4+k3s1; server3 runs
@@ -457,7 +459,7 @@ mod tests {
             reason.starts_with("agent1 runs v1.32.5+k3s1, and servers with v1.36.3+k3s1"),
             "{reason}"
         );
-        assert!(next.ends_with("`--limit agents --to v1.35.6+k3s1`"), "{next}");
+        assert!(next.contains("`k3sup-rs upgrade --limit agents --to v1.35.6+k3s1`"), "{next}");
     }
 
     #[test]

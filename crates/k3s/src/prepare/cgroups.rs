@@ -8,7 +8,8 @@ use k3sup_rs_cluster::checks::requirements::accepts_cgroup_v1;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew::Version;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_distribution::{RunHost, RunState};
 
@@ -55,15 +56,17 @@ impl ReleasePlanner<'_> {
             return Ok(());
         }
         let message = format!(
-            "{}: the kubelet of K3s 1.35 and later does not start on cgroup v1; nothing was changed",
+            "{}: the kubelet of K3s 1.35 and later does not start on cgroup v1",
             refused.join(", ")
         );
-        Err(Failure::new(ExitCode::Refused, message)
-            .hint("boot the host with `systemd.unified_cgroup_hierarchy=1` to use cgroup v2")
-            .hint(
-                "or add `fail-cgroupv1=false` to `kubelet-arg` in `config`, and apply it with \
-                 `k3sup-rs up` before any upgrade",
-            ))
+        let boot = Remedy::manual(
+            "boot the host with `systemd.unified_cgroup_hierarchy=1` to use cgroup v2",
+        );
+        let stay = Remedy::manual("add `fail-cgroupv1=false` to `kubelet-arg` in `config`")
+            .then(Remedy::up().which("applies it before any upgrade"))
+            .then_again()
+            .to("stay on cgroup v1");
+        Err(Refusal::new(message, boot.then_again()).or(stay).nothing_changed().into())
     }
 
     /// Returns the layout of `host` if it has a kubelet on cgroup v1 that is new, or crosses 1.35,

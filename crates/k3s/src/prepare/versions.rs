@@ -8,7 +8,8 @@ use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore, Version, is_newer};
 use k3sup_rs_cluster::view::{Datastore, DiskView, NodeView};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{NodeReads as _, RunHost, RunState};
 use serde_json::Value as Json;
 
@@ -316,10 +317,9 @@ impl ReleasePlanner<'_> {
 fn unknown_version_failure() -> Failure {
     let message =
         "the servers have cluster data, but no K3s binary remains from which to read its version";
-    Failure::new(ExitCode::Refused, message).hint(
-        "set `k3s_version` in the inventory to the version that the cluster ran; nothing \
-             was changed",
-    )
+    let remedy =
+        Remedy::manual("set `k3s_version` in the inventory to the version that the cluster ran");
+    Refusal::new(message, remedy.then_again()).nothing_changed().into()
 }
 
 #[cfg(test)]

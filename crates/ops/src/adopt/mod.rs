@@ -9,6 +9,7 @@ pub use discover::RunningCluster;
 use discover::discover;
 use k3sup_rs_ansible::inventory::{Inventory, InventoryDocument, InventorySources, is_secret_name};
 use k3sup_rs_ansible::template::with_templates_disabled;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml;
@@ -56,8 +57,9 @@ pub async fn adopt(context: &Context, request: &AdoptRequest) -> Result<AdoptOut
     let path = &context.options.inventory;
     let file = path.display().to_string();
     if path.exists() && !request.overwrite {
-        let failure = Failure::new(ExitCode::Refused, format!("{file} already exists"));
-        return Err(failure.hint("choose another file with `-o`, or add `--overwrite`"));
+        let choose = Remedy::manual("choose another file with `-o`").then_again();
+        let overwrite = Remedy::again_with("--overwrite").to("replace it");
+        return Err(Refusal::new(format!("{file} already exists"), choose).or(overwrite).into());
     }
     let connections: Result<Vec<_>, Failure> =
         request.hosts.iter().map(|host| request.connection(host)).collect();

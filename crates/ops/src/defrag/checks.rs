@@ -1,6 +1,7 @@
 //! The preconditions of `defrag`, and its advice when they fail. Performs no I/O.
 
 use k3sup_rs_cluster::protocol::{HostErrorKind, StoreStatus};
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use crate::client::{ClientError, ErrorCause};
@@ -25,13 +26,19 @@ pub(super) fn preconditions(
     force: bool,
 ) -> Result<Vec<String>, Failure> {
     if members.iter().any(|member| member.is_corrupt) {
-        return Err(Failure::new(ExitCode::Refused, "the store has a CORRUPT alarm")
-            .hint("`k3sup-rs doctor` names the corrupt member and the command that replaces it"));
+        let remedy = Remedy::run("doctor")
+            .which("names the corrupt member and the command that replaces it")
+            .then(Remedy::manual("run that command"))
+            .then_again();
+        return Err(Refusal::new("the store has a CORRUPT alarm", remedy).into());
     }
     let voters = members.first().map(|member| member.voters.as_slice()).unwrap_or_default();
     if members.iter().any(|member| voters.iter().all(|(id, _)| *id != member.id)) {
-        return Err(Failure::new(ExitCode::Refused, "the servers belong to different clusters")
-            .hint("`k3sup-rs doctor` shows which cluster each server belongs to"));
+        let remedy = Remedy::run("doctor")
+            .which("shows which cluster each server belongs to")
+            .then(Remedy::manual("follow its advice"))
+            .then_again();
+        return Err(Refusal::new("the servers belong to different clusters", remedy).into());
     }
     let absent = voters.iter().filter(|(id, _)| members.iter().all(|member| member.id != *id));
     let absent: Vec<&str> = absent.map(|(_, name)| name.as_str()).collect();
@@ -39,20 +46,20 @@ pub(super) fn preconditions(
         return Ok(Vec::new());
     }
     let names = absent.join(", ");
-    let refusal = |reason: &str| {
-        let message = format!("{reason}: no answer from {names}\n{}", problems.join("\n"));
-        Failure::new(ExitCode::Refused, message.trim_end())
+    let message = |reason: &str| {
+        format!("{reason}: no answer from {names}\n{}", problems.join("\n")).trim_end().to_owned()
     };
     if absent.len() * 2 >= voters.len() {
-        return Err(refusal("compacting needs a quorum")
-            .hint("run `k3sup-rs up`, which starts the servers that are down"));
+        let start = Remedy::up().which("starts the servers that are down").then_again();
+        return Err(Refusal::new(message("compacting needs a quorum"), start).into());
     }
     // A full store refuses writes anyway, so there is no availability left to protect.
     if !force && !members.iter().any(|member| member.is_full) {
-        return Err(refusal(
-            "a member is down, and defragmenting makes each other member unavailable in turn",
-        )
-        .hint("start the member first with `k3sup-rs up`, or pass --force"));
+        let reason =
+            "a member is down, and defragmenting makes each other member unavailable in turn";
+        let start = Remedy::up().to("start the member first").then_again();
+        let force = Remedy::again_with("--force").to("defragment the others anyway");
+        return Err(Refusal::new(message(reason), start).or(force).into());
     }
     Ok(vec![format!("not defragmented: {names}; run this again when all members are up")])
 }
@@ -70,8 +77,8 @@ pub(super) fn check_free_space(
     let (needed, free) = (bytes(needed), bytes(free_bytes));
     let message =
         format!("{server}: defragmenting needs {needed} of free disk space, it has {free}");
-    Err(Failure::new(ExitCode::Refused, message)
-        .hint("no member was defragmented; free some space, for example old snapshots, and run this again"))
+    let remedy = Remedy::manual(format!("free some space on {server}, for example old snapshots"));
+    Err(Refusal::new(message, remedy.then_again()).unchanged("no member was defragmented").into())
 }
 
 /// Checks the quota of a defragmented member: an error if it is still full, a warning if it is

@@ -13,6 +13,7 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiBody, ApiError, ApiRequest, ApiVerb, Change, KubernetesApi,
 };
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_kube::{Client, Transport};
@@ -55,8 +56,9 @@ pub(crate) fn require_other_api_server(
     }
     let names: Vec<&str> = api_servers(inventory).map(|host| host.name.as_str()).collect();
     let message = format!("no server besides {} runs the API", names.join(" and "));
-    Err(Failure::new(ExitCode::Refused, message)
-        .hint("nothing was changed; first add a `control-plane` server with `k3sup-rs up`"))
+    let remedy =
+        Remedy::manual("first add a `control-plane` server to the inventory").then(Remedy::up());
+    Err(Refusal::new(message, remedy.then_again()).nothing_changed().into())
 }
 
 /// Returns the servers that run the store, or connect to an external one.

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::rolling::skew::Version;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_kube::Client;
 use k3sup_rs_kube::removed_apis::in_use;
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -41,8 +42,10 @@ pub(crate) async fn check(
         "clients still use APIs that {version} removes:\n{}",
         Vec::from_iter(apis).join("\n")
     );
-    Err(Failure::new(ExitCode::Refused, message).hint(
-        "migrate those clients. An API server remembers a request until it restarts, so then run \
-         `k3sup-rs restart --limit servers`, or pass `--allow-removed-apis`. Nothing was changed",
-    ))
+    let restart =
+        Remedy::restart("servers").because("an API server remembers a request until it restarts");
+    Err(Refusal::new(message, Remedy::manual("migrate those clients").then(restart).then_again())
+        .or(Remedy::again_with("--allow-removed-apis").to("upgrade anyway"))
+        .nothing_changed()
+        .into())
 }

@@ -12,6 +12,7 @@ use k3sup_rs_cluster::members::RemovalImpact;
 use k3sup_rs_cluster::rolling::gates;
 use k3sup_rs_cluster::safety::{SafetyFinding, node_of};
 use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
 use k3sup_rs_runner::reach::InventoryConnector;
@@ -148,8 +149,8 @@ fn would_rejoin(inventory: &Inventory, name: &str, impact: &RemovalImpact) -> Fa
     let message = format!(
         "{name} is a running server whose host {obstacle}, so it would rejoin after its removal"
     );
-    Failure::new(ExitCode::Refused, message)
-        .hint(format!("{fix}{alternative}; nothing was changed"))
+    let remedy = Remedy::manual(format!("{fix}{alternative}")).then_again();
+    Refusal::new(message, remedy).nothing_changed().into()
 }
 
 /// Lets runs on `inventory` change the K3s of the hosts that are `joining` and of no other member:
@@ -205,11 +206,7 @@ async fn is_reachable(inventory: &Inventory, connector: &InventoryConnector, nam
 
 /// Converts a safety finding into the failure that stops a command.
 pub(crate) fn refused(finding: &SafetyFinding) -> Failure {
-    let failure = Failure::new(ExitCode::Refused, format!("the operation is not safe: {finding}"));
-    match &finding.hint {
-        Some(hint) => failure.hint(hint.clone()),
-        None => failure,
-    }
+    Refusal::new(format!("the operation is not safe: {finding}"), finding.remedy()).into()
 }
 
 impl LeavingNode {

@@ -1,13 +1,13 @@
 //! Removes a node from the cluster permanently.
 
 use k3sup_rs_ansible::inventory::HostMention;
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::{Fate, LeavingNode, assess, converge, inventory_for, report_pending_changes};
 use crate::Context;
 use crate::kubernetes::require_other_api_server;
 use crate::operation::{OperationRequest, OperationSpec};
-use crate::token::unfinished_rotation;
+use crate::token::is_rotating;
 
 /// The result of removing a node.
 #[derive(Debug)]
@@ -28,8 +28,11 @@ pub async fn remove(context: &Context, name: &str) -> Result<RemoveOutcome, Fail
 node.announce_volumes(context, Fate::Stranded).await?;
             operation.begin(&question(&node)).await?;
             let mut changed = node.leave(context, "remove.yml").await?;
-            match converge(context, node.inventory.clone().without(name)).await {
-                Err(failure) if failure.message == unfinished_rotation().message => {
+            let remaining = node.inventory.clone().without(name);
+            match converge(context, remaining.clone()).await {
+                Err(failure)
+                    if failure.code == ExitCode::Refused && is_rotating(context, &remaining).await =>
+                {
                     context.observer().warning(&format!(
                         "a token rotation is unfinished, so the other hosts were not updated. Delete \
                          {name} from the inventory, and run `k3sup-rs token rotate` and `k3sup-rs up`"

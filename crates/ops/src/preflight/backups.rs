@@ -2,6 +2,7 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::total_loss::{Prediction, Risk, Volumes};
@@ -16,19 +17,15 @@ use crate::{Context, kubernetes};
 /// The value of the finding whose message says what could be restored after a total loss.
 pub const TOTAL_LOSS: &str = "total loss";
 
-const NODE_ADVICE: &str =
-    "remove the cause; then run `k3sup-rs up`; then run `k3sup-rs volume backup`";
-const VOLUME_ADVICE: &str = "remove the cause; then run `k3sup-rs volume backup`";
-
 fn finding(
     check: Check,
     severity: Severity,
     value: &str,
     message: String,
-    action: Option<&str>,
+    remedy: Option<Remedy>,
 ) -> Finding {
     let why = "only a backup outside the cluster outlasts its machines";
-    let (value, action) = (value.to_owned(), action.map(str::to_owned));
+    let (value, action) = (value.to_owned(), remedy.map(String::from));
     Finding {
         check,
         host: None,
@@ -69,38 +66,43 @@ pub(super) async fn examine(
         Prediction::new(context, inventory, bucket.as_ref(), &own, volumes).await;
     let mut findings = vec![finding(Check::Snapshots, Severity::Good, TOTAL_LOSS, summary, None)];
     findings.extend(risks.into_iter().map(|Risk { message, advice }| {
-        finding(Check::Snapshots, Severity::Warning, "not off-site", message, Some(&advice))
+        let remedy = Remedy::from_hint(&advice);
+        finding(Check::Snapshots, Severity::Warning, "not off-site", message, Some(remedy))
     }));
     let volumes = cluster.map(|(placement, _, survey)| survey.list(inventory, &placement));
     if let Some(S3ProbeResult { failure: Some(reason), is_rejected, .. }) = bucket {
         let severity = if is_rejected { Severity::Bad } else { Severity::Warning };
-        let advice =
-            "correct `snapshot.s3` or the connection to its endpoint; then run `k3sup-rs up`";
+        let remedy = Remedy::manual("correct `snapshot.s3` or the connection to its endpoint");
         findings.push(finding(
             Check::Snapshots,
             severity,
             "S3",
             format!("`snapshot.s3` does not work on {reason}"),
-            Some(advice),
+            Some(remedy.then(Remedy::up())),
         ));
     }
     let VolumeList { volumes, problems, .. } =
         volumes.filter(|_| volume::is_enabled(inventory)).unwrap_or_default();
-    let mut add = |severity, message, advice: &str| {
-        findings.push(finding(Check::Volumes, severity, "backup", message, Some(advice)));
+    let mut add = |severity, message, remedy| {
+        findings.push(finding(Check::Volumes, severity, "backup", message, Some(remedy)));
     };
+    let (repair, backup) = (|| Remedy::manual("remove the cause"), || Remedy::run("volume backup"));
     for problem in problems {
-        add(Severity::Warning, problem, NODE_ADVICE);
+        add(Severity::Warning, problem, repair().then(Remedy::up()).then(backup()));
     }
     for volume in volumes {
         let failure = volume.failure.iter().map(|it| (Severity::Bad, it));
         for (severity, text) in
             failure.chain(volume.warnings.iter().map(|it| (Severity::Warning, it)))
         {
-            add(severity, format!("volume {}: {text}", volume.claim), VOLUME_ADVICE);
+            add(severity, format!("volume {}: {text}", volume.claim), repair().then(backup()));
         }
         for (fact, advice) in volume.describe_holds() {
-            add(Severity::Warning, format!("volume {}: {fact}", volume.claim), &advice);
+            add(
+                Severity::Warning,
+                format!("volume {}: {fact}", volume.claim),
+                Remedy::from_hint(&advice),
+            );
         }
     }
     findings

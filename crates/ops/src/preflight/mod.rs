@@ -14,6 +14,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::__private::{acknowledge, acknowledgement_problem};
 use k3sup_rs_cluster::checks::{Check, ClusterFacts, Finding, HostObservation, Severity, refusal};
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
 use k3sup_rs_distribution::settings::eval_host_var;
@@ -72,7 +73,9 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
         findings.iter().filter_map(|finding| finding.host.clone()).collect();
     for mut finding in workloads.unwrap_or_default() {
         if finding.check == Check::Volumes && crate::volume::is_enabled(&inventory) {
-            finding.action = finding.action.map(|_| "use replicated storage if they cannot wait until `replace` has restored their backups".to_owned());
+            let step = "use replicated storage if they cannot wait until `replace` has restored \
+                        their backups";
+            finding.action = finding.action.map(|_| Remedy::manual(step).into());
         }
         // An adopted node may have another name than its host.
         if let Some(node) = finding.host.take_if(|node| !surveyed.contains(node)) {
@@ -129,7 +132,7 @@ fn interrupted_run(inventory: &Inventory) -> Option<Finding> {
         value: "interrupted".to_owned(),
         message: format!("the last run, `{}`, was interrupted", run.beginning.what),
         why: "an unfinished operation may have changed only some of the hosts",
-        action: Some("run the same command again".to_owned()),
+        action: Some(Remedy::manual("run the same command again").into()),
         forceable: false,
         fixable: false,
     })
@@ -241,8 +244,8 @@ fn refuse_foreign_data(cluster: &ClusterFacts, name: &str) -> Result<(), Failure
     let address = host.node_ip.as_deref().unwrap_or(name);
     let message =
         format!("the new host {address} has the data of another cluster in {}", host.data_dir);
-    Err(Failure::new(ExitCode::Refused, message)
-        .hint("uninstall that node first, or choose another host; nothing was changed"))
+    let remedy = Remedy::manual("uninstall that node first, or choose another host").then_again();
+    Err(Refusal::new(message, remedy).nothing_changed().into())
 }
 
 /// A sink that reports only warnings immediately. Everything else is reported in the findings.

@@ -2,7 +2,8 @@
 //! in `--leave-out` to continue without it.
 
 use k3sup_rs_cluster::restore::RestoreServerState;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 
 use super::job::RestoreJob;
 use super::servers::RestoreServers;
@@ -17,10 +18,8 @@ const HEADROOM_BYTES: u64 = 128 * 1024 * 1024;
 /// and a checkpoint is written next to the data.
 const SNAPSHOT_GROWTH_FACTOR: u64 = 6;
 
-/// Returns the error for a restore that is refused before anything was touched.
-pub(crate) fn refusal_error(message: String) -> Failure {
-    Failure::new(ExitCode::Refused, message).hint("nothing was stopped or changed")
-}
+/// The last hint of a restore that is refused before anything was touched.
+pub(crate) const UNTOUCHED: &str = "nothing was stopped or changed";
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("not enough disk space: {} free, up to {} needed", units::bytes(*.free), units::bytes(*.needed))]
@@ -62,9 +61,9 @@ pub(super) async fn run_checks(
                          its old data",
                     host.name
                 );
-                return Err(
-                    refusal_error(message).hint("remove --leave-out, or power off the host")
-                );
+                let remedy =
+                    Remedy::manual("remove --leave-out, or power off the host").then_again();
+                return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
             }
             (false, true) => notes.push(job.distribution.left_out_note(&host.name)),
             (true, false) => {}
@@ -87,11 +86,19 @@ pub(super) async fn run_checks(
             notes.push(format!("{}: its identity.json is damaged; it gets a new one", server.name));
         }
         // The store may be on a separate disk.
-        let space = server.client.space(server.data_path("server/db")).await?;
-        let shortage = check_free_space(space.free_bytes, bytes).err();
-        if let Some(reason) = space.write_problem.or(shortage.map(|it| it.to_string())) {
-            return Err(refusal_error(format!("{}: {reason}", server.name)));
-        }
+        let path = server.data_path("server/db");
+        let space = server.client.space(path.clone()).await?;
+        let name = &server.name;
+        let (reason, step) = match (space.write_problem, check_free_space(space.free_bytes, bytes))
+        {
+            (Some(reason), _) => (reason, format!("make {path} writable on {name}")),
+            (None, Err(shortage)) => {
+                (shortage.to_string(), format!("free up space under {path} on {name}"))
+            }
+            (None, Ok(())) => continue,
+        };
+        let refusal = Refusal::new(format!("{name}: {reason}"), Remedy::manual(step).then_again());
+        return Err(refusal.unchanged(UNTOUCHED).into());
     }
     let serving_view = servers.connected.iter().find_map(|server| {
         let view = server.view.as_ref()?;

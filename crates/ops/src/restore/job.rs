@@ -9,10 +9,12 @@ use k3sup_rs_cluster::fence::{Fence, FenceOperation, FenceStage, backup_dir_name
 use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::restore;
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_runner::OperationLock;
 
+use super::check::UNTOUCHED;
 use super::execution::Execution;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
@@ -222,18 +224,20 @@ impl RestoreJob<'_> {
     /// Returns the error for a plan that cannot proceed. Unless `has_started` is set, a hint says
     /// that nothing was changed.
     pub(super) fn blocked_error(blocker: &restore::RestoreBlocker, has_started: bool) -> Failure {
-        let code = match blocker {
-            restore::RestoreBlocker::Unreachable(_) => ExitCode::Unreachable,
-            restore::RestoreBlocker::OtherFence { .. } => ExitCode::Refused,
+        let message = blocker.to_string();
+        let failure = match blocker {
+            restore::RestoreBlocker::Unreachable(_) => Failure::new(ExitCode::Unreachable, message)
+                .hint(
+                    "make each server reachable, or pass --leave-out SERVER for each server \
+                 that is permanently lost",
+                ),
+            restore::RestoreBlocker::OtherFence { .. } => {
+                let remedy = Remedy::manual("wait until the other run has ended")
+                    .then(Remedy::run("restore --resume").which("continues the newest operation"));
+                Refusal::new(message, remedy).into()
+            }
         };
-        let mut failure = Failure::new(code, blocker.to_string());
-        if matches!(blocker, restore::RestoreBlocker::Unreachable(_)) {
-            failure = failure.hint(
-                "make each server reachable, or pass --leave-out SERVER for each server \
-                     that is permanently lost",
-            );
-        }
-        if has_started { failure } else { failure.hint("nothing was stopped or changed") }
+        if has_started { failure } else { failure.hint(UNTOUCHED) }
     }
 
     /// Returns the snapshot directory of `server`.

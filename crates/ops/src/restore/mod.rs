@@ -31,6 +31,7 @@ use k3sup_rs_cluster::fence::{Fence, FenceOperation};
 use k3sup_rs_cluster::restore::{
     RestoreIntent, RestoreServerState, find_unfinished_intent, rollback_intent,
 };
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 pub use release::undo_upgrade;
 pub use request::{RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
@@ -150,12 +151,12 @@ async fn recover_quorum(
     if let Some(intent) = find_unfinished_intent(&states, &now) {
         if intent.operation != FenceOperation::Recover {
             let message = format!("restore {} is unfinished", intent.id);
-            let advice = states.iter().find_map(|host| host.fence.as_ref()).map(Fence::advice);
-            return Err(Failure::new(ExitCode::Refused, message).hint(advice.unwrap_or_default()));
+            return Err(Refusal::new(message, finish_remedy(&states)).into());
         }
         if is_other_source(&intent.first) {
             let message = format!("an unfinished recovery has already reset {}", intent.first);
-            return Err(check::refusal_error(message).hint("`k3sup-rs recover` continues it"));
+            let remedy = Remedy::run("recover").which("continues it");
+            return Err(Refusal::new(message, remedy).unchanged(check::UNTOUCHED).into());
         }
         return continue_unfinished(job, servers, intent).await;
     }
@@ -191,6 +192,15 @@ async fn continue_unfinished(
     job.confirm_and_execute(servers, &states, &intent, None, &notes, "Continue?").await
 }
 
+/// Returns the steps that end the unfinished operation of `states`.
+fn finish_remedy(states: &[RestoreServerState]) -> Remedy {
+    let rejoin = || {
+        Remedy::run("restore --resume")
+            .which("rejoins the servers that hold data of a replaced cluster")
+    };
+    states.iter().find_map(|host| host.fence.as_ref()).map_or_else(rejoin, Fence::remedy)
+}
+
 /// Continues the unfinished `intent` if it restores `requested_snapshot`, and refuses otherwise.
 async fn resume_if_same_snapshot(
     job: &RestoreJob<'_>,
@@ -206,16 +216,8 @@ async fn resume_if_same_snapshot(
             && fence.operation == FenceOperation::Restore
     });
     if !is_same_snapshot {
-        let hint = fences().next().map_or_else(
-            || {
-                "`k3sup-rs restore --resume` rejoins the servers that hold data of a replaced \
-                 cluster"
-                    .to_owned()
-            },
-            Fence::advice,
-        );
         let message = format!("cannot start a new restore: operation {} is unfinished", intent.id);
-        return Err(Failure::new(ExitCode::Refused, message).hint(hint));
+        return Err(Refusal::new(message, finish_remedy(&states)).into());
     }
     let intent = job.without_left_out(intent);
     let notes = [format!("resuming operation {}", intent.id)];

@@ -3,10 +3,11 @@
 use k3sup_rs_cluster::fence::{Fence, FenceOperation};
 use k3sup_rs_cluster::protocol::HostErrorKind;
 use k3sup_rs_cluster::restore::{LogEnd, RestoreServerState};
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::quorum::quorum;
 
-use super::check::refusal_error;
+use super::check::UNTOUCHED;
 use super::job::RestoreJob;
 use super::server::UNKNOWN_CLUSTER;
 use super::servers::RestoreServers;
@@ -18,8 +19,11 @@ pub(super) fn require_no_leader(servers: &RestoreServers<'_>) -> Result<(), Fail
     else {
         return Ok(());
     };
-    Err(refusal_error(format!("the cluster has quorum: its leader is {leader}"))
-        .hint("`k3sup-rs up` starts stopped servers; `k3sup-rs restore` restores a snapshot"))
+    let message = format!("the cluster has quorum: its leader is {leader}");
+    Err(Refusal::new(message, Remedy::up().which("starts stopped servers"))
+        .or(Remedy::run("restore --snapshot latest").to("return to the newest snapshot"))
+        .unchanged(UNTOUCHED)
+        .into())
 }
 
 /// Returns whether a later operation may replace `fence`. Without quorum a rollback cannot finish,
@@ -101,10 +105,12 @@ impl ServerLogs {
         let views = servers.connected.iter().filter_map(|server| server.view.as_ref());
         let voters = views.map(|view| view.members.len()).max().unwrap_or(states.len());
         if states.iter().all(|host| host.reachable) && sound >= quorum(voters) {
-            return Err(refusal_error(format!(
+            let message = format!(
                 "{sound} of {voters} servers are reachable and have their data, which is a quorum"
-            ))
-            .hint("`k3sup-rs up` starts them; `recover --from SERVER` forces a recovery"));
+            );
+            let refusal = Refusal::new(message, Remedy::up().which("starts them"));
+            let force = self.recover_from_newest().map(|it| it.to("force a recovery"));
+            return Err(force.into_iter().fold(refusal, Refusal::or).unchanged(UNTOUCHED).into());
         }
         Ok(())
     }
@@ -132,9 +138,14 @@ impl ServerLogs {
             None => "no reachable server has a log to recover from".to_owned(),
         }];
         lines.extend_from_slice(&self.damage);
-        refusal_error(lines.join("\n")).hint(match self.ends.last() {
-            Some((_, name)) => format!("`k3sup-rs recover --from {name}` uses the most recent log"),
-            None => "`k3sup-rs restore --snapshot latest` restores the newest snapshot".to_owned(),
-        })
+        let restore =
+            || Remedy::run("restore --snapshot latest").which("restores the newest snapshot");
+        let remedy = self.recover_from_newest().unwrap_or_else(restore);
+        Refusal::new(lines.join("\n"), remedy).unchanged(UNTOUCHED).into()
+    }
+
+    fn recover_from_newest(&self) -> Option<Remedy> {
+        let (_, name) = self.ends.last()?;
+        Some(Remedy::run(&format!("recover --from {name}")).which("uses the most recent log"))
     }
 }

@@ -3,10 +3,11 @@
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::{Var, with_templates_disabled};
 use k3sup_rs_cluster::rolling::skew::Version;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::{Map, Value as Json};
 
-use super::check::refusal_error;
+use super::check::UNTOUCHED;
 use super::job::RestoreJob;
 use super::servers::RestoreServers;
 use super::{RestoreOutcome, RestoreRequest};
@@ -139,10 +140,9 @@ async fn find_snapshot(
         };
         let name = stored.view.name.clone();
         let Some(version) = version.or_else(|| requested.clone()) else {
-            return Err(refusal_error(format!(
-                "the snapshot {name} has no Node, so its version is unknown"
-            ))
-            .hint("name the version from before the upgrade with --to"));
+            let message = format!("the snapshot {name} has no Node, so its version is unknown");
+            let remedy = Remedy::manual("name the version from before the upgrade with --to");
+            return Err(Refusal::new(message, remedy.then_again()).unchanged(UNTOUCHED).into());
         };
         // An upgrade that was continued has saved further snapshots, but so has one that was undone already.
         let is_last = others.is_empty() && Version::parse(&version) < Version::parse(installed);
@@ -159,8 +159,12 @@ async fn find_snapshot(
         ),
         (None, None) => format!("there is no snapshot `{SNAPSHOT_NAME}-…`"),
     };
-    Err(refusal_error(message).hint(match older {
-        Some(version) => format!("to return to {version}, run `k3sup-rs upgrade --rollback --to {version}`"),
-        None => "`k3sup-rs snapshot ls` lists the others; docs/operations/upgrade.md shows how to restore one with its version".to_owned(),
-    }))
+    let remedy = match older {
+        Some(version) => Remedy::run(&format!("upgrade --rollback --to {version}"))
+            .to(&format!("return to {version}")),
+        None => Remedy::run("snapshot ls").which("lists the others").then(Remedy::manual(
+            "restore one with its version, as docs/operations/upgrade.md shows",
+        )),
+    };
+    Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into())
 }

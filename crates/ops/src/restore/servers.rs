@@ -8,10 +8,11 @@ use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
 
-use super::check::refusal_error;
+use super::check::UNTOUCHED;
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::source::SelectedSnapshot;
@@ -53,9 +54,9 @@ impl<'a> RestoreServers<'a> {
         if let Some(server) = connected.iter().find(|server| !server.data_path("").starts_with('/'))
         {
             let (name, path) = (&server.name, &server.location.layout.data_dir);
-            return Err(refusal_error(format!(
-                "{name}: `data-dir` is the relative path {path}; make it absolute"
-            )));
+            let message = format!("{name}: `data-dir` is the relative path {path}");
+            let remedy = Remedy::manual("make it absolute").then_again();
+            return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
         }
         Ok(Self { hosts, connected })
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::inventory::{Connection, Inventory};
 use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_node::node::snapshots::bundle;
@@ -193,17 +194,18 @@ pub(super) fn verify_download(
 ) -> Result<SnapshotView, Failure> {
     let mut view =
         inspect_copy(local_path).map_err(|error| cluster_state::io_failure(local_path, &error))?;
-    if let Some(problem) = &view.problem {
-        let message = format!("{} from {}: {problem}", selected.view.name, selected.place);
-        return Err(Failure::new(ExitCode::Refused, message)
-            .hint("choose another snapshot: `k3sup-rs snapshot verify` shows which are intact"));
-    }
-    if selected.view.sha256.is_some() && view.sha256 != selected.view.sha256 {
-        let message = format!(
-            "snapshot {} has changed since it was saved: its hash differs",
-            selected.view.name
-        );
-        return Err(Failure::new(ExitCode::Refused, message));
+    let StoredSnapshot { place, view: SnapshotView { name, sha256, .. } } = selected;
+    let damage = match &view.problem {
+        Some(problem) => Some(format!("{name} from {place}: {problem}")),
+        None => (sha256.is_some() && view.sha256 != *sha256)
+            .then(|| format!("snapshot {name} has changed since it was saved: its hash differs")),
+    };
+    if let Some(message) = damage {
+        let remedy = Remedy::run("snapshot verify --all")
+            .which("shows which are intact")
+            .then(Remedy::manual("choose another snapshot"))
+            .then_again();
+        return Err(Refusal::new(message, remedy).into());
     }
     view.node.clone_from(&selected.view.node);
     view.location.clone_from(&selected.view.location);
@@ -251,10 +253,15 @@ async fn find_token(
         let message = format!(
             "no token on the servers or on this machine opens {name}: no bundle was written"
         );
-        return Err(Failure::new(ExitCode::Refused, message).hint(
-            "a snapshot from before a token rotation needs the token of that time: pass it as \
-             -e @FILE with `token: …` in it, take a new snapshot, or fetch with --plain",
-        ));
+        let pass = Remedy::manual("pass the token of that time as -e @FILE with `token: …` in it")
+            .then_again()
+            .when("the snapshot is from before a token rotation");
+        let save =
+            Remedy::run("snapshot save").then(Remedy::manual("choose `latest`")).then_again();
+        return Err(Refusal::new(message, pass)
+            .or(save.to("take a new snapshot"))
+            .or(Remedy::manual("fetch with --plain instead of a key").to("do without the token"))
+            .into());
     };
     if inventory.token.is_some() && !token::bundle_opens(view, inventory.token.as_ref()) {
         context.warning(&format!(

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView, check_file_name};
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_node::node::snapshots::bundle::BundleManifest;
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
@@ -126,8 +127,11 @@ async fn upload_and_verify(
             return Ok(false);
         }
         let message = format!("{} already has a different snapshot named {name}", server.name);
-        return Err(Failure::new(ExitCode::Refused, message)
-            .hint("choose another name with --as, or remove the existing snapshot first"));
+        let choose = Remedy::manual("choose another name with --as").then_again();
+        let remove = Remedy::run(&format!("snapshot rm {name} --from {}", server.name));
+        return Err(Refusal::new(message, choose)
+            .or(remove.then_again().to("replace the existing snapshot"))
+            .into());
     }
     let changes = changes(server, path, view, name)?;
     server.client.apply(changes).await?;
@@ -142,13 +146,14 @@ async fn upload_and_verify(
 /// Checks that the snapshot is intact and in the format of this inventory's distribution.
 fn check_compatible(view: &SnapshotView, inventory: &Inventory) -> Result<(), Failure> {
     if let Some(problem) = &view.problem {
-        return Err(Failure::new(ExitCode::Refused, problem.clone())
-            .hint("push an intact copy of the snapshot"));
+        let remedy = Remedy::manual("choose an intact copy of the snapshot").then_again();
+        return Err(Refusal::new(problem, remedy).into());
     }
     if view.unhashed {
-        return Err(Failure::new(ExitCode::Refused, "the snapshot has no hash at its end").hint(
-            "push a file that `etcd-snapshot save` has written, not a copy of the database",
-        ));
+        let step = "push a file that `etcd-snapshot save` has written, not a copy of the database";
+        return Err(
+            Refusal::new("the snapshot has no hash at its end", Remedy::manual(step)).into()
+        );
     }
     let descriptor = distribution::describe(inventory.distribution);
     if view.format == descriptor.snapshot_format {
@@ -162,8 +167,8 @@ fn check_compatible(view: &SnapshotView, inventory: &Inventory) -> Result<(), Fa
     let message = format!(
         "this is a snapshot of {snapshot_source}, but the inventory's cluster runs {distribution_name}"
     );
-    Err(Failure::new(ExitCode::Refused, message)
-        .hint("push it to a cluster of the distribution that saved it"))
+    let remedy = Remedy::manual("push it to a cluster of the distribution that saved it");
+    Err(Refusal::new(message, remedy).into())
 }
 
 fn changes(

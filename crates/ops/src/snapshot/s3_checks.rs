@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
@@ -15,6 +16,7 @@ use serde_json::json;
 use super::lineage::Lineage;
 use super::s3_probe::{self, OWNER, S3Probe, S3ProbeResult};
 use super::{SnapshotSettings, settings};
+use crate::restore::check::UNTOUCHED;
 use crate::server::ServerSession;
 use crate::{Context, cluster_state};
 
@@ -161,9 +163,10 @@ pub(crate) async fn before_restore(
         && let Ok(Some(owner)) = async { s3_probe::open(config)?.read_marker(OWNER).await }.await
         && owner != inventory.cluster_name
     {
-        return Err(Failure::new(ExitCode::Refused, s3_probe::shared_folder(&owner))
-            .hint(advice)
-            .hint("nothing was stopped or changed"));
+        let remedy = Remedy::manual(advice).then_again();
+        return Err(Refusal::new(s3_probe::shared_folder(&owner), remedy)
+            .unchanged(UNTOUCHED)
+            .into());
     }
     let pruned = if is_k3s { "ALL" } else { "its own" };
     Ok(Some(format!(

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use archive::{archive_path, archived};
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::{Token, files, token};
 use k3sup_rs_core::secret::Secret;
@@ -158,10 +159,13 @@ async fn restart_silent_servers(
 }
 
 /// Returns the advice for the servers that keep a rotation from finishing.
-fn repair_hint(survey: &TokenSurvey) -> Option<String> {
+fn repair_remedy(survey: &TokenSurvey) -> Option<Remedy> {
     let servers = survey.silent.join(",");
-    (!servers.is_empty())
-        .then(|| format!("if {servers} cannot start, first run `k3sup-rs up --limit {servers}`"))
+    (!servers.is_empty()).then(|| {
+        Remedy::run(&format!("up --limit {servers}"))
+            .then(Remedy::run("token rotate"))
+            .when(&format!("{servers} cannot start"))
+    })
 }
 
 /// Ends a rotation that hosts have missed, and adds its outcome to `failure`. An unfinished one
@@ -180,7 +184,7 @@ async fn end_without_failed_hosts(
             || survey.is_on_a_server(&next.password)
             || survey.silent.len() == inventory.servers().count())
     {
-        failure.hints.extend(repair_hint(&survey));
+        failure.hints.extend(repair_remedy(&survey).map(String::from));
         return Ok(failure);
     }
     let store = TokenStore::of(&inventory.cluster_name)?;
@@ -202,8 +206,8 @@ fn next_token(
 ) -> Result<Token, Failure> {
     match (local.unfinished(survey)?, requested.map(parse).transpose()?) {
         (Some(pending), Some(requested)) if pending.password != requested.password => {
-            Err(Failure::new(ExitCode::Refused, "a rotation to another token is unfinished")
-                .hint("finish that rotation first with `k3sup-rs token rotate`; then run this command again"))
+            let remedy = Remedy::run("token rotate").to("finish that rotation first").then_again();
+            Err(Refusal::new("a rotation to another token is unfinished", remedy).into())
         }
         (pending, requested) => {
             pending.or(requested).or(local.configured()?).map_or_else(generate, Ok)
@@ -211,11 +215,22 @@ fn next_token(
     }
 }
 
-pub(crate) fn unfinished_rotation() -> Failure {
+/// Returns whether the cluster is known to be in the middle of a rotation.
+pub(crate) async fn is_rotating(context: &Context, inventory: &Inventory) -> bool {
+    let Ok(survey) = Box::pin(survey(context, inventory)).await else { return false };
+    let restarts = distribution::describe(inventory.distribution).token_rotation_restarts;
+    let local = LocalTokens::new(inventory, true);
+    local.and_then(|it| it.is_rotating(&survey, restarts)).unwrap_or(false)
+}
+
+pub(crate) fn unfinished_rotation() -> Refusal {
     let message = "a token rotation is unfinished: some hosts may already have the new token";
-    Failure::new(ExitCode::Refused, message)
-        .hint("finish it: run `k3sup-rs token rotate` with the same inventory")
-        .hint("if a host is gone for good, first take it out with the command `remove`, and delete it from the inventory")
+    let rotate = || Remedy::run("token rotate");
+    let remove = Remedy::manual(
+        "first take it out with the command `remove`, and delete it from the inventory",
+    );
+    Refusal::new(message, rotate().to("finish it").then_again())
+        .or(remove.then(rotate()).when("a host is gone for good"))
 }
 
 pub(crate) fn parse(text: &Secret) -> Result<Token, Failure> {

@@ -4,12 +4,13 @@ use std::cell::OnceCell;
 
 use k3sup_rs_ansible::__private::sops::CIPHERTEXT_PREFIX;
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::token::{TokenPolicy, TokenState, TokenSurvey};
 
-use super::{TokenStore, generate, parse, repair_hint, unfinished_rotation};
+use super::{TokenStore, generate, parse, repair_remedy, unfinished_rotation};
 use crate::distribution;
 use crate::playbook_run::Purpose;
 
@@ -58,6 +59,15 @@ impl LocalTokens {
             _ => true,
         };
         Ok(self.store.pending()?.filter(|new| self.configured.is_none() && is_relevant(new)))
+    }
+
+    /// Returns whether a rotation is unfinished, whichever control node has started it.
+    pub(super) fn is_rotating(
+        &self,
+        survey: &TokenSurvey,
+        rotation_restarts: bool,
+    ) -> Result<bool, Failure> {
+        Ok(self.unfinished(survey)?.is_some() || (rotation_restarts && !survey.outdated.is_empty()))
     }
 
     /// Stores the cluster's token, if it is known and no rotation is under way.
@@ -137,14 +147,14 @@ impl RunToken {
         if self.only_removes {
             return self.local.configured.iter().try_for_each(|it| survey.check_configured(it));
         }
-        let is_unfinished = self.local.unfinished(survey)?.is_some()
-            || (self.rotation_restarts && !survey.outdated.is_empty());
+        let is_unfinished = self.local.is_rotating(survey, self.rotation_restarts)?;
         // The rotation needs these servers, and their repair endangers no working node.
         let is_repair = self.purpose == Purpose::Up && survey.targets_only_silent;
         if is_unfinished && !is_repair {
-            let mut failure = unfinished_rotation();
-            failure.hints.extend(repair_hint(survey));
-            return Err(failure);
+            return Err(repair_remedy(survey)
+                .into_iter()
+                .fold(unfinished_rotation(), Refusal::or)
+                .into());
         }
         if let Some(configured) = &self.local.configured {
             survey.check_configured(configured)?;
@@ -153,7 +163,7 @@ impl RunToken {
         {
             let servers = survey.misconfigured.join(", ");
             let message = format!("{servers} could not start again: the token file is wrong");
-            return Err(Failure::new(ExitCode::Refused, message).hint("`k3sup-rs up` repairs it"));
+            return Err(Refusal::new(message, Remedy::up().which("repairs it").then_again()).into());
         }
         Ok(())
     }
@@ -216,19 +226,19 @@ pub(super) fn unconfirmed(reason: &str) -> String {
 
 /// Returns the error for a cluster whose servers do not reveal its token.
 pub(super) fn unknown_token(survey: &TokenSurvey) -> Failure {
-    let (reason, hint) = match &survey.state {
-        TokenState::Unknown(reason) => (
-            reason.as_str(),
-            "make sure that a server runs and can be read as root, or pass the token: -e @FILE \
-             with `token: …` in it",
-        ),
+    let pass = Remedy::manual("pass the token as -e @FILE with `token: …` in it").then_again();
+    let (reason, first, second) = match &survey.state {
+        TokenState::Unknown(reason) => {
+            let start = Remedy::manual("make sure that a server runs and can be read as root");
+            (reason.as_str(), start.then_again(), pass.to("do without a server"))
+        }
         _ => (
             "the cluster accepts no token that is on its servers or on this machine",
-            "pass the token as -e @FILE with `token: …` in it, or run `k3sup-rs token rotate`",
+            pass,
+            Remedy::run("token rotate").then_again().when("it is lost"),
         ),
     };
-    Failure::new(ExitCode::Refused, format!("cannot determine the cluster's token: {reason}"))
-        .hint(hint)
+    Refusal::new(format!("cannot determine the cluster's token: {reason}"), first).or(second).into()
 }
 
 #[cfg(test)]

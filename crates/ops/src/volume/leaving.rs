@@ -5,6 +5,7 @@ use std::path::Path;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Layout, Role};
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_runner::volumes::restores_files;
@@ -130,8 +131,11 @@ pub(crate) async fn refuse_outdated_files(
     if outdated.is_empty() {
         return Ok(());
     }
-    Err(Failure::new(ExitCode::Refused, format!("the new host has outdated files of volumes: {}", outdated.join(", ")))
-        .hint("move these directories aside, or use them with -e volume_restore=false; no node was changed"))
+    let message = format!("the new host has outdated files of volumes: {}", outdated.join(", "));
+    Err(Refusal::new(message, Remedy::manual("move these directories aside").then_again())
+        .or(Remedy::again_with("-e volume_restore=false").to("use them"))
+        .unchanged("no node was changed")
+        .into())
 }
 
 fn describe_backup(last: Option<&Backup>, problem: Option<&String>) -> String {

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_volumes::{Backup, BackupChoice, RepositoryReader};
 use serde::Serialize;
 use tempfile::TempDir;
@@ -156,9 +157,9 @@ fn announce(context: &Context, chosen: &[Located<'_>], scratch: &Path) -> Result
             scratch.display(),
             units::bytes(free)
         );
-        return Err(Failure::new(ExitCode::Refused, message).hint(
-            "name a directory on a larger disk with --scratch-dir, or other claims with --claim",
-        ));
+        let step =
+            "name a directory on a larger disk with --scratch-dir, or other claims with --claim";
+        return Err(Refusal::new(message, Remedy::manual(step).then_again()).into());
     }
     let total = units::bytes(chosen.iter().map(|it| it.backup.bytes).sum());
     context.progress(&format!(

@@ -3,6 +3,7 @@
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::volumes::__private::{skipped_claims, unknown_skipped_claims};
 use k3sup_rs_runner::volumes::restores_files;
@@ -66,8 +67,10 @@ async fn restore_claim(
     let plan = files.on_all_hosts(true).await?;
     if !plan.iter().any(is_restored) {
         return Err(if plan.iter().any(|it| it.result.has_files()) {
-            Failure::new(ExitCode::Refused, format!("the volume of {claim} has files"))
-                .hint("--overwrite moves them aside; nothing was changed")
+            let remedy = Remedy::again_with("--overwrite").which("moves them aside");
+            Refusal::new(format!("the volume of {claim} has files"), remedy)
+                .nothing_changed()
+                .into()
         } else {
             Failure::new(ExitCode::BadInput, format!("the node of {claim} has no such backup"))
                 .hint(format!("`k3sup-rs volume ls {claim}` lists its backups; --from names another node's repository"))

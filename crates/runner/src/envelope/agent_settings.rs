@@ -9,7 +9,8 @@ use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::__private::AgentSetting;
 use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::layout::{Distribution, Role};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 
 use super::Envelope;
 use super::plan::{ChangePlan, SettingChange, list};
@@ -57,8 +58,8 @@ pub(super) fn plan_restarts(
             "these agents keep the old `{name}` until they restart after the servers: {}. Meanwhile, {effect}",
             list(&affected)
         );
-        return Err(Failure::new(ExitCode::Refused, message)
-            .hint("nothing was changed; to accept that interruption, add --keep-changes"));
+        let remedy = Remedy::again_with("--keep-changes").to("accept that interruption");
+        return Err(Refusal::new(message, remedy).nothing_changed().into());
     }
     if !excluded.is_empty() && plan.nodes.contains_key("restart") {
         run.context.warn(format!(

@@ -5,7 +5,8 @@
 
 use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 
 use crate::Run;
 use crate::transaction::api;
@@ -97,9 +98,11 @@ pub(super) async fn check(
             "the inventory turns off {}, and the API does not list the workloads that may use it",
             first.name()
         );
-        return Err(Failure::new(ExitCode::Refused, message)
-            .hint("nothing was changed; run the command again once `k3sup-rs doctor` checks the workloads")
-            .hint("to turn it off without that check, add --keep-changes"));
+        let wait = Remedy::manual("wait until `k3sup-rs doctor` checks the workloads").then_again();
+        return Err(Refusal::new(message, wait)
+            .or(Remedy::again_with("--keep-changes").to("turn it off without that check"))
+            .nothing_changed()
+            .into());
     };
     let serving = workloads.iter().filter(|it| !it.ready_on.is_empty());
     let serving: Vec<&str> = serving.map(|it| it.name.as_str()).collect();
@@ -113,9 +116,11 @@ pub(super) async fn check(
         "the inventory turns off components that applications use, and no known replacement runs\n{}",
         lines.collect::<Vec<_>>().join("\n")
     );
-    Err(Failure::new(ExitCode::Refused, message)
-        .hint("nothing was changed; keep these components in the inventory until a replacement runs, and turn them off in a later run")
-        .hint("if you have another replacement, or accept the interruption, add --keep-changes"))
+    let keep = Remedy::manual("keep these components in the inventory until a replacement runs")
+        .then(Remedy::manual("turn them off in a later run"));
+    let accept = Remedy::again_with("--keep-changes")
+        .when("you have another replacement, or accept the interruption");
+    Err(Refusal::new(message, keep).or(accept).nothing_changed().into())
 }
 
 async fn has_ingresses(run: &mut Run<'_>) -> Option<bool> {

@@ -4,7 +4,8 @@ use k3sup_rs_cluster::__private::{Applications, Hazard};
 use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::components;
@@ -92,8 +93,8 @@ fn check_port(run: &Run<'_>, key: &str, change: &SettingChange) -> Result<(), Fa
     let message = format!(
         "`{key}` cannot change from {port} to {wanted}: an existing server of K3s does not start with another port"
     );
-    Err(Failure::new(ExitCode::Refused, message)
-        .hint(format!("nothing was changed; set it to {port} again")))
+    let remedy = Remedy::manual(format!("set it to {port} again")).then_again();
+    Err(Refusal::new(message, remedy).nothing_changed().into())
 }
 
 /// Fails if a working node that `plan` restarts lacks the program of the mode that `key` selects.
@@ -128,9 +129,8 @@ async fn check_proxy_mode(run: &mut Run<'_>, key: &str, plan: &ChangePlan) -> Re
         "with `{argument}`, no Service would work on {}: kube-proxy needs the program {program}",
         hosts.join(", ")
     );
-    Err(Failure::new(ExitCode::Refused, message).hint(format!(
-        "nothing was changed; add {package} to `node_packages`, and run the command again"
-    )))
+    let remedy = Remedy::manual(format!("add {package} to `node_packages`")).then_again();
+    Err(Refusal::new(message, remedy).nothing_changed().into())
 }
 
 /// Fails if `change` gives the kubelet of a working node another directory.
@@ -155,11 +155,11 @@ async fn check_root_dir(
             let message = format!(
                 "with the kubelet's `root-dir` at {new}, the running pods of {name} would keep their volumes in {old}: their tokens and ConfigMaps would go stale, and their emptyDir files be lost"
             );
-            return Err(Failure::new(ExitCode::Refused, message)
-                .hint(format!("nothing was changed; to use another disk, mount it at {old}"))
-                .hint(
-                    "to change the directory, add --keep-changes; then run `k3sup-rs reboot --all`",
-                ));
+            let mount = Remedy::manual(format!("mount it at {old}")).to("use another disk");
+            let change = Remedy::again_with("--keep-changes")
+                .then(Remedy::run("reboot --all"))
+                .to("change the directory");
+            return Err(Refusal::new(message, mount).or(change).nothing_changed().into());
         }
     }
     Ok(())

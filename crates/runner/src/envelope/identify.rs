@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, node_of};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::quorum::quorum;
 
 use super::identity::{
@@ -69,16 +70,21 @@ fn refuse<'v>(
     run: &Run<'_>,
     discrepancies: impl Iterator<Item = &'v Discrepancy>,
 ) -> Result<(), Failure> {
-    let mask = |text| run.context.masker.mask(text);
-    let (messages, mut hints): (Vec<_>, Vec<_>) = discrepancies
-        .map(|discrepancy| (mask(&discrepancy.message), mask(&discrepancy.procedure)))
-        .unzip();
-    if messages.is_empty() {
-        return Ok(());
+    let (messages, remedies): (Vec<_>, Vec<_>) =
+        discrepancies.map(|it| (it.message.as_str(), it.procedure.clone())).unzip();
+    let mut remedies = remedies.into_iter();
+    let Some(first) = remedies.next() else { return Ok(()) };
+    let refusal = remedies.fold(Refusal::new(messages.join("\n"), first), Refusal::or);
+    Err(masked(run, refusal.nothing_changed()))
+}
+
+/// Hides the secrets in `refusal`, whose names come from the hosts and the inventory.
+fn masked(run: &Run<'_>, refusal: Refusal) -> Failure {
+    let mut failure = Failure::from(refusal);
+    for text in failure.hints.iter_mut().chain([&mut failure.message]) {
+        *text = run.context.masker.mask(text);
     }
-    hints.dedup();
-    let failure = Failure { hints, ..Failure::new(ExitCode::Refused, messages.join("\n")) };
-    Err(failure.hint("nothing was changed"))
+    failure
 }
 
 /// Compares the hosts with the inventory, and refuses what the command's policy does not tolerate.
@@ -141,9 +147,10 @@ fn require_all_members(run: &Run<'_>, evidence: &Evidence<'_>) -> Result<(), Fai
         "these running servers are not in the inventory, and the new store would exclude them: {}",
         Vec::from_iter(outside).join(", ")
     );
-    Err(Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
-        .hint("add them to the inventory, which may be an outdated copy")
-        .hint("nothing was changed; to continue without them, add --accept-inventory"))
+    let add =
+        Remedy::manual("add them to the inventory, which may be an outdated copy").then_again();
+    let accept = Remedy::again_with("--accept-inventory").to("continue without them");
+    Err(masked(run, Refusal::new(message, add).or(accept).nothing_changed()))
 }
 
 /// Refuses to erase voters if that ends the quorum of members which are not in the inventory.
@@ -168,9 +175,14 @@ fn check_other_members(
                 members.join(", "),
                 outside.join(", ")
             );
-            return Err(Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
-                .hint("to keep those servers, take each other one out with `k3sup-rs remove`")
-                .hint("to erase them too, add them to the inventory; nothing was changed"));
+            let erased =
+                evidence.hosts.iter().filter(is_erased).filter(|it| it.role == Role::Server);
+            let remove = erased.map(|it| Remedy::run(&format!("remove {}", it.node.host)));
+            let keep = remove.fold(Remedy::default(), Remedy::then).then_again();
+            let erase = Remedy::manual("add them to the inventory").then_again();
+            let refusal =
+                Refusal::new(message, keep.to("keep those servers")).or(erase.to("erase them too"));
+            return Err(masked(run, refusal.nothing_changed()));
         }
     }
     Ok(())

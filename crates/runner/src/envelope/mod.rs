@@ -50,6 +50,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::safety::SafetyRule;
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::error::Failure;
 pub(crate) use observation::reads;
 use parking_lot::Mutex;
@@ -188,14 +189,21 @@ impl Envelope {
     /// Adds the advice for unfinished operations, which may be the cause of `failure`.
     fn explain(&self, mut failure: Failure) -> Failure {
         if failure.code != k3sup_rs_core::error::ExitCode::WouldChange {
-            failure.hints.extend(self.state.lock().unfinished.iter().map(ToString::to_string));
+            for hint in self.state.lock().unfinished.iter().map(ToString::to_string) {
+                if !failure.hints.contains(&hint) {
+                    failure.hints.push(hint);
+                }
+            }
         }
         failure
     }
 
-    /// Returns whether an operation that another run has left unfinished may be why `rule` is broken.
-    pub(crate) fn explains(&self, rule: SafetyRule) -> bool {
-        self.state.lock().unfinished.iter().any(|it| it.spec.explains.contains(&rule))
+    /// Returns the advice for an operation that another run has left unfinished, if that may be why
+    /// `rule` is broken.
+    pub(crate) fn remedy_for(&self, rule: SafetyRule) -> Option<Remedy> {
+        let state = self.state.lock();
+        let cause = state.unfinished.iter().find(|it| it.spec.explains.contains(&rule))?;
+        Some(Remedy::from_hint(&cause.to_string()))
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::inventory::variables::read_inputs;
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_ansible::template::Var;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::RunState as _;
 use serde_json::json;
@@ -244,12 +245,14 @@ fn refusal(run: &Run<'_>, slips: &BTreeSet<Slip>, previous: &AppliedRecord) -> F
     };
     let lines: Vec<&str> = slips.iter().map(|slip| slip.message.as_str()).collect();
     let message = format!("the inventory seems to have a mistake{reference}\n{}", lines.join("\n"));
-    let hints: BTreeSet<String> = slips.iter().map(|slip| slip.hint.to_owned()).collect();
-    Failure {
-        hints: Vec::from_iter(hints),
-        ..Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
-    }
-    .hint("nothing was changed; if this is what you want, add --accept-inventory")
+    let hints: BTreeSet<&str> = slips.iter().map(|slip| slip.hint).collect();
+    let mut remedies = hints.into_iter().map(|hint| Remedy::manual(hint).then_again());
+    let first = remedies.next().unwrap_or_else(|| Remedy::manual("correct the inventory"));
+    remedies
+        .fold(Refusal::new(run.context.masker.mask(&message), first), Refusal::or)
+        .or(Remedy::again_with("--accept-inventory").when("this is what you want"))
+        .nothing_changed()
+        .into()
 }
 
 /// Asks a user at a terminal. Returns `None` if there is none, or nothing is going to change.

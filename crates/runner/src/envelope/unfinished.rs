@@ -4,6 +4,7 @@ use std::fmt;
 
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_cluster::protocol::Read;
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::error::ExitCode;
 
 use super::history::{History, OperationRecord, format_time};
@@ -38,7 +39,7 @@ impl Unfinished {
             spec,
             scope: None,
             message: format!("`{command_line}` is unfinished{detail}"),
-            advice: format!("to finish it, run `k3sup-rs {command_line}`{then}"),
+            advice: format!("{}{then}", Remedy::run(command_line).to("finish it")),
         }
     }
 
@@ -86,7 +87,8 @@ pub(super) fn may_be_running(run: &Run<'_>, operation: &OperationRecord) -> bool
 
 /// Returns the unfinished operations according to the fences, the history and the markers.
 pub(super) fn find(run: &Run<'_>, history: &History) -> Vec<Unfinished> {
-    if let Some((message, advice)) = describe_fences(run) {
+    if let Some((message, remedy)) = describe_fences(run) {
+        let advice = remedy.into();
         return vec![Unfinished { spec: OperationSpec::RESTORE, scope: None, message, advice }];
     }
     let mut found: Vec<Unfinished> = Vec::new();

@@ -7,7 +7,8 @@ use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::rolling;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::Refusal;
+use k3sup_rs_core::error::Failure;
 
 use crate::Run;
 use crate::event::Event;
@@ -82,9 +83,7 @@ impl Run<'_> {
     pub(crate) fn refuse(&self, findings: &[SafetyFinding]) -> Result<(), Failure> {
         self.report_findings(findings, true);
         let Some(first) = findings.first() else { return Ok(()) };
-        let mut failure = Failure::new(ExitCode::Refused, format!("not safe: {first}"));
-        failure.hints.extend(first.hint.clone());
-        Err(failure)
+        Err(Refusal::new(format!("not safe: {first}"), first.remedy()).into())
     }
 
     /// Reports `findings`. `refuses` says whether they end the run.

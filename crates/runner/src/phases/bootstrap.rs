@@ -2,6 +2,7 @@
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::safety::SafetyRule;
+use k3sup_rs_core::__private::Refusal;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::Phase;
@@ -21,10 +22,15 @@ pub(super) fn plan_bootstrap(run: &mut Run<'_>) {
 /// Refuses the run if the decision could not be made.
 pub(super) fn check_bootstrap(run: &Run<'_>) -> Result<(), Failure> {
     let findings = &run.bootstrap_obstacles;
-    if findings.is_empty() {
-        return Ok(());
-    }
-    let mut failure = Failure::new(ExitCode::Refused, "it is not safe to continue");
+    let envelope = run.context.participation.map(Participation::envelope);
+    let mut remedies = findings.iter().map(|finding| {
+        envelope.and_then(|it| it.remedy_for(finding.rule)).unwrap_or_else(|| finding.remedy())
+    });
+    let Some(first) = remedies.next() else { return Ok(()) };
+    let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
+    let message = format!("it is not safe to continue\n{}", lines.join("\n"));
+    let refusal = remedies.fold(Refusal::new(message, first), Refusal::or);
+    let mut failure = Failure::from(refusal.unchanged("the data of these servers was not changed"));
     // If no server is reachable at all, report that as the problem to fix.
     let mut servers = run.hosts.iter().filter(|host| host.is_server());
     let any_failed = run.hosts.iter().any(|host| host.recap.failed > 0);
@@ -34,12 +40,6 @@ pub(super) fn check_bootstrap(run: &Run<'_>) -> Result<(), Failure> {
         failure.code = if any_failed { ExitCode::HostFailed } else { ExitCode::Unreachable };
     }
     run.report_findings(findings, true);
-    let envelope = run.context.participation.map(Participation::envelope);
-    for finding in findings {
-        failure.message = format!("{}\n{finding}", failure.message);
-        let is_explained = envelope.is_some_and(|it| it.explains(finding.rule));
-        failure.hints.extend(finding.hint.clone().filter(|_| !is_explained));
-    }
     Err(failure)
 }
 

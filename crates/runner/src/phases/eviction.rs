@@ -3,7 +3,8 @@
 //! A rollback would come too late for the images that such a kubelet deletes.
 
 use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_kube::quantity;
 
@@ -50,8 +51,8 @@ pub(super) async fn check_eviction_thresholds(run: &mut Run<'_>) -> Result<(), F
         return Ok(());
     }
     let message = format!("the kubelet would evict all pods\n{}", lines.join("\n"));
-    Err(Failure::new(ExitCode::Refused, message)
-        .hint("set the amount of memory that must stay free, such as 200Mi"))
+    let remedy = Remedy::manual("set the amount of memory that must stay free, such as 200Mi");
+    Err(Refusal::new(message, remedy.then_again()).into())
 }
 
 /// Returns whether `threshold`, a quantity or a percentage of `total`, is more than `bytes`.

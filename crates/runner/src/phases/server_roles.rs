@@ -1,7 +1,8 @@
 //! Refuses changes of `server_role` during which no server would run the API, or none the store.
 
 use k3sup_rs_cluster::layout::ServerComponents;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 
 use crate::Run;
 use crate::hosts::host::HostRun;
@@ -33,15 +34,22 @@ pub(crate) fn check(run: &Run<'_>) -> Result<(), Failure> {
         Some(RoleChange { before, after: if host.observe_only { before } else { wanted } })
     };
     let servers = run.hosts.iter().filter(|host| host.is_server());
-    let Some(component) = lost_component(&servers.filter_map(change).collect::<Vec<_>>()) else {
+    let Some(component) = lost_component(&servers.clone().filter_map(change).collect::<Vec<_>>())
+    else {
         return Ok(());
     };
     let message =
         format!("with these roles, no server that runs {component} would keep running it");
-    Err(Failure::new(ExitCode::Refused, message).hint(format!(
-        "nothing was changed. To move {component} to another host, add that as a new server and run \
-         `k3sup-rs up`; then `k3sup-rs remove` the old one"
-    )))
+    let loses_one =
+        |RoleChange { before, after }| (before.store && !after.store) || (before.api && !after.api);
+    let old = servers.filter(|host| change(host).is_some_and(loses_one));
+    let add =
+        Remedy::manual("set the roles back, and add that host as a new server").then(Remedy::up());
+    let remedy = old
+        .map(|host| Remedy::run(&format!("remove {}", host.name())))
+        .fold(add, Remedy::then)
+        .to(&format!("move {component} to another host"));
+    Err(Refusal::new(message, remedy).nothing_changed().into())
 }
 
 /// Returns a component that some server runs now, and that each of those servers loses.

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::playbook::{Play, Playbook};
 use k3sup_rs_cluster::fence::Fence;
 use k3sup_rs_cluster::protocol::ReadResult;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 
 use super::{Phase, has_phase, no_plays, run_phases};
 use crate::Run;
@@ -81,13 +82,13 @@ pub(super) async fn observe_servers(
 /// unfinished restore or recovery, and only the command that set it knows what remains to be done.
 pub(super) fn check_fences(run: &Run<'_>) -> Result<(), Failure> {
     match describe_fences(run).filter(|_| !run.context.options.past_fence) {
-        Some((message, advice)) => Err(Failure::new(ExitCode::Refused, message).hint(advice)),
+        Some((message, remedy)) => Err(Refusal::new(message, remedy.then_again()).into()),
         None => Ok(()),
     }
 }
 
 /// Names the fenced servers, and returns the advice for them.
-pub(crate) fn describe_fences(run: &Run<'_>) -> Option<(String, String)> {
+pub(crate) fn describe_fences(run: &Run<'_>) -> Option<(String, Remedy)> {
     let fence = |host: &HostRun| {
         let location = run.cluster.locations.get(host.name())?;
         match host.host_state.peek(&fence_read(&location.layout.data_dir)) {
@@ -110,5 +111,5 @@ pub(crate) fn describe_fences(run: &Run<'_>) -> Option<(String, String)> {
         fence.by,
         fence.reason
     );
-    Some((message, fence.advice()))
+    Some((message, fence.remedy()))
 }

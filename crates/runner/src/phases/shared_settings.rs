@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 
 use crate::Run;
 
@@ -31,8 +32,8 @@ pub(crate) fn plan(run: &mut Run<'_>, changing: &BTreeSet<String>) -> Result<(),
             excluded.name(),
             store.name()
         );
-        return Err(Failure::new(ExitCode::Refused, message)
-            .hint("nothing was changed; include all servers in --limit"));
+        let remedy = Remedy::manual("include all servers in --limit").then_again();
+        return Err(Refusal::new(message, remedy).nothing_changed().into());
     }
     let names = others.iter().map(|host| host.name()).filter(|name| changing.contains(*name));
     let hosts = Var::Plain(names.collect());

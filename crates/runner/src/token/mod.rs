@@ -18,7 +18,8 @@ use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::layout::{Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::view::DiskView;
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 use serde_json::json;
@@ -156,27 +157,30 @@ fn refuse_to_replace_a_lost_cluster(run: &Run<'_>) -> Result<(), Failure> {
     if agents.is_empty() {
         return Ok(());
     }
-    let message = format!(
-        "no server has data, but these agents belong to a cluster: {}; nothing was changed",
-        agents.join(", ")
-    );
-    Err(Failure::new(ExitCode::Refused, message)
-        .hint("check that the inventory has the right servers, and that their disks are mounted")
-        .hint("to bring a lost cluster back, run `k3sup-rs restore --snapshot latest`, or name a bundle instead of `latest`")
-        .hint("to start with an empty one, run `k3sup-rs reset` first"))
+    let message =
+        format!("no server has data, but these agents belong to a cluster: {}", agents.join(", "));
+    let check = "check that the inventory has the right servers, and that their disks are mounted";
+    let restore = Remedy::run("restore --snapshot latest")
+        .to("bring a lost cluster back")
+        .or_if("its snapshots are lost too, name a bundle instead of `latest`");
+    Err(Refusal::new(message, Remedy::manual(check).then_again())
+        .or(restore)
+        .or(Remedy::run("reset").then_again().to("start with an empty one"))
+        .nothing_changed()
+        .into())
 }
 
 /// Returns the problems with the job's token and the servers' token files.
 pub(crate) async fn token_findings(run: &mut Run<'_>, purpose: SurveyPurpose) -> Vec<Finding> {
     let survey = survey_tokens(run, &[]).await;
-    let finding = |severity, message: String, action: Option<String>| Finding {
+    let finding = |severity, message: String, remedy: Remedy| Finding {
         check: Check::Data,
         host: None,
         severity,
         value: "wrong token".to_owned(),
         message,
         why: Check::Data.why(),
-        action,
+        action: Some(remedy.into()),
         forceable: false,
         fixable: false,
     };
@@ -187,7 +191,7 @@ pub(crate) async fn token_findings(run: &mut Run<'_>, purpose: SurveyPurpose) ->
     if let Err(failure) = survey.check_configured(&run.fleet.token) {
         let action = "remove `token` from the inventory, or set it to what `k3sup-rs token \
              show` prints";
-        findings.push(finding(Severity::Bad, failure.message, Some(action.to_owned())));
+        findings.push(finding(Severity::Bad, failure.message, Remedy::manual(action)));
     }
     for host in &run.hosts {
         let name = host.name().to_owned();
@@ -196,19 +200,17 @@ pub(crate) async fn token_findings(run: &mut Run<'_>, purpose: SurveyPurpose) ->
             || has_wrong_agent_token(run, host, &survey)
         {
             let message = format!("the token on {name} is not the cluster's");
-            let action = Some("run `k3sup-rs up`".to_owned());
             findings.push(match purpose {
                 // `up` repairs the file, so it is no obstacle.
-                SurveyPurpose::Preflight => finding(Severity::Warning, message, action),
+                SurveyPurpose::Preflight => finding(Severity::Warning, message, Remedy::up()),
                 SurveyPurpose::Doctor => {
-                    Finding { host: Some(name), ..finding(Severity::Bad, message, action) }
+                    Finding { host: Some(name), ..finding(Severity::Bad, message, Remedy::up()) }
                 }
             });
         } else if purpose == SurveyPurpose::Doctor && lacks_separate_agent_token(run, host) {
             // Only a warning, because the inventory may be ahead of the cluster.
             let message = format!("the token on {name} is not the inventory's `agent_token`");
-            let action = Some("run `k3sup-rs up`".to_owned());
-            let warning = finding(Severity::Warning, message, action);
+            let warning = finding(Severity::Warning, message, Remedy::up());
             findings.push(Finding { host: Some(name), ..warning });
         }
     }

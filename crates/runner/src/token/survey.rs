@@ -1,6 +1,7 @@
 //! Determines a cluster's token from its servers' files. Performs no I/O.
 
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 
@@ -144,8 +145,8 @@ impl TokenSurvey {
         // A parser may have taken the start of the ciphertext for a user's name.
         if !is_same_password && actual.password.expose().ends_with(",type:str]") {
             let message = "the cluster's token is SOPS ciphertext, which anybody who can read the encrypted file knows";
-            return Err(Failure::new(ExitCode::Refused, message)
-                .hint("run `k3sup-rs token rotate`, which changes it to the decrypted `token`"));
+            let remedy = Remedy::run("token rotate").which("changes it to the decrypted `token`");
+            return Err(Refusal::new(message, remedy).into());
         }
         let message = if !is_same_password {
             "`token` in the inventory is not the token that the servers have"
@@ -154,10 +155,11 @@ impl TokenSurvey {
         } else {
             return Ok(());
         };
-        Err(Failure::new(ExitCode::Refused, message).hint(
-            "remove `token`, or set it to what `k3sup-rs token show` prints; only \
-             `k3sup-rs token rotate` changes the cluster's token",
-        ))
+        let remedy =
+            Remedy::manual("remove `token`, or set it to what `k3sup-rs token show` prints");
+        Err(Refusal::new(message, remedy.then_again())
+            .or(Remedy::run("token rotate").to("change the cluster's token"))
+            .into())
     }
 }
 

@@ -23,7 +23,7 @@ use super::driver::Driver;
 use super::judge::{self, Rejection, Subject};
 use super::node::{Node, Setback};
 use super::rollout::{self, Committed};
-use super::{KEEP_HINT, metadata, steps};
+use super::{keep_remedy, metadata, steps};
 use crate::Run;
 use crate::execution::job::{ItemOutcome, ItemStage, Job};
 use crate::phases::repair::previous_files;
@@ -150,7 +150,7 @@ async fn commit_files(
 
 /// Sets the fact with which `start-finish.yml` rolls a host back, and returns it as an outcome.
 fn request_rollback(run: &mut Run<'_>, index: usize, harm: &str) -> ItemOutcome {
-    let mut outcome = ItemOutcome { hint: Some(KEEP_HINT.to_owned()), ..ItemOutcome::failed(harm) };
+    let mut outcome = ItemOutcome { hint: Some(keep_remedy().into()), ..ItemOutcome::failed(harm) };
     let committed = rollout::committed_names(run);
     let fields = [("failed", json!(true)), ("msg", json!(harm)), ("committed", json!(committed))];
     outcome.result.extend(fields.map(|(key, value)| (key.to_owned(), value)));

@@ -7,6 +7,7 @@ use std::time::Duration;
 use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::judge::{BASELINE_TIMEOUT, POLL_INTERVAL};
@@ -117,9 +118,12 @@ pub(crate) async fn baseline(
         }
         if !waiter.retry(&*run.context, &error.message).await? {
             let message = format!("it is unknown which applications serve: {error}");
-            return Err(Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
-                .hint("nothing was changed; run the command again once `k3sup-rs doctor` checks the workloads")
-                .hint("to apply the objects without that check, add --keep-changes"));
+            let wait =
+                Remedy::manual("wait until `k3sup-rs doctor` checks the workloads").then_again();
+            return Err(Refusal::new(run.context.masker.mask(&message), wait)
+                .or(Remedy::again_with("--keep-changes").to("apply the objects without that check"))
+                .nothing_changed()
+                .into());
         }
     };
     let open = match client(run) {

@@ -2,7 +2,8 @@
 //! after the run, so no verification could notice the harm.
 
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::Value as Json;
 
@@ -40,7 +41,9 @@ pub(crate) async fn check_domain(run: &mut Run<'_>) -> Result<(), Failure> {
     let message = format!(
         "with `cluster-domain: {wanted}`, the running pods would resolve no Service: they have the domain {current}"
     );
-    Err(Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
-        .hint("nothing was changed")
-        .hint("to change the domain, add --keep-changes; then recreate all pods"))
+    let keep = Remedy::manual(format!("set `cluster-domain: {current}`")).then_again();
+    let change = Remedy::again_with("--keep-changes")
+        .then(Remedy::manual("recreate all pods"))
+        .to("change the domain");
+    Err(Refusal::new(run.context.masker.mask(&message), keep).or(change).nothing_changed().into())
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiQuery, NodeEffect, NodeMetadata};
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::judge::{self, Rejection, Subject, Verified};
-use super::{KEEP_HINT, api, keeps_changes};
+use super::{api, keep_remedy, keeps_changes};
 use crate::Run;
 
 async fn effects(
@@ -60,9 +61,12 @@ pub(super) async fn require_places(
         "the new labels and taints would end these workloads, and leave them no node: {}",
         Vec::from_iter(stranded).join(", ")
     );
-    Err(Failure::new(ExitCode::Refused, run.context.masker.mask(&message))
-        .hint("no label or taint was changed; correct them, or first give the workloads a toleration or another node")
-        .hint(KEEP_HINT))
+    let correct =
+        Remedy::manual("correct them, or first give the workloads a toleration or another node");
+    Err(Refusal::new(run.context.masker.mask(&message), correct.then_again())
+        .or(keep_remedy())
+        .unchanged("no label or taint was changed")
+        .into())
 }
 
 /// Removes the taints that have left the inventory before any node is judged. That ends no pod, and
@@ -159,5 +163,5 @@ pub(super) async fn undo(
     let message = run.context.masker.mask(&format!("the new labels and taints {outcome}: {harm}"));
     Ok(Failure::new(ExitCode::HostFailed, message)
         .hint("correct the inventory and run `k3sup-rs up` again")
-        .hint(KEEP_HINT))
+        .hint(keep_remedy()))
 }

@@ -46,6 +46,7 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::health::ClusterHealth;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{ApiAction, Change, NodeMetadata, Read, ReadResult};
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::error::Failure;
 pub(crate) use rollout::after_play;
 
@@ -56,8 +57,6 @@ use crate::Run;
 use crate::execution::job::{ItemStage, Job};
 use crate::phases::api_servers::guards_kubernetes;
 use crate::phases::repair::previous_files;
-
-const KEEP_HINT: &str = "if you want the change despite this, add --keep-changes";
 
 /// The transactions of a run.
 #[derive(Default)]
@@ -255,4 +254,9 @@ pub(crate) async fn after_wave(run: &mut Run<'_>) -> Result<(), Failure> {
         Err(rejection) if is_relabelled => Err(metadata::undo(run, &hosts, &rejection).await?),
         Err(rejection) => Err(rejection.stop(run, &hosts)),
     }
+}
+
+/// Returns the advice for a user who accepts the harm of a change.
+fn keep_remedy() -> Remedy {
+    Remedy::again_with("--keep-changes").when("you want the change despite this")
 }

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use super::driver::Driver;
 use super::node::{Kind, Node, Setback};
 use super::stage::StepFailure;
-use super::{KEEP_HINT, adapter, judge, rollout, steps};
+use super::{adapter, judge, keep_remedy, rollout, steps};
 use crate::execution::job::ItemOutcome;
 use crate::hosts::host::HostRun;
 
@@ -39,7 +39,7 @@ impl Driver<'_, '_, '_> {
         for node in &mut nodes {
             let is_lost = self.stage.run.hosts.get(node.index).is_none_or(|host| host.is_out);
             let Some(setback) = node.setback.take().filter(|_| !is_lost) else { continue };
-            let hint = matches!(setback, Setback::Harmed(_)).then(|| KEEP_HINT.to_owned());
+            let hint = matches!(setback, Setback::Harmed(_)).then(|| keep_remedy().into());
             let message = self.undo(node, setback).await?;
             node.outcome = ItemOutcome { hint, ..ItemOutcome::failed(message) };
         }

@@ -319,7 +319,7 @@ fn advice_comes_in_an_order_in_which_it_can_succeed() {
     let mut cluster = Cluster::new();
     cluster.crash(1, DAMAGED_LOG);
     cluster.s3().credentials = Some(vec![("server/tls/client-admin.key".to_owned(), false)]);
-    let token = Finding::failure(Check::Data, "", "").with_action(Remedy::up().to_string());
+    let token = Finding::failure(Check::Data, "", "").with_action(Remedy::up());
     let findings =
         diagnose(&cluster.facts, &cluster.inspections, vec![token], &ClusterHealth::default());
     for (finding, command) in findings.iter().zip(["replace s2", "up -i", "restart --limit s3"]) {

@@ -5,6 +5,7 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
@@ -145,8 +146,10 @@ fn require_same_rotation(
     } else {
         return Ok(());
     };
-    Err(Failure::new(ExitCode::Refused, "an earlier CA rotation stopped in its last stage")
-        .hint(format!("complete it first: run this command without {option}")))
+    let remedy =
+        Remedy::run("certificate rotate-ca").to(&format!("complete it first, without {option}"));
+    Err(Refusal::new("an earlier CA rotation stopped in its last stage", remedy.then_again())
+        .into())
 }
 
 /// Runs the last stage.

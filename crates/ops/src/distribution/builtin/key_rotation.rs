@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::{Client, credentials, escape};
 use k3sup_rs_node::node::supervisor::kubernetes_keys::KubernetesKeysStatus;
@@ -31,13 +32,15 @@ pub(super) async fn status(client: &Client) -> Result<KubernetesKeysStatus, Fail
     let status = client.find("/v1-k3sup/kubernetes-keys").await;
     status.map_err(failed("read the state of the cluster's keys"))?.ok_or_else(|| {
         let message = "the servers run an older release of k3sup-rs, which cannot rotate the keys of Kubernetes";
-        Failure::new(ExitCode::Refused, message).hint("run `k3sup-rs up` first")
+        Refusal::new(message, Remedy::up().which("updates them").then_again()).into()
     })
 }
 
 pub(super) fn require_no_problem(status: &KubernetesKeysStatus) -> Result<(), Failure> {
     status.problem.as_ref().map_or(Ok(()), |problem| {
-        Err(Failure::new(ExitCode::Refused, format!("cannot rotate the cluster's keys: {problem}")))
+        let remedy = Remedy::up().which("starts the servers and repairs their token files");
+        let message = format!("cannot rotate the cluster's keys: {problem}");
+        Err(Refusal::new(message, remedy.then_again()).into())
     })
 }
 
@@ -61,10 +64,10 @@ pub(super) async fn add_service_account_key(context: &Context) -> Result<(), Fai
     let Some(client) = connect(context).await? else { return Ok(()) };
     let added = client.write(ApiVerb::Create, "/v1-k3sup/service-account-key", &json!({})).await;
     added.map(drop).map_err(|error| {
-        Failure::new(
-            ExitCode::Refused,
-            format!("cannot add a service account key: {}", error.message),
-        )
+        let message = format!("cannot add a service account key: {}", error.message);
+        Refusal::new(message, Remedy::up().then_again().when("a server is down or outdated"))
+            .or(Remedy::run("certificate rotate-ca").to("replace only the CAs"))
+            .into()
     })
 }
 

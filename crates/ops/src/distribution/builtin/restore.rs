@@ -10,6 +10,7 @@ use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, backup_dir_name
 use k3sup_rs_cluster::protocol::{ApiAction, Change, CommandSpec, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::snapshots::SnapshotView;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::TlsDirectory;
 use k3sup_rs_runner::NodeLocation;
@@ -18,6 +19,7 @@ use super::{Builtin, new_ca};
 use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};
 use crate::kubernetes;
 use crate::playbook_run::PlaybookOutcome;
+use crate::restore::check::UNTOUCHED;
 use crate::restore::execution::{Execution, RESET_TIMEOUT_MS};
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
@@ -288,9 +290,11 @@ async fn check_authorities(server: &mut RestoreServer) -> Result<(), Failure> {
     }
     let Some(path) = unusable.filter(|_| has_any) else { return Ok(()) };
     let directory = tls.root().display();
-    Err(Failure::new(ExitCode::Refused, format!("{}: {path} is missing or empty", server.name))
-        .hint(format!("copy it from another server, or rename {directory} to get new CAs"))
-        .hint("nothing was stopped or changed"))
+    let message = format!("{}: {path} is missing or empty", server.name);
+    Err(Refusal::new(message, Remedy::manual("copy it from another server").then_again())
+        .or(Remedy::manual(format!("rename {directory}")).then_again().to("get new CAs"))
+        .unchanged(UNTOUCHED)
+        .into())
 }
 
 /// Returns the command that makes `server` the only member of a new cluster.

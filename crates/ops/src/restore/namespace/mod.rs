@@ -9,6 +9,7 @@ mod volumes;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_backup::namespace::{self, Action, Plan, Scope};
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_kube::Client;
 
@@ -80,7 +81,9 @@ pub async fn prepare<'a>(
     let mut plan = namespace::plan(found.selection, &live, scope).map_err(|problems| {
         let (name, list) = (&found.origin.name, list_problems(&problems));
         let message = format!("cannot restore {} from {name}\n{list}", scope.namespace);
-        unchanged(Failure::new(ExitCode::Refused, message))
+        let remedy =
+            Remedy::manual("remove these obstacles, or leave their objects out with --exclude");
+        Failure::from(Refusal::new(message, remedy.then_again()).nothing_changed())
     })?;
     plan.notes.splice(..0, found.notes);
     Ok(NamespaceRestore {

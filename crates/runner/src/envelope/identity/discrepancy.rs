@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_core::__private::Remedy;
 
 /// The situation that a [`Discrepancy`] names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +56,7 @@ pub(crate) struct Discrepancy {
     /// The name in the inventory; `None` if the discrepancy is not about one of its hosts.
     pub(crate) host: Option<String>,
     pub(crate) message: String,
-    pub(crate) procedure: String,
+    pub(crate) procedure: Remedy,
 }
 
 /// Returns the noun for a host with `role`, and its group.
@@ -68,17 +69,18 @@ fn role_names(role: Role) -> (&'static str, &'static str) {
 }
 
 impl Discrepancy {
-    fn on(kind: DiscrepancyKind, host: &str, message: String, procedure: String) -> Self {
+    fn on(kind: DiscrepancyKind, host: &str, message: String, procedure: Remedy) -> Self {
         Self { kind, host: Some(host.to_owned()), message, procedure }
     }
 
     /// `cluster` is the name that `--from-cluster` needs.
     pub(super) fn foreign(kind: DiscrepancyKind, host: &str, cluster: &str, reason: &str) -> Self {
-        let procedure = format!(
-            "correct the addresses in the inventory. To move {host} here, first run `k3sup-rs \
-             remove` with its own cluster's inventory; only if that cluster no longer exists, erase \
-             it with `k3sup-rs reset --limit {host} --from-cluster {cluster}`"
-        );
+        let leave =
+            Remedy::manual("take it out with the command `remove` and its own cluster's inventory");
+        let erase = Remedy::run(&format!("reset --limit {host} --from-cluster {cluster}"));
+        let procedure = Remedy::manual("correct the addresses in the inventory")
+            .or(leave.when(&format!("{host} is to move here")))
+            .or(erase.which("erases it").when("that cluster no longer exists"));
         Self::on(kind, host, format!("{host} belongs to another cluster: {reason}"), procedure)
     }
 
@@ -87,9 +89,12 @@ impl Discrepancy {
             DiscrepancyKind::OtherDistribution,
             host,
             format!("{host} is a node of cluster {cluster}, which has the other `distribution`"),
-            "set `distribution` as it was, and check that no file of variables is missing; a \
-             cluster cannot change its distribution without a `k3sup-rs reset` under the old one"
-                .to_owned(),
+            Remedy::manual(
+                "set `distribution` as it was, and check that no file of variables is missing",
+            )
+            .because(
+                "only a `k3sup-rs reset` under the old one lets a cluster change its distribution",
+            ),
         )
     }
 
@@ -100,11 +105,11 @@ impl Discrepancy {
             message: format!(
                 "these hosts are cluster {recorded}, but the inventory's cluster is {name}"
             ),
-            procedure: format!(
-                "if the inventory is a copy, give its hosts their own addresses. Otherwise set \
-                 `cluster_name: {recorded}`, which may be in a file or a commit that is missing here, or \
-                 rename the cluster with `k3sup-rs up --from-cluster {recorded}`"
-            ),
+            procedure: Remedy::manual("give its hosts their own addresses")
+                .when("the inventory is a copy")
+                .or(Remedy::manual(format!("otherwise set `cluster_name: {recorded}`"))
+                    .which("may be in a file or a commit that is missing here"))
+                .or(Remedy::run(&format!("up --from-cluster {recorded}")).to("rename the cluster")),
         }
     }
 
@@ -113,10 +118,11 @@ impl Discrepancy {
             DiscrepancyKind::WrongMachine,
             host,
             format!("the machine that the inventory calls {host} has the node {node:?}"),
-            format!(
+            Remedy::manual(format!(
                 "correct ansible_host of {host} in the inventory (a node keeps its name when it \
-                 moves); then run `k3sup-rs up`"
-            ),
+                 moves)"
+            ))
+            .then(Remedy::up()),
         )
     }
 
@@ -125,10 +131,10 @@ impl Discrepancy {
             DiscrepancyKind::Clone,
             host,
             format!("{host} is a clone: it has the data of {node}, which is on another machine"),
-            format!(
-                "if ansible_host of {host} is right, erase the copy with `k3sup-rs reset --limit \
-                 {host}`, which leaves the cluster alone; then run `k3sup-rs up`"
-            ),
+            Remedy::run(&format!("reset --limit {host}"))
+                .which("erases the copy and leaves the cluster alone")
+                .then(Remedy::up())
+                .when(&format!("ansible_host of {host} is right")),
         )
     }
 
@@ -137,65 +143,68 @@ impl Discrepancy {
             DiscrepancyKind::RunsElsewhere,
             host,
             format!("{host} is running at {address}, but the inventory names another machine"),
-            format!(
+            Remedy::manual(format!(
                 "correct ansible_host of {host} in the inventory or, to give the node to the other \
-                 machine, switch the old one off; then run `k3sup-rs up`"
-            ),
+                 machine, switch the old one off"
+            ))
+            .then(Remedy::up()),
         )
     }
 
     pub(super) fn renamed_host(host: &str, node: &str, is_only_server: bool) -> Self {
-        let steps = if is_only_server {
-            "save a snapshot, change the name, and run `k3sup-rs restore --snapshot latest`"
-                .to_owned()
+        let (before, after) = if is_only_server {
+            (Remedy::run("snapshot save"), Remedy::run("restore --snapshot latest"))
         } else {
-            format!("run `k3sup-rs remove {node}`, change the name, and run `k3sup-rs up`")
+            (Remedy::run(&format!("remove {node}")), Remedy::up())
         };
+        let rename = Remedy::manual("do that first")
+            .then(before)
+            .then(Remedy::manual("change the name"))
+            .then(after.which("makes a new node, without the local volumes of the old one"));
         Self::on(
             DiscrepancyKind::RenamedHost,
             host,
             format!("{host} was renamed in the inventory: its node is {node}"),
-            format!(
-                "call it {node} again, also in any `node-name` setting. A new name makes a new node, \
-                 without the local volumes of the old one; for that, then {steps}"
-            ),
+            Remedy::manual(format!("call it {node} again, also in any `node-name` setting"))
+                .or(rename.when("the new name is intended")),
         )
     }
 
     pub(super) fn changed_role(host: &str, installed: Role, wanted: Role) -> Self {
         let ((is, old_group), (would_be, new_group)) = (role_names(installed), role_names(wanted));
+        let change = Remedy::manual("do that first")
+            .then(Remedy::run(&format!("remove {host}")).which("deletes its data"))
+            .then(Remedy::manual(format!("move it to `{new_group}`")))
+            .then(Remedy::up());
         Self::on(
             DiscrepancyKind::ChangedRole,
             host,
             format!("the role of {host} has changed: it is {is}, but {would_be} in the inventory"),
-            format!(
-                "put it back into `{old_group}`. To change its role, then run `k3sup-rs remove \
-                 {host}`, which deletes its data, move it to `{new_group}`, and run `k3sup-rs up`"
-            ),
+            Remedy::manual(format!("put it back into `{old_group}`"))
+                .or(change.when("the new role is intended")),
         )
     }
 
     pub(super) fn reinstalled(host: &str, role: Role) -> Self {
-        let procedure = match role {
-            Role::Server => {
-                "`k3sup-rs up` joins it again; without a quorum, run `k3sup-rs recover`".to_owned()
-            }
-            _ => format!("if `k3sup-rs up` cannot join it, run `k3sup-rs replace {host}`"),
-        };
+        let procedure = Remedy::up().which("joins it again").or(match role {
+            Role::Server => Remedy::run("recover").when("there is no quorum"),
+            _ => Remedy::replace(host).when("that fails"),
+        });
         let message = format!("{host} was reinstalled: the cluster lists it, but it has no node");
         Self::on(DiscrepancyKind::Reinstalled, host, message, procedure)
     }
 
     /// `subject` is the node or its member.
     pub(super) fn missing(kind: DiscrepancyKind, subject: &str, node: &str) -> Self {
+        let remove = Remedy::manual("do that first").then(Remedy::run(&format!("remove {node}")));
         Self {
             kind,
             host: None,
             message: format!("{subject} is not in the inventory and is kept"),
-            procedure: format!(
-                "add its host to the inventory, which may be an outdated copy; if it is to leave \
-                 the cluster, then run `k3sup-rs remove {node}`"
-            ),
+            procedure: Remedy::manual(
+                "add its host to the inventory, which may be an outdated copy",
+            )
+            .or(remove.when("it is to leave the cluster")),
         }
     }
 
@@ -212,7 +221,7 @@ impl Discrepancy {
             value: value.to_owned(),
             message: self.message.clone(),
             why: "every command acts on the hosts as the inventory describes them",
-            action: Some(self.procedure.clone()),
+            action: Some(self.procedure.to_string()),
             forceable: false,
             fixable: false,
         }

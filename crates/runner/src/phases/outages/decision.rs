@@ -1,5 +1,6 @@
 //! Decides which outages keep an operation from succeeding. Performs no I/O.
 
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::quorum::quorum;
 
@@ -27,7 +28,7 @@ pub(super) enum Cause {
     /// The node's address is not the inventory's, or not its host's.
     Address {
         message: String,
-        hint: String,
+        remedy: Remedy,
     },
 }
 
@@ -71,24 +72,21 @@ impl Requirement {
     /// Returns the error for `nodes` that cannot meet the requirement.
     pub(super) fn refusal(self, nodes: &[Node]) -> Option<Failure> {
         let obstacles = self.obstacles(nodes);
-        if obstacles.is_empty() {
-            return None;
-        }
         let is_unreachable = self == Self::AnyServer
             || obstacles.iter().all(|it| it.cause == Some(Cause::Unreachable));
-        let code = if is_unreachable { ExitCode::Unreachable } else { ExitCode::Refused };
         let summary = match self {
             Self::AnyServer => "no server answers",
             Self::ServersForTargets => "no node can start while these servers are down",
             Self::Addresses => "these nodes would not start again",
             Self::AllNodes => "this operation needs every node",
         };
-        let mut failure = Failure::new(code, summary);
-        for (line, hint) in obstacles.into_iter().filter_map(Node::explain) {
-            failure.message = format!("{}\n{line}", failure.message);
-            if !failure.hints.contains(&hint) {
-                failure.hints.push(hint);
-            }
+        let (lines, remedies): (Vec<_>, Vec<_>) =
+            obstacles.into_iter().filter_map(Node::explain).unzip();
+        let mut remedies = remedies.into_iter();
+        let refusal = Refusal::new(format!("{summary}\n{}", lines.join("\n")), remedies.next()?);
+        let mut failure = Failure::from(remedies.fold(refusal, Refusal::or));
+        if is_unreachable {
+            failure.code = ExitCode::Unreachable;
         }
         Some(failure)
     }
@@ -96,29 +94,29 @@ impl Requirement {
 
 impl Node {
     /// Returns the outage as a line of text, and the advice.
-    fn explain(&self) -> Option<(String, String)> {
+    fn explain(&self) -> Option<(String, Remedy)> {
         let name = &self.name;
-        let (message, hint) = match self.cause.as_ref()? {
-            Cause::Unreachable => (
-                "it cannot be reached",
-                format!(
-                    "switch {name} on, or correct its ansible_host in the inventory; then run \
-                     `k3sup-rs up`"
-                ),
-            ),
-            Cause::Stopped => ("its service is not running", RUN_UP.to_owned()),
-            Cause::Frozen => ("its process is frozen", RUN_UP.to_owned()),
+        let (message, remedy) = match self.cause.as_ref()? {
+            Cause::Unreachable => {
+                let step =
+                    format!("switch {name} on, or correct its ansible_host in the inventory");
+                ("it cannot be reached", Remedy::manual(step).then(Remedy::up()).then_again())
+            }
+            Cause::Stopped => ("its service is not running", run_up()),
+            Cause::Frozen => ("its process is frozen", run_up()),
             Cause::Crashing => (
                 "its service keeps crashing",
-                format!("{RUN_UP}. If that fails, `k3sup-rs doctor` shows why"),
+                run_up().or(Remedy::run("doctor").which("shows why").when("that fails")),
             ),
-            Cause::Address { message, hint } => (message.as_str(), hint.clone()),
+            Cause::Address { message, remedy } => (message.as_str(), remedy.clone()),
         };
-        Some((format!("{name}: {message}"), hint))
+        Some((format!("{name}: {message}"), remedy))
     }
 }
 
-pub(super) const RUN_UP: &str = "run `k3sup-rs up` on all hosts first";
+pub(super) fn run_up() -> Remedy {
+    Remedy::up().to("repair all hosts first").then_again()
+}
 
 #[cfg(test)]
 mod tests {
@@ -135,7 +133,7 @@ mod tests {
             may_serve: letter == 'u',
             cause: match letter.to_ascii_lowercase() {
                 's' => Some(Cause::Stopped),
-                'm' => Some(Cause::Address { message: String::new(), hint: String::new() }),
+                'm' => Some(Cause::Address { message: String::new(), remedy: run_up() }),
                 'u' => Some(Cause::Unreachable),
                 _ => None,
             },

@@ -3,7 +3,8 @@
 use futures::future::LocalBoxFuture;
 use k3sup_rs_cluster::__private::is_shared_credential;
 use k3sup_rs_cluster::checks::{FileFault, FileKind, HostInspection};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 
 use super::{is_agent, is_silent, service_of, service_read};
 use crate::event::EventSink;
@@ -97,13 +98,14 @@ pub(crate) async fn refuse_missing_files(
     };
     let depths: Vec<SurveyDepth> = run.hosts.iter().map(depth).collect();
     let inspections = inspect_hosts(run, &depths).await;
-    let (mut lines, mut hints, mut has_damaged_credentials) = (Vec::new(), Vec::new(), false);
+    let (mut lines, mut repairs, mut has_damaged_credentials) = (Vec::new(), Vec::new(), false);
     for host in &run.hosts {
         let Some((name, found)) = inspections.get_key_value(host.name()) else { continue };
         for (path, state) in found.file_faults.iter().filter_map(|it| kind.obstacle(it)) {
             lines.push(run.context.masker.mask(&format!("{name}: {path} is {state}")));
             if found.is_adopted || found.foreign_drop_ins.contains(path) {
-                hints.push(format!("repair {path} on {name}, which is not from the inventory"));
+                let step = format!("repair {path} on {name}, which is not from the inventory");
+                repairs.push(Remedy::manual(step));
             }
         }
         if let Some(location) = run.cluster.locations.get(name).filter(|it| it.k3s.is_some()) {
@@ -122,13 +124,14 @@ pub(crate) async fn refuse_missing_files(
         return Ok(());
     }
     let message = format!("these nodes would not start again\n{}", lines.join("\n"));
-    let failure = Failure { hints, ..Failure::new(ExitCode::Refused, message) };
-    Err(failure.hint(if has_damaged_credentials {
-        "move the damaged files of K3s to a safe place, and run the command again: K3s 1.22 and later \
-         writes them anew when it starts. No node was stopped"
+    let last = if has_damaged_credentials {
+        Remedy::manual("move the damaged files of K3s to a safe place")
+            .because("K3s 1.22 and later writes them anew when it starts")
     } else {
-        "run `k3sup-rs up` first; no node was stopped"
-    }))
+        Remedy::up()
+    };
+    let remedy = repairs.into_iter().fold(Remedy::default(), Remedy::then).then(last).then_again();
+    Err(Refusal::new(message, remedy).unchanged("no node was stopped").into())
 }
 
 #[cfg(test)]

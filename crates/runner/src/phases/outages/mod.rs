@@ -15,9 +15,10 @@ use k3sup_rs_cluster::addresses::ObstacleKind;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ProbeOutcome, Read, ReadResult, ServiceFacts};
 use k3sup_rs_cluster::view::Datastore;
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::error::Failure;
 
-use self::decision::{Cause, Node, RUN_UP};
+use self::decision::{Cause, Node, run_up};
 use super::addresses::addresses_of;
 use super::quorum::{probe_outcome, probe_read};
 use super::repair::process::{is_frozen, process_read, restart_count, restart_count_read};
@@ -246,7 +247,8 @@ fn address_fault(run: &Run<'_>, host: &HostRun) -> Option<Cause> {
         return None;
     }
     if let Some(it) = obstacle {
-        return Some(Cause::Address { message: it.message.clone(), hint: it.hint.clone() });
+        let remedy = Remedy::from_hint(&it.hint);
+        return Some(Cause::Address { message: it.message.clone(), remedy });
     }
     let change = change?;
     // An interrupted `up` may have written the new address already.
@@ -254,6 +256,6 @@ fn address_fault(run: &Run<'_>, host: &HostRun) -> Option<Cause> {
     let (from, to) = (change.from, change.to);
     (is_outdated || change.replaced_member.is_some()).then(|| Cause::Address {
         message: format!("its node still has the address {from}, but should have {to}"),
-        hint: RUN_UP.to_owned(),
+        remedy: run_up(),
     })
 }

@@ -8,6 +8,7 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::view::Datastore;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::network::NodeNetwork;
@@ -16,7 +17,7 @@ use k3sup_rs_runner::{RestartKind, require_files};
 
 use crate::observer::Discard;
 use crate::preflight::read_only_job;
-use crate::restore::check::refusal_error;
+use crate::restore::check::UNTOUCHED;
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
@@ -48,7 +49,11 @@ pub(super) async fn servers(
             server_problems.into_iter().map(|problem| format!("{}: {problem}", server.name)),
         );
     }
-    if problems.is_empty() { Ok(()) } else { Err(refusal_error(problems.join("\n"))) }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let remedy = Remedy::manual("correct each of these on its server").then_again();
+    Err(Refusal::new(problems.join("\n"), remedy).unchanged(UNTOUCHED).into())
 }
 
 /// Checks the certificates and keys of the server `first`, which K3s loads before the reset replaces them.
@@ -65,18 +70,14 @@ pub(super) fn check_first_server(
     needs_service: bool,
 ) -> Result<(), Failure> {
     if !server.runs_etcd() {
-        return Err(refusal_error(format!(
-            "{} runs no etcd member, so it cannot be reset",
-            server.name
-        ))
-        .hint("choose another server with --to"));
+        let message = format!("{} runs no etcd member, so it cannot be reset", server.name);
+        let remedy = Remedy::manual("choose another server with --to").then_again();
+        return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
     }
     if needs_service && server.k3s_installation().is_none() {
-        return Err(refusal_error(format!(
-            "{} has the data, but no K3s service is installed",
-            server.name
-        ))
-        .hint("`k3sup-rs up` installs it; then run `k3sup-rs recover` again"));
+        let message = format!("{} has the data, but no K3s service is installed", server.name);
+        let remedy = Remedy::up().which("installs it").then_again();
+        return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
     }
     Ok(())
 }
@@ -103,9 +104,8 @@ pub(super) fn check_supported(
             "{}: cannot fence K3s under OpenRC, which cannot prevent a service from starting",
             server.name
         );
-        return Err(
-            refusal_error(message).hint("run `k3s server --cluster-reset` on that server instead")
-        );
+        let remedy = Remedy::manual("run `k3s server --cluster-reset` on that server instead");
+        return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
     }
     let uses_external_datastore = |installed: &K3sInstallation| {
         installed
@@ -121,18 +121,18 @@ pub(super) fn check_supported(
         || hosts
             .any(|host| eval_host_var(&Engine::new(), &host.vars, "datastore_endpoint").is_some())
     {
-        return Err(refusal_error(
-            "the cluster uses an external datastore: restore it with that datastore's tools"
-                .to_owned(),
-        ));
+        let message = "the cluster uses an external datastore";
+        let remedy = Remedy::manual("restore it with that datastore's tools");
+        return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
     }
     let has_other_datastore = |host: &&RestoreServerState| {
         host.disk.as_ref().is_some_and(|disk| disk.datastore != Datastore::Etcd)
     };
     match states.iter().find(has_other_datastore) {
         Some(host) => {
-            Err(refusal_error(format!("{}: the server's datastore is not etcd", host.name))
-                .hint("`k3sup-rs up` migrates a single server from SQLite to etcd"))
+            let message = format!("{}: the server's datastore is not etcd", host.name);
+            let remedy = Remedy::up().which("migrates a single server from SQLite to etcd");
+            Err(Refusal::new(message, remedy.then_again()).unchanged(UNTOUCHED).into())
         }
         None => Ok(()),
     }

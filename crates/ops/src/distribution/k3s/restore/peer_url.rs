@@ -6,12 +6,13 @@ use std::time::Duration;
 use k3sup_rs_cluster::fence::{FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::HostAction;
 use k3sup_rs_cluster::restore::RestoreServerState;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::limits::PEER_PORT;
 use k3sup_rs_distribution::settings::server_url;
 
 use crate::client::HostClient;
-use crate::restore::check::refusal_error;
+use crate::restore::check::UNTOUCHED;
 use crate::restore::execution::Execution;
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
@@ -85,10 +86,13 @@ pub(super) async fn check_rollback(
         let old = server.backup_address(fence.stamp()).await?.or(node.on_disk);
         if let Some(old) = old.filter(|old| !old.is_loopback() && !node.on_host.contains(old)) {
             let name = &server.name;
-            return Err(refusal_error(format!(
-                "{name}: its old data works only at {old}, which is no longer its address"
-            ))
-            .hint("give the servers their old addresses first, or restore a snapshot instead"));
+            let message =
+                format!("{name}: its old data works only at {old}, which is no longer its address");
+            let remedy = Remedy::manual("give the servers their old addresses first").then_again();
+            return Err(Refusal::new(message, remedy)
+                .or(Remedy::run("restore --snapshot latest").to("restore a snapshot instead"))
+                .unchanged(UNTOUCHED)
+                .into());
         }
     }
     Ok(())

@@ -9,12 +9,14 @@ use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::CommandSpec;
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::rolling::skew::{Version, takeover_refusal};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_k3s::{PinnedK3s, pinned_k3s};
 use serde_json::{Value as Json, json};
 
 use super::shell::COMMAND_MS;
 use crate::client::HostClient;
+use crate::restore::check::UNTOUCHED;
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
@@ -62,9 +64,9 @@ pub(super) async fn check_versions(
                 "{} has K3s {version}, but the snapshot was made by {snapshot}: {reason}",
                 server.name
             );
-            return Err(Failure::new(ExitCode::Refused, message)
-                .hint(format!("restore it with that K3s version: `-e k3s_version={snapshot}`"))
-                .hint("nothing was stopped or changed"));
+            let remedy = Remedy::again_with(&format!("-e k3s_version={snapshot}"))
+                .to("restore it with that K3s version");
+            return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
         }
     }
     Ok(())
@@ -85,16 +87,19 @@ pub(super) async fn check_rollback_versions(
         else {
             continue;
         };
-        let (current_version, hint) = match inventory_version(job, &server.name)? {
+        let (current_version, remedy) = match inventory_version(job, &server.name)? {
             PinnedK3s::Release(version) | PinnedK3s::File(Some(version)) => (
                 Some(version),
-                format!("specify the earlier version: `-e k3s_version={previous_version}`"),
+                Remedy::again_with(&format!("-e k3s_version={previous_version}"))
+                    .to("specify the earlier version"),
             ),
             // The rollback of an unfinished restore puts the earlier binary back.
             _ if unfinished.is_some() => continue,
             _ => (
                 server.k3s_version().await,
-                format!("switch to that version first: `k3sup-rs upgrade --to {previous_version}`"),
+                Remedy::run(&format!("upgrade --to {previous_version}"))
+                    .to("switch to that version first")
+                    .then_again(),
             ),
         };
         let Some(current_version) = current_version else { continue };
@@ -103,9 +108,7 @@ pub(super) async fn check_rollback_versions(
                 "{} has K3s {current_version}, but the old data was written by {previous_version}: {reason}",
                 server.name
             );
-            return Err(
-                Failure::new(ExitCode::Refused, message).hint(hint + "; nothing was stopped")
-            );
+            return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
         }
     }
     Ok(())

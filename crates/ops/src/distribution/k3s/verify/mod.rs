@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::view::ClusterView;
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_distribution::settings::{configured_server_address, server_port, server_url};
@@ -34,8 +35,12 @@ impl Verify for K3s {
         if view.members.is_empty() {
             let message = "the servers have no embedded etcd members: the cluster uses another \
                      datastore";
-            return Err(Failure::new(ExitCode::Refused, message)
-                .hint("the drill tests K3s's embedded etcd; nothing was stopped"));
+            let remedy = Remedy::manual("test the failover with that datastore's tools")
+                .because("the drill tests K3s's embedded etcd");
+            return Err(Refusal::new(message, remedy)
+                .or(Remedy::run("doctor").to("check the nodes"))
+                .unchanged("nothing was stopped")
+                .into());
         }
         let config = kubeconfig::fetch(inventory, connector, &inventory.cluster_name, None).await?;
         let mut workload = ApiWorkload::new(inventory, view, &config)?;

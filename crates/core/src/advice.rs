@@ -1,0 +1,295 @@
+//! Advice as data: the steps that follow a refusal or a finding, and their one wording.
+//!
+//! ```text
+//! [to PURPOSE, | if CONDITION, ]STEP[, REMARK][; then STEP[, REMARK]]...[. ALTERNATIVE]...
+//! ```
+//!
+//! The tests that follow advice read this grammar from the program's output.
+
+use std::fmt;
+
+use crate::error::{ExitCode, Failure};
+
+const THEN: &str = "; then ";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Action {
+    /// Something that k3sup-rs cannot do.
+    Manual(String),
+    /// A k3sup-rs command, by its arguments.
+    Command(String),
+    /// The refused command, with these further options.
+    Again(String),
+    /// A sentence from [`Remedy::from_hint`] that names commands in its own words.
+    Prose(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Step {
+    action: Action,
+    remark: Option<String>,
+}
+
+impl Step {
+    fn is_up(&self) -> bool {
+        matches!(&self.action, Action::Command(arguments) if arguments == "up")
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.action {
+            Action::Manual(text) | Action::Prose(text) => f.write_str(text),
+            Action::Command(arguments) => write!(f, "run `k3sup-rs {arguments}`"),
+            Action::Again(options) if options.is_empty() => f.write_str("run the command again"),
+            Action::Again(options) => write!(f, "add {options}"),
+        }?;
+        self.remark.iter().try_for_each(|remark| write!(f, ", {remark}"))
+    }
+}
+
+/// The steps that lead from a fault or a refusal to the user's goal.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Remedy {
+    /// The purpose of the steps, or the condition under which they apply.
+    premise: Option<String>,
+    steps: Vec<Step>,
+    alternatives: Vec<Self>,
+}
+
+impl Remedy {
+    fn of(action: Action) -> Self {
+        Self { steps: vec![Step { action, remark: None }], ..Self::default() }
+    }
+
+    /// Advises a step that k3sup-rs cannot take.
+    pub fn manual(step: impl Into<String>) -> Self {
+        Self::of(Action::Manual(step.into()))
+    }
+
+    /// Advises running k3sup-rs with `arguments`. The inventory is added when the advice is printed.
+    pub fn run(arguments: &str) -> Self {
+        Self::of(Action::Command(arguments.to_owned()))
+    }
+
+    /// Advises running the refused command with these further `options`.
+    pub fn again_with(options: &str) -> Self {
+        Self::of(Action::Again(options.to_owned()))
+    }
+
+    /// Advises `up`.
+    pub fn up() -> Self {
+        Self::run("up")
+    }
+
+    /// Advises a restart of the node on `host`.
+    pub fn restart(host: &str) -> Self {
+        Self::run(&format!("restart --limit {host}"))
+    }
+
+    /// Advises setting `host` up with new data.
+    pub fn replace(host: &str) -> Self {
+        Self::run(&format!("replace {host}"))
+    }
+
+    /// Advises the repair of a full store.
+    pub fn defrag() -> Self {
+        Self::run("defrag").because("that compacts the store and clears the alarm")
+    }
+
+    /// Takes over advice from a released type, which can hold it only as text.
+    pub fn from_hint(hint: &str) -> Self {
+        let step = |text: &str| {
+            let command = text.strip_prefix("run `k3sup-rs ").and_then(|it| it.strip_suffix('`'));
+            match command {
+                Some(arguments) if !arguments.contains('`') => Self::run(arguments),
+                _ if text.contains("`k3sup-rs ") => Self::of(Action::Prose(text.to_owned())),
+                _ => Self::manual(text),
+            }
+        };
+        hint.split(THEN).map(step).fold(Self::default(), Self::then)
+    }
+
+    /// Appends the steps and alternatives of `next`.
+    pub fn then(mut self, next: Self) -> Self {
+        if self.is_empty() {
+            self.premise = self.premise.or(next.premise);
+        }
+        self.steps.extend(next.steps);
+        self.alternatives.extend(next.alternatives);
+        self
+    }
+
+    /// Appends the refused command, for which the steps have cleared the way.
+    pub fn then_again(self) -> Self {
+        self.then(Self::again_with(""))
+    }
+
+    /// States what the steps achieve.
+    pub fn to(self, purpose: &str) -> Self {
+        Self { premise: Some(format!("to {purpose}")), ..self }
+    }
+
+    /// States the situation in which the steps apply.
+    pub fn when(self, condition: &str) -> Self {
+        Self { premise: Some(format!("if {condition}")), ..self }
+    }
+
+    /// Gives the reason for the last step.
+    pub fn because(self, reason: &str) -> Self {
+        self.with_remark(format!("because {reason}"))
+    }
+
+    /// Describes the effect of the last step.
+    pub fn which(self, effect: &str) -> Self {
+        self.with_remark(format!("which {effect}"))
+    }
+
+    fn with_remark(mut self, remark: String) -> Self {
+        if let Some(step) = self.steps.last_mut() {
+            step.remark = Some(remark);
+        }
+        self
+    }
+
+    /// Adds `alternative` as a later sentence. It should state its condition.
+    pub fn or(mut self, alternative: Self) -> Self {
+        self.alternatives.push(alternative);
+        self
+    }
+
+    /// Adds the sentence "If `alternative`".
+    pub fn or_if(self, alternative: impl Into<String>) -> Self {
+        self.or(Self::manual(format!("if {}", alternative.into())))
+    }
+
+    /// Returns whether there is no step.
+    pub fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Returns whether a plain `up` is the only step.
+    pub fn is_only_up(&self) -> bool {
+        matches!(self.steps.as_slice(), [step] if step.is_up())
+    }
+
+    /// Adds `up` to a manual repair, because the node may have stopped or missed changes meanwhile.
+    pub fn end_with_up(&mut self) {
+        if !self.is_empty() && self.steps.iter().all(|it| matches!(it.action, Action::Manual(_))) {
+            self.steps.extend(Self::up().steps);
+        }
+    }
+
+    /// Puts `other` in the place of `up`, of the steps after it and of its alternatives.
+    pub fn replace_up(&mut self, other: &Self) {
+        if let Some(index) = self.steps.iter().position(Step::is_up) {
+            let steps = self.steps.drain(..index).collect();
+            *self = Self { steps, ..Self::default() }.then(other.clone());
+        }
+    }
+}
+
+impl fmt::Display for Remedy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.premise.iter().try_for_each(|premise| write!(f, "{premise}, "))?;
+        f.write_str(&self.steps.iter().map(Step::to_string).collect::<Vec<_>>().join(THEN))?;
+        self.alternatives.iter().try_for_each(|alternative| {
+            let mut sentence = alternative.to_string();
+            if let Some(initial) = sentence.get_mut(..1) {
+                initial.make_ascii_uppercase();
+            }
+            write!(f, ". {sentence}")
+        })
+    }
+}
+
+impl From<Remedy> for String {
+    fn from(remedy: Remedy) -> Self {
+        remedy.to_string()
+    }
+}
+
+/// The error of a safety check, with at least one way forward. It becomes a [`Failure`] with one
+/// hint for each remedy.
+#[derive(Debug)]
+pub struct Refusal {
+    message: String,
+    remedies: Vec<Remedy>,
+    unchanged: Option<String>,
+}
+
+impl Refusal {
+    /// Creates a refusal. `remedy` is the way that loses the least.
+    pub fn new(message: impl Into<String>, remedy: Remedy) -> Self {
+        debug_assert!(!remedy.is_empty(), "a refusal needs a step");
+        Self { message: message.into(), remedies: vec![remedy], unchanged: None }
+    }
+
+    /// Adds another way, or the remedy for a further obstacle, unless it is given already.
+    pub fn or(mut self, remedy: Remedy) -> Self {
+        if !self.remedies.contains(&remedy) {
+            self.remedies.push(remedy);
+        }
+        self
+    }
+
+    /// Says what was left as it is, such as "no node was stopped". This is the last hint.
+    pub fn unchanged(self, statement: impl Into<String>) -> Self {
+        Self { unchanged: Some(statement.into()), ..self }
+    }
+
+    /// Says that nothing was changed.
+    pub fn nothing_changed(self) -> Self {
+        self.unchanged("nothing was changed")
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(Refusal { message, remedies, unchanged }: Refusal) -> Self {
+        let hints = remedies.into_iter().map(String::from).chain(unchanged).collect();
+        Self { code: ExitCode::Refused, message, hints }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn up_is_added_before_the_alternatives_and_replaced_with_them() {
+        let mut remedy = Remedy::manual("mount it").or(Remedy::run("remove s1").when("it is lost"));
+        remedy.end_with_up();
+        assert_eq!(
+            remedy.to_string(),
+            "mount it; then run `k3sup-rs up`. If it is lost, run `k3sup-rs remove s1`"
+        );
+        remedy.replace_up(&Remedy::run("recover").because("one is left"));
+        assert_eq!(
+            remedy.to_string(),
+            "mount it; then run `k3sup-rs recover`, because one is left"
+        );
+    }
+
+    #[test]
+    fn a_hint_keeps_its_steps() {
+        let remedy = Remedy::manual("mount it").then(Remedy::up()).then(Remedy::replace("s1"));
+        assert_eq!(Remedy::from_hint(&remedy.to_string()), remedy);
+    }
+
+    #[test]
+    fn a_refusal_gives_each_remedy_once_and_then_what_is_unchanged() {
+        let start = || Remedy::up().which("starts s1").then_again();
+        let force = Remedy::again_with("--force").to("skip s1");
+        let refusal = Refusal::new("s1 is down", start()).nothing_changed().or(force).or(start());
+        let failure = Failure::from(refusal);
+        assert_eq!(failure.code, ExitCode::Refused);
+        assert_eq!(
+            failure.hints,
+            [
+                "run `k3sup-rs up`, which starts s1; then run the command again",
+                "to skip s1, add --force",
+                "nothing was changed",
+            ]
+        );
+    }
+}
