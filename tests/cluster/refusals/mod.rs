@@ -2,6 +2,7 @@
 
 mod catalog;
 mod coverage;
+mod findings;
 
 use std::process::Output;
 
