@@ -18,8 +18,10 @@ pub mod template;
 /// Items for the other crates of k3sup-rs. They may change in any release.
 #[doc(hidden)]
 pub mod __private {
+    pub use crate::inventory::variables::node_settings::intended_value;
+
     /// Decrypts the files that SOPS has encrypted.
     pub mod sops {
-        pub use crate::inventory::sops::{CIPHERTEXT_PREFIX, decrypt, prefetch};
+        pub use crate::inventory::sops::{CIPHERTEXT_PREFIX, decrypt, is_encrypted, prefetch};
     }
 }

@@ -19,7 +19,7 @@ mod input;
 mod inputs;
 mod kubelet_fields;
 mod labels;
-mod node_settings;
+pub(crate) mod node_settings;
 mod normalize;
 mod outline;
 mod references;

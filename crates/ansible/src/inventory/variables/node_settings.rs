@@ -21,6 +21,12 @@ pub(super) const DATASTORE_SETTING: &str = "datastore-endpoint";
 const COMPONENTS: [&str; 6] =
     ["coredns", "local-storage", "metrics-server", "runtimes", "servicelb", "traefik"];
 
+/// Returns the word that `word` was probably meant to be, in a `setting` that accepts any and ignores
+/// unknown ones.
+pub fn intended_value(setting: &str, word: &str) -> Option<&'static str> {
+    did_you_mean(word, COMPONENTS).filter(|_| setting == "disable" && !COMPONENTS.contains(&word))
+}
+
 /// Returns the form of a setting: its own syntax if it has one, and otherwise that of its type.
 pub(super) fn setting_form(name: &str) -> Form {
     match name {
@@ -130,8 +136,8 @@ impl Normalizer<'_> {
 
     fn warn_about_components(&mut self, input: &Input<'_>) {
         for text in as_list(input.value).iter().map(scalar_text) {
-            for name in text.split(',').map(str::trim).filter(|name| !COMPONENTS.contains(name)) {
-                if let Some(suggestion) = did_you_mean(name, COMPONENTS) {
+            for name in text.split(',').map(str::trim) {
+                if let Some(suggestion) = intended_value("disable", name) {
                     let message = format!("`{}`: K3s has no component `{name}`", input.path);
                     let hint = format!("did you mean `{suggestion}`?");
                     self.problems.warnings.push(input.mark.finding(message).hint(hint));

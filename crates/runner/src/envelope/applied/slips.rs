@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use k3sup_rs_ansible::__private::intended_value;
 use k3sup_rs_ansible::inventory::variables::{
     InputKind, describe_setting, ignoring_cause, intended_setting,
 };
@@ -87,6 +88,8 @@ impl SlipSearch<'_> {
             let unused = self.difference.current.of_kind(InputKind::Unused);
             slips.extend(unused.filter_map(|input| self.without_effect(input, creation)));
             slips.extend(creation.misspelt_groups());
+            let settings = self.difference.current.of_kind(InputKind::Setting);
+            slips.extend(settings.filter_map(misspelt_value));
             let unreached = self.difference.current.of_kind(InputKind::Unreached);
             slips.extend(unreached.filter_map(|input| self.beside_vars(input)));
         }
@@ -376,6 +379,16 @@ impl SlipSearch<'_> {
             .filter_map(describe)
             .collect()
     }
+}
+
+/// Returns the slip if the node would ignore a word of the setting `input`.
+fn misspelt_value(input: &Input) -> Option<Slip> {
+    let text = format!("{} {}", input.name.strip_prefix("config.")?, input.value.as_deref()?);
+    let mut words = text.split([' ', ',', '[', ']']);
+    let setting = words.next()?;
+    let (word, meant) = words.find_map(|word| Some((word, intended_value(setting, word)?)))?;
+    let evidence = format!("`{word}` in `{setting}` has no effect, and may be meant as `{meant}`");
+    Some(slip(input, &evidence, CHECK_SPELLING))
 }
 
 /// Returns whether the name of `new` is like one of the keys that lead to `old`.

@@ -222,6 +222,8 @@ fn a_first_run_creates_no_cluster_that_a_slip_has_turned_into_another() {
         (K3s, "api_vpi: 10.0.0.99", Some("may be meant as `api_vip`")),
         (K3s, "cluster-cidr: 10.52.0.0/16", Some("may be meant as `config.cluster-cidr`")),
         (K3s, "agent_config: {node-label: [a=b]}", Some("may be meant as `config`")),
+        (K3s, "config: {disable: [servicelb, treafik]}", Some("may be meant as `traefik`")),
+        (K3s, "config: {disable: [traefik, my-manifest]}", None),
         (K3s, "kubernetes_version: v1.34.3", None),
         (Embedded, "owner: team-a\nretention: 60\nmanifests: []\nagent_batch: 2", None),
         (Embedded, "k3s_note: for a template", None),
