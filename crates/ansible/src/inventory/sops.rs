@@ -26,6 +26,11 @@ type Decryption = Arc<OnceLock<Result<Secret, String>>>;
 /// passphrase or a touch for each use.
 static DECRYPTIONS: Mutex<BTreeMap<String, Decryption>> = Mutex::new(BTreeMap::new());
 
+/// Returns whether SOPS has encrypted the YAML document `text`, other than for an operator in the cluster.
+pub fn is_encrypted(text: &str) -> bool {
+    file_type("", text).is_some()
+}
+
 /// Returns the type by which `sops` knows the file `name`, if it is encrypted. The `SopsSecret` of
 /// sops-secrets-operator does not count, because the cluster decrypts it.
 fn file_type(name: &str, text: &str) -> Option<&'static str> {

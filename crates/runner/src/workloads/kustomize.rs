@@ -4,10 +4,10 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
 
+use k3sup_rs_ansible::__private::sops;
+
 pub(super) const FILE_NAMES: [&str; 3] =
     ["kustomization.yaml", "kustomization.yml", "Kustomization"];
-
-use k3sup_rs_ansible::__private::sops::CIPHERTEXT_PREFIX;
 
 /// `$ANSIBLE_VAULT;` in base64, as a generated Secret would have it.
 const ENCODED_VAULT_HEADER: &str = "JEFOU0lCTEVfVkFVTFQ7";
@@ -36,10 +36,7 @@ pub(super) fn build(dir: &Path) -> Result<(String, String), String> {
                 "kustomize cannot decrypt a vault: list the Secret as a manifest of its own";
             return Err(reason.to_owned());
         }
-        let is_encrypted = |object: &str| {
-            object.contains(CIPHERTEXT_PREFIX) && object.lines().any(|it| it == "sops:")
-        };
-        if objects.split("\n---\n").any(|it| is_encrypted(it) && !it.contains("kind: SopsSecret")) {
+        if objects.split("\n---\n").any(sops::is_encrypted) {
             let reason = "kustomize cannot decrypt what SOPS has encrypted: list the Secret as a manifest of its own";
             return Err(reason.to_owned());
         }
