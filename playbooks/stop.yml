@@ -38,6 +38,12 @@
       when: >-
         inventory_hostname == api_hosts | map('extract', hostvars) | selectattr('resume_service', 'defined')
         | rejectattr('resume_service', 'failed') | map(attribute='inventory_hostname') | first | default('')
+    - name: Report pods that were not ended at the end
+      set_fact:
+        k3sup_stop_failure: >-
+          the applications were not stopped before their nodes, so their pods got only a signal:
+          {{ ending.stderr | default(ending.msg, true) }}. After `k3sup-rs start`, check their data
+      when: ending is failed
     - name: Name the pods that are still running
       debug:
         msg: "these pods have not ended within `stop_timeout`, and stop with their nodes: {{ ending.stdout_lines | join(', ') }}"
@@ -60,7 +66,7 @@
       rescue:
         - name: Report the failure at the end
           set_fact:
-            k3sup_stop_failure: "{{ ansible_failed_result.msg }}"
+            k3sup_stop_failure: "{{ ansible_failed_result.stderr | default(ansible_failed_result.msg, true) }}"
 
 - name: Stop the servers
   hosts: servers
@@ -81,7 +87,7 @@
             setsid sh -c 'sleep 5; poweroff' </dev/null >/dev/null 2>&1 &
         expand_argument_vars: false
       when: k3sup_power_off and not ansible_facts.lab_root
-    - name: Report a node that has not stopped
+    - name: Report what has not stopped properly
       fail:
         msg: "{{ k3sup_stop_failure }}"
       when: k3sup_stop_failure is defined

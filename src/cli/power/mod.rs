@@ -1,5 +1,6 @@
 //! `k3sup-rs stop` and `k3sup-rs start`: a planned outage of the whole cluster.
 
+use clap::Arg;
 use k3sup_rs_core::error::Failure;
 
 use super::playbook::{self, RunArgs};
@@ -14,6 +15,7 @@ Examples:
 A snapshot is saved first. The pods of applications end with their grace periods, then the agents
 stop, and then the servers. Nothing is deleted from the hosts. The cluster returns by itself when
 they boot, or with `start`. A host that cannot be reached does not keep the others running.")]
+#[command(mut_args(hide_selection))]
 pub(super) struct StopArgs {
     /// Switch the hosts off afterwards, including the load balancers
     #[arg(long)]
@@ -28,9 +30,16 @@ Examples:
   k3sup-rs start -i inventory.yaml   start all nodes, and wait for the applications
 
 Unlike `up`, this changes no file on the hosts, and cannot create a cluster.")]
+#[command(mut_args(hide_selection))]
 pub(super) struct StartArgs {
     #[command(flatten)]
     run: RunArgs,
+}
+
+/// Both commands act on the whole cluster.
+fn hide_selection(option: Arg) -> Arg {
+    let selects = ["limit", "tags", "skip_tags"].contains(&option.get_id().as_str());
+    if selects { playbook::hide_refused(option) } else { option }
 }
 
 pub(super) async fn stop(args: StopArgs) -> Result<(), Failure> {
