@@ -52,6 +52,12 @@ pub struct HostInspection {
     /// The programs and libraries that the node still runs, although an update has replaced them.
     #[doc(hidden)]
     pub replaced_files: Vec<String>,
+    /// How often the service manager has restarted the node, and the seconds since the last time.
+    #[doc(hidden)]
+    pub restarts: Option<(u32, u64)>,
+    /// The interface that the node's settings name for the pod network, if the host lacks it.
+    #[doc(hidden)]
+    pub missing_interface: Option<String>,
     /// A server's snapshot directory, and the bytes that are free there.
     pub snapshot_space: Option<(String, u64)>,
     /// The content of `/proc/net/route`.

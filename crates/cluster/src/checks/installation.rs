@@ -6,7 +6,14 @@ use super::finding::{Check, Finding};
 use super::inspection::{FileFault, FileKind, HostInspection};
 use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
+use super::text::format_duration;
 use crate::layout::Distribution;
+
+/// A node may end a few times at a boot, while it waits for the network or for the other servers.
+const RESTARTS_TOLERATED: u32 = 2;
+
+/// The time after which a node that has kept running counts as stable again, in seconds.
+const RESTART_MEMORY_S: u64 = 3600;
 
 /// Returns the problems of the node on `host`.
 pub(super) fn check(
@@ -34,12 +41,28 @@ pub(super) fn check(
             Finding::warning(Check::Node, "outdated", message).with_remedy(restart_remedy(host)),
         );
     }
+    findings.extend(check_restarts(host, inspection));
     if inspection.pending_handlers > 0 {
         let message = "a run changed files, and was interrupted before it restarted their service";
         let remedy = Remedy::up().or_if("it was another command, run that again instead");
         findings.push(Finding::warning(Check::Node, "interrupted", message).with_remedy(remedy));
     }
     findings
+}
+
+/// Reports a node that is ready now, but keeps ending. One that is not ready has its own finding.
+fn check_restarts(host: &HostObservation, inspection: &HostInspection) -> Option<Diagnostic> {
+    let (count, age_s) = inspection.restarts.filter(|_| host.is_ready())?;
+    (count > RESTARTS_TOLERATED && age_s < RESTART_MEMORY_S).then(|| {
+        let (service, age) = (&host.service_name, format_duration(age_s));
+        let message =
+            format!("its node has ended and been restarted {count} times, last {age} ago");
+        let remedy = Remedy::manual(format!(
+            "remove the cause, which the log of {service} or, for a lack of memory, `dmesg` shows"
+        ));
+        let remedy = remedy.then(Remedy::restart(&host.name));
+        Finding::warning(Check::Node, "crashing", message).with_remedy(remedy)
+    })
 }
 
 pub(super) fn disabled_finding(check: Check, service: &str) -> Diagnostic {

@@ -92,6 +92,7 @@ fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Findi
         if let Some(inspection) = inspection.filter(|it| it.has_kubelet) {
             let kubelet = [
                 firewall::check(inspection),
+                routes::check_interface(inspection),
                 disks::check_eviction(host, data_mount),
                 inspection.lacks_bridge_filter.then(requirements::missing_bridge_filter),
             ];

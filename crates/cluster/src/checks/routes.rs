@@ -48,6 +48,18 @@ impl<'a> Route<'a> {
     }
 }
 
+/// Reports an interface that the settings choose for the pod network, and without which K3s exits.
+pub(super) fn check_interface(inspection: &HostInspection) -> Option<Finding> {
+    let name = inspection.missing_interface.as_ref()?;
+    let message = format!("it has no interface {name}, which `flannel-iface` names");
+    let action = "set `flannel-iface` to a name that `ip link` shows on this host, or remove it";
+    Some(
+        Finding::failure(Check::Route, "no interface", message)
+            .with_action(Remedy::manual(action))
+            .forceable(),
+    )
+}
+
 /// Returns a warning for each route that overlaps a network of the cluster and is not part of it.
 pub(super) fn check(cluster: &ClusterFacts, inspection: &HostInspection) -> Vec<Finding> {
     let views = || cluster.hosts.iter().filter_map(|host| host.view.as_ref());

@@ -27,6 +27,9 @@ use crate::context::RunContext;
 use crate::firewall_rules::manages_firewall;
 use crate::hosts::host::HostRun;
 use crate::hosts::initial_reads::fence_read;
+use crate::phases::repair::process::{
+    process_age_s, process_read, restart_count, restart_count_read,
+};
 
 /// The settings for the networks of pods and Services, with the defaults of both distributions.
 const NETWORKS: [(&str, &str); 2] =
@@ -131,6 +134,7 @@ fn inspect_host(
             let script = "[ -e /proc/sys/net/bridge ] || modprobe -D br_netfilter >/dev/null || echo missing";
             inspection.lacks_bridge_filter =
                 reader.script(script, &[]).is_some_and(|it| it.contains("missing"));
+            inspection.missing_interface = missing_interface(run, host, reader);
         }
     }
     if host.lab_root().is_empty() {
@@ -156,6 +160,23 @@ fn inspect_host(
         }
     }
     inspection
+}
+
+/// With a VPN, K3s creates the interface itself.
+fn missing_interface(run: &Run<'_>, host: &HostRun, reader: &mut Reader<'_>) -> Option<String> {
+    let setting = |key| config_value(&run.context, host, key);
+    let name = setting("flannel-iface")?;
+    let is_unused = setting("vpn-auth").or_else(|| setting("vpn-auth-file")).is_some()
+        || cluster_setting(run, "flannel-backend").is_some_and(|it| it == "none");
+    let table = reader.text("/proc/net/dev").filter(|_| !is_unused)?;
+    let mut names = table.lines().filter_map(|line| Some(line.split_once(':')?.0.trim()));
+    names.all(|it| it != name).then_some(name)
+}
+
+fn restarts(host: &HostRun, service: &str, reader: &mut Reader<'_>) -> Option<(u32, u64)> {
+    let count = restart_count(reader.get(restart_count_read(host, service)?)?)?;
+    let pid = reader.service(service)?.pid.filter(|_| count > 0)?;
+    Some((count, process_age_s(reader.get(process_read(pid))?)?))
 }
 
 fn data_mount(layout: &Layout, reader: &mut Reader<'_>) -> Option<String> {
@@ -267,6 +288,7 @@ fn inspect_files(
     let adopted = external_installation(run.fleet.distribution, role, facts);
     inspection.is_adopted = adopted.is_some();
     inspection.frozen_pid = reader.frozen_pid(&layout.service);
+    inspection.restarts = restarts(host, &layout.service, reader);
     let drop_ins = drop_ins::of_configuration(layout, reader);
     let unit_drop_ins = reader.files_in(&format!("{}.d", layout.unit_file), &[".conf"]);
     let all = drop_ins.iter().chain(&unit_drop_ins);

@@ -48,6 +48,11 @@ pub(crate) fn is_frozen(result: &ReadResult) -> bool {
     process_state(result).is_some_and(|it| it.is_frozen)
 }
 
+/// Returns the seconds since the start of the process of a [`process_read`].
+pub(crate) fn process_age_s(result: &ReadResult) -> Option<u64> {
+    process_state(result).map(|it| it.age_s)
+}
+
 pub(super) fn process_state(result: &ReadResult) -> Option<ProcessState> {
     parse_process(text_of(result)?)
 }
