@@ -20,8 +20,8 @@ If there are two or more load balancers, each is stopped too. The command asks f
 except in a lab: an inventory whose hosts all have `ansible_connection: lab` or the variable `lab:
 true`.
 
-This machine must be able to reach port 2379 on the servers. With `distribution: k3s` it must reach
-their API server instead, and writes objects to the k3sup-verify namespace.
+The clients connect to port 2379 on the servers, through SSH if the hosts are behind a jump host.
+With `distribution: k3s` they use the API server instead, and write to the k3sup-verify namespace.
 
 Everything that was stopped is restarted, even after Ctrl-C or a failure. If the command is killed,
 run it again or run `up`.")]
