@@ -42,6 +42,7 @@ pub mod __private {
     pub use crate::checks::secrets::check_secrets;
     pub use crate::health::rollouts::{Applications, Rollout, RolloutState};
     pub use crate::k3s::flags::table::{AgentSetting, Hazard};
+    pub use crate::protocol::kubernetes::{DrainObstacles, MovingHostPath};
     pub use crate::protocol::store::StoredSecrets;
     pub use crate::rolling::server_order::ServerCondition;
 

@@ -12,7 +12,7 @@ mod extension;
 mod files;
 mod helm;
 mod http;
-mod kubernetes;
+pub(crate) mod kubernetes;
 mod logs;
 mod machine;
 mod mark;

@@ -12,7 +12,8 @@ use crate::client::{FAILOVER_TIME, POLL_INTERVAL, retry};
 use crate::objects::Node;
 use crate::watch::{PODS, Watch};
 use crate::{
-    Client, health, maintenance, manifests, node_metadata, pod_probe, rollouts, workloads,
+    Client, controller_probe, health, maintenance, manifests, node_metadata, pod_probe, rollouts,
+    workloads,
 };
 
 /// Answers a query.
@@ -73,8 +74,12 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
             return Ok(ApiAnswer::PodProbes(pod_probe::probe(client, nodes, timeout_ms).await));
         }
         ApiAction::ProbeDeployment { timeout_ms } => {
-            let timeout = Duration::from_millis(timeout_ms);
-            return Ok(ApiAnswer::Flag(crate::deployment_probe::probe(client, timeout).await));
+            let fault = controller_probe::fault(client, None, Duration::from_millis(timeout_ms));
+            return Ok(ApiAnswer::Flag(matches!(fault.await, Ok(None))));
+        }
+        ApiAction::ProbeControllers { timeout_ms } => {
+            let fault = controller_probe::fault(client, None, Duration::from_millis(timeout_ms));
+            fault.await?.map(ApiError::other).map_or(Ok(()), Err)?;
         }
         ApiAction::StartMaintenance(request) => maintenance::start(client, &request).await?,
         ApiAction::FinishMaintenance { node, uncordon, timeout_ms } => {

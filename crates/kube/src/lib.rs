@@ -7,8 +7,8 @@
 //! decisions from [`objects`] in pure functions, next to the requests that carry them out.
 
 mod client;
+mod controller_probe;
 pub mod credentials;
-mod deployment_probe;
 pub mod discovery;
 mod health;
 mod instructions;

@@ -18,7 +18,7 @@ pub(in crate::cli) struct DrainArgs {
     /// Evict only the pods that this label selector matches
     #[arg(long, value_name = "SELECTOR")]
     drain_selector: Option<String>,
-    /// Also evict pods that no controller would recreate, and those of Jobs without a retry
+    /// Also evict the pods that would be lost, lose files or find no room on another node
     #[arg(long)]
     drain_force: bool,
 }

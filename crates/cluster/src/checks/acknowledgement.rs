@@ -1,12 +1,10 @@
 //! Applies `doctor_acknowledged`, the list of the warnings that the user has accepted.
 
 use super::finding::{Check, Finding, Severity};
+use crate::health::OUTAGES;
 
 /// The start of the message of an acknowledged warning.
 pub const ACKNOWLEDGED: &str = "acknowledged: ";
-
-/// The words for an application that is down. An entry for a mere risk must not hide that.
-const OUTAGE: &str = "has no ready pod";
 
 /// Returns whether `message` has `text`, and not only as the start of a longer name.
 fn has_phrase(message: &str, text: &str) -> bool {
@@ -33,7 +31,8 @@ pub fn acknowledgement_problem(entry: &str) -> Option<String> {
 /// Lets `finding` pass if it is a warning that one of `entries` matches. A bad finding stays.
 pub fn acknowledge<'a>(finding: &mut Finding, mut entries: impl Iterator<Item = &'a str>) {
     let matches = |(check, text): (&str, &str)| {
-        let hides_outage = finding.message.contains(OUTAGE) && !text.contains(OUTAGE);
+        // An entry for a mere risk must not hide that the application is down.
+        let hides_outage = OUTAGES.iter().any(|it| finding.value == *it && !text.contains(it));
         check == finding.check.name() && has_phrase(&finding.message, text) && !hides_outage
     };
     if finding.severity == Severity::Warning && entries.any(|entry| matches(split(entry))) {
@@ -65,8 +64,11 @@ mod tests {
             ("workloads shop/db", Severity::Warning),
             ("workloads shop/db has no ready pod", Severity::Good),
         ] {
-            let mut outage =
-                Finding::warning(Check::Workloads, "", "Deployment shop/db has no ready pod");
+            let mut outage = Finding::warning(
+                Check::Workloads,
+                "no ready pod",
+                "Deployment shop/db has no ready pod",
+            );
             acknowledge(&mut outage, [entry].into_iter());
             assert_eq!(outage.severity, expected, "{entry}");
         }

@@ -54,6 +54,7 @@ fn impact(aspect: Aspect) -> Option<&'static str> {
         Aspect::UpstreamDns => "pods resolve all names through the cluster's DNS",
         Aspect::Workloads => "an application without a ready pod serves no requests",
         Aspect::HostPorts => "clients reach an ingress or a similar pod through its host ports",
+        Aspect::Endpoints => "a Service sends its traffic to its endpoints, wherever its pods are",
         Aspect::Claims => "a pod does not start until its claims have volumes",
         Aspect::LoadBalancers | Aspect::NetworkPolicies => {
             "Kubernetes accepts these objects even if nothing implements them"

@@ -25,6 +25,8 @@ pub struct HealthFacts {
     pub objects: Option<ClusterObjects>,
     /// The reason that a ready API server did not return the objects.
     pub objects_error: Option<String>,
+    /// Whether a node connects to the Services of applications. A closed port takes seconds.
+    pub tests_services: bool,
 }
 
 impl HealthFacts {
@@ -170,6 +172,9 @@ pub struct ClusterObjects {
     /// The host ports of the ready pods.
     #[serde(default)]
     pub host_ports: Vec<HostPort>,
+    /// The Nodes whose kubelets have stopped renewing their Leases.
+    #[serde(default)]
+    pub silent_nodes: Vec<String>,
 }
 
 /// A TCP port that a node forwards to one of its pods.
@@ -262,6 +267,8 @@ pub enum ObjectFault {
     Claim(String),
     /// Nothing has given this `LoadBalancer` Service an address.
     LoadBalancer(String),
+    /// The endpoints of this Service differ from its ready pods.
+    Endpoints(String),
 }
 
 /// The part of a node that keeps a pod from starting.

@@ -22,6 +22,7 @@ pub use facts::{
 };
 pub use probes::{HealthProbe, HealthProbeResult};
 use serde::{Deserialize, Serialize};
+pub(crate) use workloads::OUTAGES;
 pub use workloads::{WorkloadCause, WorkloadState};
 
 use crate::checks::{Remedy, Severity};
@@ -83,6 +84,8 @@ pub enum Aspect {
     Workloads,
     /// The node forwards the host ports of its pods.
     HostPorts,
+    /// The endpoints of each Service are its ready pods.
+    Endpoints,
 }
 
 impl Aspect {
@@ -108,6 +111,7 @@ impl Aspect {
             Self::UpstreamDns => "upstream-dns",
             Self::Workloads => "workloads",
             Self::HostPorts => "host-ports",
+            Self::Endpoints => "endpoints",
         }
     }
 }
@@ -156,6 +160,11 @@ impl Assessment {
 
     fn bad(aspect: Aspect, message: impl Into<String>) -> Self {
         Self::new(aspect, Severity::Bad, message)
+    }
+
+    /// Returns whether it says that a Node is not Ready, or soon will not be.
+    pub(crate) fn is_loss_of_node(&self) -> bool {
+        self.aspect == Aspect::Node && self.value == nodes::NOT_READY
     }
 
     /// Sets the host.
@@ -232,6 +241,11 @@ pub fn assess(facts: &HealthFacts) -> ClusterHealth {
         health.assessments.extend(dns);
         health.assessments.extend(objects::assess(facts, objects));
         health.assessments.extend(workloads::assess(objects));
+        if health.faults().all(|it| {
+            !matches!(it.aspect, Aspect::ServiceRules | Aspect::PodNetwork | Aspect::Endpoints)
+        }) {
+            health.assessments.extend(workloads::closed_services(facts));
+        }
     }
     health.assessments.sort_by_key(|it| it.aspect);
     health

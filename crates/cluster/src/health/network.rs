@@ -1,5 +1,7 @@
 //! Judges each node's Service rules, and the traffic to its pods.
 
+use std::net::SocketAddr;
+
 use super::probes::{BRIDGE_FILTER, IP_FORWARD};
 use super::{
     Aspect, Assessment, ClusterObjects, HealthFacts, HealthProbe, HealthProbeResult,
@@ -64,6 +66,20 @@ fn service_rules(
     let Some(reason) = host.failure(&probe) else {
         return Some(Assessment::good(Aspect::ServiceRules));
     };
+    let refusal = |endpoint: &SocketAddr| host.failure(&HealthProbe::Connect(*endpoint));
+    if let Some(endpoint) = objects.api_endpoints.first()
+        && let Some(reasons) = objects.api_endpoints.iter().map(refusal).collect::<Option<Vec<_>>>()
+    {
+        let reason = reasons.first().unwrap_or(&reason);
+        let message = format!(
+            "its pods cannot reach the API: no server accepts a connection at the address that it advertises ({endpoint}: {reason})"
+        );
+        let step = format!(
+            "make the servers' `bind-address` and `advertise-address` agree, and in any firewall, open TCP port {}",
+            endpoint.port()
+        );
+        return Some(Assessment::bad(Aspect::ServiceRules, message).advise(step));
+    }
     let problem =
         format!("it cannot connect to the Service default/kubernetes ({address}: {reason})");
     if host.lacks_kube_proxy {

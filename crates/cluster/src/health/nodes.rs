@@ -12,11 +12,14 @@ use crate::checks::Remedy;
 use crate::checks::workloads::names;
 use crate::layout::Distribution;
 
+/// The value of the finding about a Node that is not Ready.
+pub(super) const NOT_READY: &str = "not ready";
+
 pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Assessment> {
     let mut all = Vec::from_iter(versions(objects));
     for host in &facts.hosts {
         let mut found = match objects.node(&host.node_name) {
-            Some(node) => conditions(facts, host, node),
+            Some(node) => conditions(facts, objects, host, node),
             None => Vec::from_iter(missing_node(host)),
         };
         if facts.scope == HealthScope::Full && facts.is_working(host) {
@@ -46,20 +49,25 @@ fn unlisted_node(facts: &HealthFacts, node: &NodeState) -> Option<Assessment> {
     let message = format!("Kubernetes reports the node {name} as not Ready: {problem}");
     // An adopted Node may have another name than its host, which only the host can tell.
     if facts.hosts.iter().any(|host| host.contact != Some(Ok(()))) {
-        return Some(Assessment::warning(Aspect::Node, message).with_value("not ready"));
+        return Some(Assessment::warning(Aspect::Node, message).with_value(NOT_READY));
     }
-    Some(Assessment::bad(Aspect::Node, message).with_value("not ready").advise(format!(
+    Some(Assessment::bad(Aspect::Node, message).with_value(NOT_READY).advise(format!(
         "start that machine, which is not in the inventory, or run `kubectl delete node {name}`"
     )))
 }
 
-fn conditions(facts: &HealthFacts, host: &HostHealthFacts, node: &NodeState) -> Vec<Assessment> {
+fn conditions(
+    facts: &HealthFacts,
+    objects: &ClusterObjects,
+    host: &HostHealthFacts,
+    node: &NodeState,
+) -> Vec<Assessment> {
     let mut all = Vec::new();
     match &node.problem {
         _ if host.is_down() => {}
         Some(problem) => {
             let message = format!("Kubernetes reports the node as not Ready: {problem}");
-            let fault = Assessment::bad(Aspect::Node, message).with_value("not ready");
+            let fault = Assessment::bad(Aspect::Node, message).with_value(NOT_READY);
             let lacks_plugin = problem.contains("NetworkPluginNotReady");
             all.push(if lacks_plugin && facts.settings.has_custom_network {
                 fault
@@ -68,6 +76,12 @@ fn conditions(facts: &HealthFacts, host: &HostHealthFacts, node: &NodeState) -> 
             } else {
                 fault.then_restart(&host.name)
             });
+        }
+        None if objects.silent_nodes.contains(&node.name) => {
+            let message =
+                "its kubelet no longer reaches the API, so the node will soon be not Ready";
+            let fault = Assessment::bad(Aspect::Node, message).with_value(NOT_READY);
+            all.push(fault.then_restart(&host.name));
         }
         None if node.pressures.is_empty() => all.push(Assessment::good(Aspect::Node)),
         None => all.extend(node.pressures.iter().map(|it| pressure(&host.name, it))),

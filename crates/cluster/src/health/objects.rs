@@ -1,12 +1,13 @@
 //! Judges the API's extensions, and the objects that nothing implements.
 
 use super::{Aspect, Assessment, ClusterObjects, HealthFacts, ObjectFault};
-use crate::checks::Severity;
 use crate::checks::workloads::names;
+use crate::checks::{Remedy, Severity};
 use crate::layout::Distribution;
 
 pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Assessment> {
     let (mut all, mut claims, mut balancers) = (Vec::new(), Vec::new(), Vec::new());
+    let mut outdated = Vec::new();
     for fault in &objects.faults {
         match fault {
             ObjectFault::Webhook { configuration, name, reason } => {
@@ -25,8 +26,12 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
             }
             ObjectFault::Claim(name) => claims.push(name.clone()),
             ObjectFault::LoadBalancer(name) => balancers.push(name.clone()),
+            ObjectFault::Endpoints(name) => outdated.push(name.clone()),
             ObjectFault::PodStart { .. } => {}
         }
+    }
+    if !outdated.is_empty() && objects.idle_controllers.is_empty() {
+        all.push(outdated_endpoints(&outdated));
     }
     let mut warn = |aspect, problem: &str, objects: &[String], step: &str| {
         if !objects.is_empty() {
@@ -58,6 +63,15 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
         Assessment::unknown(*aspect, format!("the check `{}` did not run: {reason}", aspect.name()))
     }));
     all
+}
+
+fn outdated_endpoints(services: &[String]) -> Assessment {
+    let message =
+        format!("the endpoints of these Services are not their ready pods: {}", names(services));
+    let step = "if `controllers` in `kube-controller-manager-arg` leaves out the endpointslice controller, correct that";
+    let remedy =
+        Remedy::manual(step).then(Remedy::up()).or_if("it does not, run `k3sup-rs restart`");
+    Assessment::bad(Aspect::Endpoints, message).then(remedy)
 }
 
 fn extension(severity: Severity, message: String, object: &str) -> Assessment {

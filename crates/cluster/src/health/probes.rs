@@ -4,10 +4,13 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{DnsPod, HealthFacts, HostHealthFacts};
+use super::{DnsPod, HealthFacts, HostHealthFacts, WorkloadState};
 
 /// The number of nodes whose pods each node probes, which bounds the cost on a large cluster.
 const TARGETS_MAX: usize = 6;
+
+/// The number of Services whose ports are tested, for the same reason.
+const SERVICES_MAX: usize = 100;
 
 pub(super) const IP_FORWARD: &str = "net.ipv4.ip_forward";
 pub(super) const BRIDGE_FILTER: &str = "net.bridge.bridge-nf-call-iptables";
@@ -114,7 +117,36 @@ impl HealthFacts {
         if host.serves_api() {
             probes.extend(self.working_hosts().filter_map(|it| self.kubelet_dns_probe(it)));
         }
+        if self.service_client().is_some_and(|it| it.name == host.name) {
+            probes.extend(self.open_services().flat_map(|it| it.1).map(HealthProbe::Connect));
+        }
         probes
+    }
+
+    /// Returns the host that connects to the Services of applications, if any does.
+    pub(super) fn service_client(&self) -> Option<&HostHealthFacts> {
+        self.working_hosts().next().filter(|_| self.tests_services)
+    }
+
+    /// Returns the Services that should accept a connection from any node, with their addresses.
+    pub(super) fn open_services(&self) -> impl Iterator<Item = (&WorkloadState, Vec<SocketAddr>)> {
+        let services =
+            self.objects.iter().filter(|it| !it.has_policy_controller).flat_map(|objects| {
+                let is_isolated = |service: &WorkloadState| {
+                    let prefix = format!("{}/", service.namespace());
+                    objects.network_policies.iter().any(|policy| policy.starts_with(&prefix))
+                };
+                let all = objects.workloads.iter().flatten();
+                all.filter(move |it| {
+                    !it.ports.is_empty() && !it.ready_on.is_empty() && !is_isolated(it)
+                })
+            });
+        services.take(SERVICES_MAX).map(|service| {
+            (
+                service,
+                service.ports.keys().copied().filter(|it| !it.ip().is_unspecified()).collect(),
+            )
+        })
     }
 
     /// Returns the connections to `target` from a few pods on `host` that no policy isolates.

@@ -114,6 +114,57 @@ fn a_dead_host_port_is_reported_with_its_pod() {
 }
 
 #[test]
+fn a_service_whose_ports_are_all_closed_is_reported_unless_a_policy_may_intend_that() {
+    let mut facts = HealthFacts { tests_services: true, ..cluster() };
+    let ports = [80, 81].map(|port| (SocketAddr::from(([10, 43, 0, 80], port)), String::new()));
+    objects(&mut facts).workloads = Some(vec![WorkloadState {
+        name: "Service shop/web".to_owned(),
+        desired: 1,
+        ready_on: vec!["a1".to_owned()],
+        ports: ports.into(),
+        ..WorkloadState::default()
+    }]);
+    let one = |_: &str, probe: &_| matches!(probe, HealthProbe::Connect(it) if it.port() == 80);
+    let both = |_: &str, probe: &_| matches!(probe, HealthProbe::Connect(it) if it.port() < 82);
+    assert_eq!(problems(&timing_out(facts.clone(), one)), [""; 0]);
+    let start = "warning Service shop/web has a ready pod, but accepts no connection";
+    assert_one_problem(&timing_out(facts.clone(), both), start, "`targetPort`");
+    facts.settings.enforces_policies = true;
+    objects(&mut facts).network_policies.push("shop/isolated".to_owned());
+    assert_eq!(problems(&timing_out(facts, both)), [""; 0]);
+}
+
+#[test]
+fn outdated_endpoints_are_a_fault_of_their_own_only_while_the_controllers_run() {
+    let mut facts = timing_out(cluster(), |_, _| false);
+    objects(&mut facts).faults.push(ObjectFault::Endpoints("shop/web".to_owned()));
+    assert_one_problem(&facts, "bad the endpoints of these Services", "endpointslice controller");
+    objects(&mut facts).idle_controllers.push("kube-controller-manager".to_owned());
+    assert!(assess(&facts).faults().all(|it| it.aspect == Aspect::Controllers));
+}
+
+#[test]
+fn a_silent_kubelet_counts_against_a_restarted_api_server_but_not_against_another_agent() {
+    let mut facts = timing_out(cluster(), |_, _| false);
+    let before = assess(&facts);
+    objects(&mut facts).silent_nodes.extend(["a1", "s2"].map(str::to_owned));
+    let after = assess(&facts);
+    let blamed = |restarted| {
+        let faults = crate::rolling::gates::regressions(&before, &after, &[restarted]);
+        faults.iter().filter_map(|it| it.host.as_deref()).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!([blamed("s1"), blamed("a1")], ["s2 a1", "a1"]);
+}
+
+#[test]
+fn an_api_that_listens_elsewhere_is_not_blamed_on_kube_proxy() {
+    let mut facts = cluster();
+    objects(&mut facts).api_endpoints.push(([10, 0, 0, 1], 6443).into());
+    let found = problems(&timing_out(facts, |_, probe| matches!(probe, HealthProbe::Connect(_))));
+    assert!(found.len() == 3 && found.iter().all(|it| it.contains("`bind-address`")), "{found:#?}");
+}
+
+#[test]
 fn a_healthy_cluster_passes_every_aspect() {
     let facts = timing_out(cluster(), |_, _| false);
     assert_eq!(problems(&facts), [""; 0]);

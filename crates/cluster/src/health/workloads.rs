@@ -5,7 +5,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Aspect, Assessment, ClusterObjects};
+use super::{Aspect, Assessment, ClusterObjects, HealthFacts, HealthProbe};
+
+const NO_READY_POD: &str = "no ready pod";
+const NO_CONNECTION: &str = "no connection";
+
+/// The values of the findings about an application that is down. Their messages have these words too.
+pub(crate) const OUTAGES: [&str; 2] = [NO_READY_POD, NO_CONNECTION];
 
 /// [`Aspect::Dns`] reports this one.
 const CLUSTER_DNS: &str = "Deployment kube-system/coredns";
@@ -97,6 +103,22 @@ pub(super) fn assess(objects: &ClusterObjects) -> Vec<Assessment> {
         .collect()
 }
 
+/// Finds the Services that have a ready pod, but no port that accepts a connection.
+pub(super) fn closed_services(facts: &HealthFacts) -> Vec<Assessment> {
+    let Some(client) = facts.service_client() else { return Vec::new() };
+    let assess = |(service, addresses): (&WorkloadState, Vec<_>)| {
+        let failure = |address: &_| client.failure(&HealthProbe::Connect(*address));
+        let reasons: Vec<&str> = addresses.iter().map(failure).collect::<Option<_>>()?;
+        let (name, address, reason) = (&service.name, addresses.first()?, reasons.first()?);
+        let message =
+            format!("{name} has a ready pod, but accepts {NO_CONNECTION} at {address} ({reason})");
+        let step =
+            "make its `targetPort` the port on which its pods listen, or repair the application";
+        Some(Assessment::warning(Aspect::Workloads, message).advise(step).with_value(NO_CONNECTION))
+    };
+    facts.open_services().filter_map(assess).collect()
+}
+
 /// Returns whether `service` has an address but no pods, and no workload beside it may be the reason.
 fn selects_nothing<'a>(
     service: &WorkloadState,
@@ -120,7 +142,7 @@ fn outage(workload: &WorkloadState) -> Assessment {
         WorkloadCause::Starting => Assessment::warning(Aspect::Workloads, message)
             .advise(format!("unless it is still starting, see its logs and {events}")),
     };
-    assessment.with_value("no ready pod")
+    assessment.with_value(NO_READY_POD)
 }
 
 #[cfg(test)]

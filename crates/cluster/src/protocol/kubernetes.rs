@@ -216,6 +216,12 @@ pub enum ApiAction {
     /// Deletes a pod of an outdated revision that blocks the rollout of this `StatefulSet`.
     #[doc(hidden)]
     ReplaceStuckPod(String),
+    /// Like [`Self::ProbeDeployment`], but fails with the part of the control plane that has not acted.
+    #[doc(hidden)]
+    ProbeControllers {
+        /// The timeout, in milliseconds.
+        timeout_ms: u64,
+    },
 }
 
 impl ApiAction {
@@ -223,8 +229,8 @@ impl ApiAction {
     pub fn wait_ms(&self) -> u64 {
         match self {
             Self::StartMaintenance(Maintenance { drain: Some(drain), .. }) => {
-                // Jobs get the drain's timeout before the evictions do.
-                2 * drain.timeout_ms + drain.ready_timeout_ms + 2 * API_WAIT_MS
+                // Jobs get the drain's timeout before the evictions do, and the probes take time too.
+                2 * drain.timeout_ms + drain.ready_timeout_ms + 4 * API_WAIT_MS
             }
             Self::ApplyManifestSet { set: ManifestSet { helm: Some(helm), .. }, timeout_ms } => {
                 helm.wait_ms(timeout_ms.unwrap_or_default())
@@ -280,11 +286,32 @@ pub enum ApiAnswer {
     Workloads(Vec<WorkloadState>),
     /// The effect on each node whose labels or taints change.
     NodeEffects(Vec<NodeEffect>),
-    /// A description of each obstacle.
-    DrainObstacles(Vec<String>),
+    /// What keeps a drain from completing, or would make it harmful.
+    #[doc(hidden)]
+    DrainObstacles(DrainObstacles),
     /// The applications, with their pending rollouts.
     #[doc(hidden)]
     Applications(Applications),
+}
+
+/// What keeps a drain from completing, or would make it harmful.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainObstacles {
+    /// A description of each obstacle that the API shows.
+    pub lasting: Vec<String>,
+    /// The directories that are an obstacle if their files are on this node only.
+    pub host_paths: Vec<MovingHostPath>,
+}
+
+/// A `hostPath` of a workload whose only ready pods a drain moves to another node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MovingHostPath {
+    /// The workload, as `Kind namespace/name`.
+    pub workload: String,
+    /// The path on the node.
+    pub path: String,
+    /// The nodes to which the pods may move.
+    pub places: Vec<String>,
 }
 
 /// A disruption of one node.

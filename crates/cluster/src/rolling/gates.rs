@@ -49,6 +49,8 @@ pub fn check_api_remains(
 enum Blame {
     /// On that node, if the aspect was good there.
     Node,
+    /// Like [`Self::Node`], and on any host that is lost since the restart of an API server.
+    NodeAndClients,
     /// On any host on which it was good. An old fault moves with the pods, so there must be more
     /// faults than before, unless the fault is in the node's own rules.
     Network,
@@ -64,13 +66,15 @@ const fn blame(aspect: Aspect) -> Blame {
         | Aspect::Components
         | Aspect::ApiServer
         | Aspect::Controllers
-        | Aspect::Node
         | Aspect::Kubelet
         | Aspect::Pods => Blame::Node,
+        Aspect::Node => Blame::NodeAndClients,
         Aspect::ServiceRules | Aspect::PodNetwork | Aspect::Dns => Blame::Network,
-        Aspect::Store | Aspect::Extensions | Aspect::UpstreamDns | Aspect::HostPorts => {
-            Blame::Cluster
-        }
+        Aspect::Store
+        | Aspect::Extensions
+        | Aspect::UpstreamDns
+        | Aspect::HostPorts
+        | Aspect::Endpoints => Blame::Cluster,
         // The first three are warnings about objects that users create at any time. Workloads are
         // compared one by one.
         Aspect::Claims | Aspect::LoadBalancers | Aspect::NetworkPolicies | Aspect::Workloads => {
@@ -85,6 +89,7 @@ pub fn regressions<'a>(
     after: &'a ClusterHealth,
     restarted: &[&str],
 ) -> Vec<&'a Assessment> {
+    let has_api_server = before.ready_api_servers().iter().any(|it| restarted.contains(it));
     let is_new = |fault: &&Assessment| {
         let aspect = if fault.aspect == Aspect::Reach { Aspect::Service } else { fault.aspect };
         let host = fault.host.as_deref();
@@ -98,6 +103,10 @@ pub fn regressions<'a>(
         let has_spread = count(after) > count(before);
         match blame(aspect) {
             Blame::Node => was_good && is_local,
+            Blame::NodeAndClients => {
+                was_good
+                    && (is_local || (has_api_server && host.is_some() && fault.is_loss_of_node()))
+            }
             Blame::Network => {
                 was_good && (has_spread || (is_local && aspect == Aspect::ServiceRules))
             }
@@ -157,6 +166,7 @@ mod tests {
             (Aspect::Extensions, "+++", "---", 3),
             (Aspect::Extensions, "-++", "+-+", 0),
             (Aspect::Extensions, "???", "---", 0),
+            (Aspect::Endpoints, "+++", "+-+", 1),
             (Aspect::Store, "+++", "+-+", 1),
             (Aspect::Workloads, "+++", "---", 0),
         ] {

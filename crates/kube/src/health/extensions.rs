@@ -17,28 +17,31 @@ const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(12);
 /// The time that a new pod gets to pull its image and become ready.
 const START_TIME: Duration = Duration::from_secs(300);
 
+/// Returns all admission webhooks, each with its configuration as `resource/name`.
+pub(crate) async fn webhooks(client: &Client) -> Result<Vec<(String, Webhook)>, ApiError> {
+    let mut webhooks = Vec::new();
+    for kind in ["mutatingwebhookconfiguration", "validatingwebhookconfiguration"] {
+        let path = format!("/apis/admissionregistration.k8s.io/v1/{kind}s");
+        for object in list::<WebhookConfiguration>(client, &path).await? {
+            let configuration = format!("{kind}/{}", object.metadata.name);
+            webhooks.extend(object.webhooks.into_iter().map(|it| (configuration.clone(), it)));
+        }
+    }
+    Ok(webhooks)
+}
+
 /// Returns the fail-closed webhooks that have no pod, or that fail in a dry run.
 pub(super) async fn dead_webhooks(
     client: &Client,
     services: &[Service],
     pods: &[Pod],
 ) -> Result<Vec<ObjectFault>, ApiError> {
-    let mut webhooks = Vec::new();
-    for kind in ["mutatingwebhookconfiguration", "validatingwebhookconfiguration"] {
-        for object in list::<WebhookConfiguration>(
-            client,
-            &format!("/apis/admissionregistration.k8s.io/v1/{kind}s"),
-        )
-        .await?
-        {
-            let configuration = format!("{kind}/{}", object.metadata.name);
-            let closed = object.webhooks.iter().filter(|it| it.is_fail_closed());
-            webhooks.extend(closed.map(|webhook| {
-                let name = webhook.name.clone();
-                (configuration.clone(), name, missing_backend(webhook, services, pods))
-            }));
-        }
-    }
+    let closed = webhooks(client).await?.into_iter().filter(|(_, it)| it.is_fail_closed());
+    let webhooks: Vec<_> = closed
+        .map(|(configuration, it)| {
+            (configuration, it.name.clone(), missing_backend(&it, services, pods))
+        })
+        .collect();
     let needs_call = webhooks.iter().any(|(.., reason)| reason.is_none());
     let errors = if needs_call { dry_runs(client).await } else { Vec::new() };
     let mut faults = Vec::new();

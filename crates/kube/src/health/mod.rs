@@ -4,7 +4,9 @@
 
 mod controllers;
 mod dns;
-mod extensions;
+mod endpoints;
+pub(crate) mod extensions;
+mod heartbeats;
 mod pod_socket;
 mod pods;
 mod probes;
@@ -38,8 +40,10 @@ pub(crate) async fn read_all(client: &Client) -> Result<ClusterObjects, ApiError
             client.find::<Endpoints>("/api/v1/namespaces/default/endpoints/kubernetes"),
         )
     };
-    let (objects, workloads) = futures::join!(read_nodes(client), workloads);
+    let (objects, silent_nodes, workloads) =
+        futures::join!(read_nodes(client), heartbeats::silent_nodes(client), workloads);
     let mut objects = objects?;
+    objects.silent_nodes = record(&mut objects, Aspect::Node, silent_nodes).unwrap_or_default();
     let (mut pods, services, policies, endpoints) = match workloads {
         Ok(workloads) => workloads,
         Err(error) => {
@@ -60,12 +64,13 @@ pub(crate) async fn read_all(client: &Client) -> Result<ClusterObjects, ApiError
     objects.network_policies = policies.iter().map(|it| it.metadata.qualified_name()).collect();
     objects.has_policy_controller = pods.iter().any(unimplemented::is_policy_controller);
     objects.faults = unimplemented::load_balancers(&services);
-    let (dns, starts, webhooks, apis, claims) = futures::join!(
+    let (dns, starts, webhooks, apis, claims, outdated) = futures::join!(
         dns::read(client, &services, &pods),
         pods::start_failures(client, &pods),
         extensions::dead_webhooks(client, &services, &pods),
         extensions::unavailable_apis(client, &services, &pods),
         unimplemented::claims(client),
+        endpoints::outdated(client, &services, &pods),
     );
     objects.dns = record(&mut objects, Aspect::Dns, dns);
     for (aspect, faults) in [
@@ -73,6 +78,7 @@ pub(crate) async fn read_all(client: &Client) -> Result<ClusterObjects, ApiError
         (Aspect::Extensions, webhooks),
         (Aspect::Extensions, apis),
         (Aspect::Claims, claims),
+        (Aspect::Endpoints, outdated),
     ] {
         let faults = record(&mut objects, aspect, faults);
         objects.faults.extend(faults.into_iter().flatten());

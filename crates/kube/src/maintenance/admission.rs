@@ -1,7 +1,6 @@
 //! Asks the API server whether it would admit the pods that replace evicted ones.
 //!
 //! Running pods outlive a dead webhook, a stricter Pod Security level, or a deleted service account or key.
-//! Such a fault only becomes an outage when a drain evicts them.
 
 use std::time::{Duration, Instant};
 
@@ -17,57 +16,32 @@ use crate::{Client, escape};
 /// The time that a webhook gets to come back, for example after the drain of another node.
 const RECOVERY_TIME: Duration = Duration::from_secs(20);
 
+/// The API server's words for a webhook that does not respond. It has no reason code for that.
+const DEAD_WEBHOOK: &str = "failed calling webhook";
+
 /// Describes those of `workloads` that could not create a pod now.
 pub(super) async fn rejections(client: &Client, workloads: &[Workload]) -> Vec<String> {
-    describe(client, workloads, is_lasting).await
-}
-
-/// Like [`rejections`], without the webhooks that are down and may come back.
-pub(super) async fn prohibitions(client: &Client, workloads: &[Workload]) -> Vec<String> {
-    describe(client, workloads, |error| error.is("Forbidden") && is_lasting(error)).await
-}
-
-async fn describe(
-    client: &Client,
-    workloads: &[Workload],
-    counts: fn(&ApiError) -> bool,
-) -> Vec<String> {
-    let rejections = workloads.iter().map(|it| rejection(client, it, counts));
+    let rejections = workloads.iter().map(|it| rejection(client, it));
     join_all(rejections).await.into_iter().flatten().collect()
 }
 
-/// Fails if one of `workloads` remains unable to create a pod.
-pub(super) async fn require(client: &Client, workloads: &[Workload]) -> Result<(), String> {
+/// Like [`rejections`], for those that remain unable to.
+pub(super) async fn lasting_rejections(client: &Client, workloads: &[Workload]) -> Vec<String> {
     let deadline = Instant::now() + RECOVERY_TIME;
     loop {
         let rejections = rejections(client, workloads).await;
-        if rejections.is_empty() {
-            return Ok(());
-        }
-        if Instant::now() >= deadline {
-            return Err(rejections.join("; "));
+        let may_recover = rejections.iter().all(|it| it.contains(DEAD_WEBHOOK));
+        if rejections.is_empty() || !may_recover || Instant::now() >= deadline {
+            return rejections;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn rejection(
-    client: &Client,
-    workload: &Workload,
-    counts: fn(&ApiError) -> bool,
-) -> Option<String> {
-    let (controller, namespace) = (workload.controller(), escape(&workload.namespace));
-    // An operator's template need not be the pod that it creates.
-    let resource = match (controller.api_version.as_str(), controller.kind.as_str()) {
-        ("apps/v1", "ReplicaSet") => "replicasets",
-        ("apps/v1", "StatefulSet") => "statefulsets",
-        _ => return None,
-    };
-    let path =
-        format!("/apis/apps/v1/namespaces/{namespace}/{resource}/{}", escape(&controller.name));
-    let pod = new_pod(&client.get(&path).await.ok()?)?;
-    let path = format!("/api/v1/namespaces/{namespace}/pods?dryRun=All");
-    let reason = match client.write(ApiVerb::Create, &path, &pod).await.err().filter(counts) {
+async fn rejection(client: &Client, workload: &Workload) -> Option<String> {
+    let pod = new_pod(&client.get(&workload.template_path()?).await.ok()?)?;
+    let path = format!("/api/v1/namespaces/{}/pods?dryRun=All", escape(&workload.namespace));
+    let reason = match client.write(ApiVerb::Create, &path, &pod).await.err().filter(is_lasting) {
         Some(error) => error.message,
         None => super::references::missing(client, &workload.namespace, pod.get("spec")?).await?,
     };
@@ -109,7 +83,7 @@ fn new_pod(controller: &Json) -> Option<Json> {
 fn is_lasting(error: &ApiError) -> bool {
     let has = |part: &str| error.message.contains(part);
     let may_differ = ["exceeded quota", "denied the request", "denied request", "cannot create"];
-    has("failed calling webhook") || (error.is("Forbidden") && !may_differ.into_iter().any(has))
+    has(DEAD_WEBHOOK) || (error.is("Forbidden") && !may_differ.into_iter().any(has))
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use super::recovery::{self, Workload};
 use crate::client::{FAILOVER_TIME, POLL_INTERVAL, is_transient};
 use crate::objects::Pod;
 use crate::watch::{PODS, Watch};
-use crate::{Client, escape};
+use crate::workloads::{WARNINGS, problems};
+use crate::{Client, controller_probe, escape};
 
 const CONTROLLER_LEASE: &str =
     "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
@@ -19,13 +20,41 @@ const CONTROLLER_LEASE: &str =
 /// The time that a new leader of the controller managers gets to start its controllers.
 const CONTROLLER_START_TIME: Duration = Duration::from_secs(10);
 
-/// The workloads whose last ready pod is held back.
+/// The time for which the scheduler must find no node for a replacement. Preempted pods take 30 seconds to end.
+const SCHEDULING_TIME: Duration = Duration::from_secs(45);
+
+/// Holds back the last ready pod of a workload that had several, until another one is ready. This protects
+/// workloads that have no disruption budget.
 #[derive(Clone, Copy)]
-struct Protection<'a> {
-    workloads: &'a [Workload],
-    /// Whether a slow replacement is waited for. Past half of the time, a short interruption is better
-    /// than giving up. A failing replacement would make that interruption last.
-    is_patient: bool,
+pub(super) struct Protection<'a> {
+    pub(super) workloads: &'a [Workload],
+    /// The UIDs of those that fit on no other node. The plan has announced their interruption.
+    pub(super) pinned: &'a BTreeSet<String>,
+    /// Whether the user also accepts the interruption of those for which no other node has room.
+    pub(super) is_forced: bool,
+}
+
+impl<'a> Protection<'a> {
+    fn yields(self, workload: &Workload, neighbours: &[Pod]) -> bool {
+        (self.is_forced || self.pinned.contains(&workload.uid))
+            && workload.scheduling_problem(neighbours).is_some()
+    }
+
+    /// Returns the workloads whose last ready pod is one of `pods`.
+    fn held(self, pods: &[Pod], neighbours: &[Pod]) -> impl Iterator<Item = &'a Workload> {
+        self.workloads.iter().filter(move |it| {
+            it.ready > 1
+                && it.count_ready(neighbours) == 1
+                && it.count_ready(pods) == 1
+                && !self.yields(it, neighbours)
+        })
+    }
+}
+
+/// The pods that were still on the node, and all pods in the namespaces of the protected ones.
+struct Remaining {
+    pods: Vec<Pod>,
+    neighbours: Vec<Pod>,
 }
 
 /// Evicts the node's pods, and waits until they have stopped.
@@ -33,26 +62,31 @@ pub(super) async fn evict_all(
     client: &Client,
     node: &str,
     options: &DrainOptions,
-    workloads: &[Workload],
+    protection: Protection<'_>,
 ) -> Result<(), ApiError> {
+    let workloads = protection.workloads;
     if !workloads.is_empty() {
-        wait_for_controllers(client).await?;
+        wait_for_controllers(client, node).await?;
     }
     let timeout = Duration::from_millis(options.timeout_ms);
-    let started_at = Instant::now();
+    let (started_at, mut had_room_at) = (Instant::now(), Instant::now());
     // A pod that tolerates the cordon may come back, and must not be evicted again.
     let mut targets: Option<BTreeSet<String>> = None;
     let mut pods = Watch::start(client, PODS).await;
     loop {
-        let is_patient = started_at.elapsed() < timeout / 2;
-        let protection = Protection { workloads, is_patient };
         let remaining = match evict_once(client, node, options, protection, &mut targets).await {
-            Ok(remaining) if remaining.is_empty() => break,
+            Ok(remaining) if remaining.pods.is_empty() => break,
             Err(error) if !is_transient(&error) => return Err(error),
             other => other,
         };
-        if started_at.elapsed() >= timeout {
-            return Err(timeout_error(client, timeout, &remaining?, workloads).await);
+        let lacks_room = remaining.as_ref().is_ok_and(|Remaining { pods, neighbours }| {
+            protection.held(pods, neighbours).any(|it| it.scheduling_problem(neighbours).is_some())
+        });
+        if !lacks_room {
+            had_room_at = Instant::now();
+        }
+        if started_at.elapsed() >= timeout || had_room_at.elapsed() >= SCHEDULING_TIME {
+            return Err(timeout_error(client, started_at.elapsed(), &remaining?, protection).await);
         }
         pods.changed().await;
     }
@@ -68,14 +102,14 @@ pub(super) async fn evict_all(
     })
 }
 
-/// Requests the evictions that are due, and returns the pods that were still on the node.
+/// Requests the evictions that are due.
 async fn evict_once(
     client: &Client,
     node: &str,
     options: &DrainOptions,
     protection: Protection<'_>,
     targets: &mut Option<BTreeSet<String>>,
-) -> Result<Vec<Pod>, ApiError> {
+) -> Result<Remaining, ApiError> {
     let mut pods = movable_pods(client, node, &options.selector).await?;
     let targets =
         targets.get_or_insert_with(|| pods.iter().map(|pod| pod.metadata.uid.clone()).collect());
@@ -100,11 +134,10 @@ async fn evict_once(
     for pod in next_evictions(&running, protection, &neighbours) {
         try_to_evict(client, pod, options.grace_period).await?;
     }
-    Ok(pods)
+    Ok(Remaining { pods, neighbours })
 }
 
-/// Holds back the last ready pod of a workload that had several, until another one is ready or
-/// turns out to fit on no other node. This protects workloads that have no disruption budget.
+/// Returns those of the `running` pods that `protection` lets go.
 fn next_evictions<'a>(
     running: &[&'a Pod],
     protection: Protection<'_>,
@@ -118,8 +151,7 @@ fn next_evictions<'a>(
             workload.owns(pod)
                 && workload.ready > 1
                 && workload.count_ready(neighbours).saturating_sub(leaving) <= 1
-                && workload.scheduling_problem(neighbours).is_none()
-                && (protection.is_patient || workload.failure(neighbours).is_some())
+                && !protection.yields(workload, neighbours)
         };
         if !(pod.is_ready() && protection.workloads.iter().any(is_last)) {
             chosen.push(pod);
@@ -167,13 +199,13 @@ async fn evict(client: &Client, pod: &Pod, grace_period: Option<u64>) -> Result<
 
 async fn timeout_error(
     client: &Client,
-    timeout: Duration,
-    remaining: &[Pod],
-    workloads: &[Workload],
+    elapsed: Duration,
+    Remaining { pods: remaining, neighbours }: &Remaining,
+    protection: Protection<'_>,
 ) -> ApiError {
     let names: Vec<String> = remaining.iter().map(|pod| pod.metadata.qualified_name()).collect();
     let mut parts =
-        vec![format!("after {} s, it still runs {}", timeout.as_secs(), names.join(", "))];
+        vec![format!("after {} s, it still runs {}", elapsed.as_secs(), names.join(", "))];
     if remaining.iter().any(|pod| pod.metadata.deletion_timestamp.is_some()) {
         parts.push(
             "evicted pods are still within their grace period: raise `drain_timeout` to wait for \
@@ -183,16 +215,38 @@ async fn timeout_error(
     }
     parts
         .extend(blocking_budgets(&disruption_budgets(client).await.unwrap_or_default(), remaining));
-    let namespaces = remaining.iter().map(|pod| pod.metadata.namespace.as_str()).collect();
-    let neighbours = pods_in(client, namespaces).await.unwrap_or_default();
-    let held = workloads.iter().filter(|workload| remaining.iter().any(|pod| workload.owns(pod)));
-    parts.extend(held.filter_map(|workload| workload.failure(&neighbours)));
+    let events = client.list(WARNINGS).await.unwrap_or_default();
+    parts.extend(protection.held(remaining, neighbours).map(|workload| {
+        let unready = neighbours.iter().filter(|pod| workload.owns(pod) && !pod.is_ready());
+        let problem = unready.map(|pod| problems::explain(pod, &[], &events)).max();
+        let reason = problem.as_ref().map_or("there is none", |(_, reason)| reason);
+        let advice = if workload.scheduling_problem(neighbours).is_some() {
+            "make room on another node, or pass `--drain-force` to interrupt it"
+        } else {
+            "repair it, or raise `drain_timeout` if it is only slow"
+        };
+        format!(
+            "the last ready pod of {} stays, because its replacement is not ready ({reason}): {advice}",
+            workload.name
+        )
+    }));
     ApiError::other(parts.join("; "))
 }
 
-/// Waits until a controller manager is at work. Its leader may have been on the server that was
-/// restarted last, and without one, Services keep sending traffic to evicted pods.
-pub(super) async fn wait_for_controllers(client: &Client) -> Result<(), ApiError> {
+/// Waits until the control plane is at work. Its leaders may have been on the server that was restarted
+/// last, and without them, evicted pods are not replaced, and Services keep sending traffic to them.
+pub(super) async fn wait_for_controllers(client: &Client, node: &str) -> Result<(), ApiError> {
+    match controller_probe::fault(client, Some(node), FAILOVER_TIME).await {
+        Ok(None) => Ok(()),
+        Ok(Some(fault)) => Err(ApiError::other(format!(
+            "evicted pods would not be replaced: {fault}. Run `k3sup-rs doctor`"
+        ))),
+        // A policy may forbid the probe, but not the user's pods.
+        Err(_) => wait_for_leader(client).await,
+    }
+}
+
+async fn wait_for_leader(client: &Client) -> Result<(), ApiError> {
     let deadline = Instant::now() + FAILOVER_TIME;
     let mut first_renewal = None;
     while Instant::now() < deadline {
@@ -226,33 +280,14 @@ mod tests {
     use crate::objects::samples::{parse, pod};
 
     fn evicted(on_node: &[&Pod], all: &[Pod], before: &[Pod]) -> Vec<String> {
-        let workload = Workload::of(&before[0], before).unwrap();
-        next_evictions(on_node, Protection { workloads: &[workload], is_patient: true }, all)
-            .iter()
-            .map(|pod| pod.metadata.name.clone())
-            .collect()
+        let workloads = [Workload::of(&before[0], before).unwrap()];
+        let protection =
+            Protection { workloads: &workloads, pinned: &BTreeSet::new(), is_forced: false };
+        next_evictions(on_node, protection, all).iter().map(|it| it.metadata.name.clone()).collect()
     }
 
     #[test]
-    fn the_last_ready_pod_outlasts_a_failing_replacement_but_not_a_slow_one() {
-        let before = [pod("web-1", "a", Some("ReplicaSet")), pod("web-2", "a", Some("ReplicaSet"))];
-        let workloads = [Workload::of(&before[0], &before).unwrap()];
-        for (reason, expected) in [("ContainerCreating", 1), ("ImagePullBackOff", 0)] {
-            let mut replacement = pod("web-3", "b", Some("ReplicaSet"));
-            let container = json!({ "state": { "waiting": { "reason": reason } } });
-            replacement.status = parse(json!({ "containerStatuses": [container] }));
-            let protection = Protection { workloads: &workloads, is_patient: false };
-            let pods = [before[1].clone(), replacement];
-            assert_eq!(
-                next_evictions(&[&before[1]], protection, &pods).len(),
-                expected,
-                "{reason}"
-            );
-        }
-    }
-
-    #[test]
-    fn the_last_ready_pod_leaves_once_a_replacement_is_ready_or_impossible() {
+    fn the_last_ready_pod_leaves_only_once_a_replacement_is_ready() {
         let web = |name, node| pod(name, node, Some("ReplicaSet"));
         let before = [web("web-1", "a"), web("web-2", "a")];
         let [first, second] = &before;
@@ -260,11 +295,29 @@ mod tests {
 
         let mut replacement = web("web-3", "b");
         assert_eq!(evicted(&[second], &[second.clone(), replacement.clone()], &before), ["web-2"]);
-        replacement.status = parse(json!({ "phase": "Pending" }));
-        assert!(evicted(&[second], &[second.clone(), replacement.clone()], &before).is_empty());
-        replacement.status =
+        let waiting = |reason| json!({ "containerStatuses": [{ "state": { "waiting": { "reason": reason } } }] });
+        for status in [
+            json!({ "phase": "Running" }),
+            waiting("ContainerCreating"),
+            waiting("ImagePullBackOff"),
+        ] {
+            replacement.status = parse(status);
+            assert!(evicted(&[second], &[second.clone(), replacement.clone()], &before).is_empty());
+        }
+    }
+
+    #[test]
+    fn a_replacement_without_a_node_releases_the_last_pod_only_if_that_was_announced_or_forced() {
+        let mut pods = ["web-1", "web-2"].map(|name| pod(name, "a", Some("ReplicaSet")));
+        let workloads = [Workload::of(&pods[0], &pods).unwrap()];
+        pods[1].status =
             parse(json!({ "conditions": [{ "type": "PodScheduled", "reason": "Unschedulable" }] }));
-        assert_eq!(evicted(&[second], &[second.clone(), replacement], &before), ["web-2"]);
+        for (pinned, is_forced, expected) in [("", false, 0), ("web", false, 1), ("", true, 1)] {
+            let pinned = BTreeSet::from([pinned.to_owned()]);
+            let protection = Protection { workloads: &workloads, pinned: &pinned, is_forced };
+            assert_eq!(next_evictions(&[&pods[0]], protection, &pods).len(), expected);
+            assert_eq!(protection.held(&pods[..1], &pods).count(), 1 - expected);
+        }
     }
 
     #[test]

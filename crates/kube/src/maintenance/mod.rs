@@ -7,19 +7,25 @@
 
 mod admission;
 mod drain;
+mod images;
 mod jobs;
+mod moves;
 mod planning;
 mod recovery;
 mod references;
+mod replacement;
 mod shutdown;
+mod webhooks;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use k3sup_rs_cluster::__private::DrainObstacles;
 use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
+use self::drain::Protection;
 use self::planning::Surroundings;
 pub use self::planning::lasting_budgets;
 use self::recovery::Workload;
@@ -28,6 +34,7 @@ use crate::Client;
 use crate::client::retry;
 use crate::node_metadata::{node_path, set_annotation};
 use crate::objects::Node;
+use crate::workloads::name_of;
 
 const ANNOTATION: &str = "k3sup-rs/maintenance";
 
@@ -112,11 +119,15 @@ pub(crate) async fn plan(
 pub(crate) async fn obstacles(
     client: &Client,
     request: &Maintenance,
-) -> Result<Vec<String>, ApiError> {
-    let surroundings = Surroundings::read(client, request).await?;
-    let mut obstacles = surroundings.lasting_obstacles(request);
-    if request.drain.is_some() && surroundings.obstacle(&request.node).is_none() {
-        obstacles.extend(admission::prohibitions(client, &surroundings.workloads()).await);
+) -> Result<DrainObstacles, ApiError> {
+    let (surroundings, node) = (Surroundings::read(client, request).await?, &request.node);
+    let mut obstacles = DrainObstacles::default();
+    if let Some(drain) = request.drain.as_ref().filter(|_| surroundings.obstacle(node).is_none()) {
+        obstacles.lasting = surroundings.lasting_obstacles(request);
+        obstacles.lasting.extend(replacement::refusals(client, &surroundings, node).await);
+        if !drain.force {
+            obstacles.host_paths = surroundings.moving_host_paths(node);
+        }
     }
     Ok(obstacles)
 }
@@ -151,18 +162,14 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
     let workloads = surroundings.workloads();
     if drain.is_some() {
         // Not every drain was planned, and a hook may have changed the cluster since.
-        let harm = surroundings.lasting_harm().next();
-        let replacement = match harm.or_else(|| surroundings.cordon_problem(&request.node)) {
-            Some(problem) => Err(problem),
-            None => admission::require(client, &workloads).await,
-        };
-        replacement.map_err(|problem| {
-            ApiError::other(format!(
-                "cannot drain {}: {problem}. No pod was evicted. Remove the cause, or skip the \
-                 drain with `-e drain=false`",
-                request.node
-            ))
-        })?;
+        let problems = replacement::problems(client, &surroundings, &request.node).await;
+        if !problems.is_empty() {
+            return Err(ApiError::other(format!(
+                "cannot drain {}: {}. No pod was evicted. Remove the cause, or skip the drain with `-e drain=false`",
+                request.node,
+                problems.join("; ")
+            )));
+        }
     }
     let path = node_path(&request.node);
     let record = |node: &mut Json| {
@@ -177,7 +184,10 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
     };
     client.update(&path, record).await?;
     let Some(options) = drain else { return Ok(()) };
-    let Err(error) = drain::evict_all(client, &request.node, options, &workloads).await else {
+    let pinned = surroundings.pinned(&request.node);
+    let protection =
+        Protection { workloads: &workloads, pinned: &pinned, is_forced: options.force };
+    let Err(error) = drain::evict_all(client, &request.node, options, protection).await else {
         return Ok(());
     };
     let outcome = match finish(client, &request.node, false, None).await {
@@ -199,10 +209,9 @@ pub(crate) async fn evict_one_of_each(
         record.store(node);
     };
     client.update(&node_path(node), cordon).await?;
-    drain::wait_for_controllers(client).await?;
+    drain::wait_for_controllers(client, node).await?;
     for pod in retry(|| planning::movable_pods(client, node, "")).await? {
-        if pod.is_ready() && crate::workloads::name_of(&pod).is_some_and(|it| workloads.remove(&it))
-        {
+        if pod.is_ready() && name_of(&pod).is_some_and(|it| workloads.remove(&it)) {
             drain::try_to_evict(client, &pod, None).await?;
         }
     }

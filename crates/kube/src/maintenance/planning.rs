@@ -1,34 +1,32 @@
 //! Determines which pods a disruption of a node affects, and what would block a drain.
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::join_all;
 use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
 
 use super::Record;
 use super::recovery::Workload;
-use crate::objects::{Claim, DisruptionBudget, Node, PersistentVolume, Pod};
+use crate::objects::{Claim, Controller, DisruptionBudget, Node, PersistentVolume, Pod, PodSpec};
 use crate::workloads::name_of;
 use crate::workloads::placement::{fits_without_cordon, is_repelled, selects};
 use crate::workloads::problems::has_crashed;
 use crate::{Client, escape};
-
-/// The host paths that every node has for itself.
-const SYSTEM_DIRECTORIES: [&str; 9] =
-    ["/dev", "/etc", "/lib", "/proc", "/run", "/sys", "/usr", "/var/log", "/var/run"];
 
 /// The objects that bear on the maintenance of one node.
 #[derive(Default)]
 pub(super) struct Surroundings {
     pub(super) nodes: Vec<Node>,
     /// The pods that a drain evicts.
-    pods: Vec<Pod>,
+    pub(super) pods: Vec<Pod>,
     /// All pods in their namespaces.
-    neighbours: Vec<Pod>,
-    budgets: Vec<DisruptionBudget>,
-    volumes: Vec<PersistentVolume>,
+    pub(super) neighbours: Vec<Pod>,
+    pub(super) budgets: Vec<DisruptionBudget>,
+    pub(super) volumes: Vec<PersistentVolume>,
     /// The claims that are deleted as soon as no pod uses them, as `namespace/name`.
-    deleted_claims: BTreeSet<String>,
+    pub(super) deleted_claims: BTreeSet<String>,
+    /// The next pod of each confined workload whose template shows it, by the workload's UID.
+    pub(super) templates: BTreeMap<String, PodSpec>,
 }
 
 /// Returns the pods on `node` that match `selector` and can run elsewhere.
@@ -86,7 +84,15 @@ impl Surroundings {
                 deleted_claims.extend(claims.iter().map(|it| it.metadata.qualified_name()));
             }
         }
-        Ok(Self { nodes, pods, neighbours, budgets, volumes, deleted_claims })
+        let mut all =
+            Self { nodes, pods, neighbours, budgets, volumes, deleted_claims, ..Self::default() };
+        let confined = all.confined().into_iter().filter(|_| request.drain.is_some());
+        let templates = confined.map(|workload| async move {
+            let controller: Controller = client.get(&workload.template_path()?).await.ok()?;
+            Some((workload.uid, controller.spec.template.spec))
+        });
+        all.templates.extend(join_all(templates).await.into_iter().flatten());
+        Ok(all)
     }
 
     /// Returns the reason that draining `name` would achieve nothing.
@@ -114,22 +120,23 @@ impl Surroundings {
     }
 
     /// Returns the other nodes that may run `workload` once they are not cordoned.
-    fn places(&self, node: &str, workload: &Workload) -> Vec<&Node> {
-        let pod = self.pods.iter().find(|pod| workload.owns(pod));
+    pub(super) fn places(&self, node: &str, workload: &Workload) -> Vec<&Node> {
+        let is_bound = self.templates.get(&workload.uid).is_some_and(|it| !it.node_name.is_empty());
+        let pod = self.pods.iter().find(|pod| workload.owns(pod) && !is_bound);
         let fits =
             |other: &&Node| pod.is_some_and(|pod| fits_without_cordon(pod, other, &self.volumes));
         self.nodes.iter().filter(|it| it.metadata.name != node).filter(fits).collect()
     }
 
     /// Returns the workloads that have no ready pod on another node.
-    fn confined(&self) -> Vec<Workload> {
+    pub(super) fn confined(&self) -> Vec<Workload> {
         let mut workloads = self.workloads();
         workloads.retain(|workload| workload.count_ready(&self.pods) >= workload.ready);
         workloads
     }
 
     /// Describes the workloads that a drain would stop only because of the operator's cordons.
-    pub(super) fn cordon_problem(&self, node: &str) -> Option<String> {
+    fn cordon_problem(&self, node: &str) -> Option<String> {
         let is_cordoned = |other: &&Node| {
             other.spec.unschedulable && Record::of(other).is_none_or(|record| !record.cordoned)
         };
@@ -151,25 +158,6 @@ impl Surroundings {
         })
     }
 
-    /// Describes the directory that `workload` leaves behind, because nothing ties its pods to `node`.
-    fn local_files(&self, node: &str, workload: &Workload) -> Option<String> {
-        let pod = self.pods.iter().find(|pod| workload.owns(pod))?;
-        let is_data =
-            |path: &&String| !SYSTEM_DIRECTORIES.iter().any(|it| Path::new(path).starts_with(it));
-        let path = pod
-            .spec
-            .volumes
-            .iter()
-            .filter_map(|it| Some(&it.host_path.as_ref()?.path))
-            .find(is_data)?;
-        (!self.places(node, workload).is_empty()).then(|| {
-            format!(
-                "{} moves to another node, but its hostPath {path} stays on {node}; give it a `nodeSelector`, or leave it out with --drain-selector",
-                workload.name
-            )
-        })
-    }
-
     /// Describes what blocks the drain however long it waits.
     pub(super) fn lasting_obstacles(&self, request: &Maintenance) -> Vec<String> {
         let drain = request.drain.as_ref().filter(|_| self.obstacle(&request.node).is_none());
@@ -184,16 +172,17 @@ impl Surroundings {
             }
             obstacles.extend(self.lasting_budget(pod));
         }
-        obstacles.extend(self.lasting_harm());
+        obstacles.extend(self.lasting_harm(&request.node));
         obstacles.extend(self.confined().iter().filter_map(|it| self.failing_replica(it)));
         obstacles.into_iter().collect()
     }
 
-    /// Describes the evictions that would succeed, but could not be undone.
-    pub(super) fn lasting_harm(&self) -> impl Iterator<Item = String> {
+    /// Describes the evictions that would succeed, but whose pods or data would not return.
+    pub(super) fn lasting_harm(&self, node: &str) -> impl Iterator<Item = String> + use<'_> {
         let running = self.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
         running
             .flat_map(|pod| self.deleted_claim(pod).into_iter().chain(self.homeless_workload(pod)))
+            .chain(self.cordon_problem(node))
     }
 
     /// Describes a claim whose deletion waits only for the end of `pod`.
@@ -288,10 +277,20 @@ impl Surroundings {
         }
         plan.blocking_budgets = blocking_budgets(&self.budgets, &self.pods);
         plan.warnings.extend(self.cordon_problem(node));
-        plan.warnings.extend(self.confined().iter().filter_map(|it| self.local_files(node, it)));
-        let mut interrupted = self.confined();
-        interrupted.retain(|it| it.ready == 1 || self.places(node, it).is_empty());
-        let interrupted: Vec<&str> = interrupted.iter().map(|it| it.name.as_str()).collect();
+        plan.warnings.extend(self.moving_host_paths(node).iter().map(|it| {
+            format!(
+                "{} moves to another node, and gets that node's hostPath {}",
+                it.workload, it.path
+            )
+        }));
+        let pinned = self.pinned(node);
+        let describe = |workload: Workload| {
+            if pinned.contains(&workload.uid) {
+                return Some(format!("{} (which fits on no other node)", workload.name));
+            }
+            (workload.ready == 1).then_some(workload.name)
+        };
+        let interrupted: Vec<String> = self.confined().into_iter().filter_map(describe).collect();
         if !interrupted.is_empty() {
             plan.warnings.push(format!(
                 "draining {node} interrupts the workloads that have no other ready pod: {}",
@@ -498,25 +497,6 @@ mod tests {
         assert!(obstacles("", "maintenance", 2).contains("has a taint"));
         assert_eq!(obstacles("other/data", "maintenance", 1), "");
         assert_eq!(obstacles("", "node.kubernetes.io/unschedulable", 2), "");
-    }
-
-    #[test]
-    fn a_pod_that_moves_away_from_its_host_path_is_named() {
-        for (path, may_move, is_named) in
-            [("/srv/db", true, true), ("/etc/localtime", true, false), ("/srv/db", false, false)]
-        {
-            let (mut db, mut nodes) =
-                (pod("db-0", "a", Some("StatefulSet")), vec![node("a"), node("b")]);
-            db.spec.volumes = parse(json!([{ "hostPath": { "path": path } }]));
-            nodes.truncate(if may_move { 2 } else { 1 });
-            let all = Surroundings {
-                nodes,
-                pods: vec![db.clone()],
-                neighbours: vec![db],
-                ..Surroundings::default()
-            };
-            assert_eq!(all.local_files("a", &all.confined()[0]).is_some(), is_named, "{path}");
-        }
     }
 
     #[test]

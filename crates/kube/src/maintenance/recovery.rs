@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::planning::pods_in;
-use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
 use crate::objects::Pod;
 use crate::watch::{PODS, Watch};
+use crate::{Client, escape};
 
 /// A controller that keeps a number of pods running.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,7 +69,15 @@ impl Workload {
             .map_or(self.ready, |count| count.min(self.ready)))
     }
 
-    pub(super) fn controller(&self) -> ObjectName {
+    /// Returns the path of the controller, if its template shows its next pod. An operator's need not.
+    pub(super) fn template_path(&self) -> Option<String> {
+        let ObjectName { api_version, kind, namespace, name } = self.controller();
+        let (namespace, name, resource) = (escape(&namespace), escape(&name), kind.to_lowercase());
+        (api_version == "apps/v1" && ["ReplicaSet", "StatefulSet"].contains(&kind.as_str()))
+            .then(|| format!("/apis/apps/v1/namespaces/{namespace}/{resource}s/{name}"))
+    }
+
+    fn controller(&self) -> ObjectName {
         let kind = self.name.split(' ').next().unwrap_or_default();
         let built_in = if kind == "ReplicationController" { "v1" } else { "apps/v1" };
         ObjectName {

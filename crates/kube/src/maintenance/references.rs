@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value as Json;
 
 use crate::json::{items, text};
+use crate::manifests::references::fields_for;
 use crate::{Client, escape};
 
 /// An object, and a key in it unless that is empty.
@@ -27,11 +28,8 @@ fn required(spec: &Json) -> BTreeSet<Reference<'_>> {
         .chain(volumes.iter().flat_map(|it| items(it, "/projected/sources")));
     let mut references = BTreeSet::new();
     for (field, source) in sources.filter_map(Json::as_object).flatten() {
-        let kind = match field.as_str() {
-            "configMap" | "configMapRef" | "configMapKeyRef" => "ConfigMap",
-            "secret" | "secretRef" | "secretKeyRef" => "Secret",
-            _ => continue,
-        };
+        let is_named = |kind: &&str| fields_for(kind).contains(&field.as_str());
+        let Some(kind) = ["ConfigMap", "Secret"].into_iter().find(is_named) else { continue };
         if source.get("optional") != Some(&Json::Bool(true)) {
             let name = text(source, "/name").max(text(source, "/secretName"));
             let keys = items(source, "/items").iter().chain([source]).map(|it| text(it, "/key"));

@@ -3,95 +3,47 @@
 //! The pods are deleted through the API, so that their hooks, signals and grace periods apply while
 //! storage, DNS and the network still work. Their replacements wait behind the cordons.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use k3sup_rs_cluster::protocol::ApiError;
-use serde::Deserialize;
+use serde::Deserialize as _;
 use serde_json::Value as Json;
 
 use super::recovery::{self, Workload};
 use super::{Record, finish};
 use crate::client::retry;
+use crate::health::extensions::webhooks;
 use crate::node_metadata::node_path;
-use crate::objects::{Node, Pod};
+use crate::objects::{ApiService, Metadata, Node, Pod, Service};
 use crate::watch::{PODS, Watch};
 use crate::{Client, escape};
 
 /// The lowest priority of the pods that others rely on. Longhorn has it, and the system's classes are above.
 const CRITICAL_PRIORITY: i64 = 1_000_000_000;
 
-/// The collections whose objects name the Services that the API server itself calls.
-const API_EXTENSIONS: [&str; 3] = [
-    "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
-    "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
-    "/apis/apiregistration.k8s.io/v1/apiservices",
-];
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Extension {
-    webhooks: Vec<Extension>,
-    #[serde(alias = "spec")]
-    client_config: Target,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Target {
-    service: Option<ServiceName>,
-}
-
-#[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
-struct ServiceName {
-    namespace: String,
-    name: String,
-}
-
-/// The pods behind a Service.
-struct Backend {
-    namespace: String,
-    selector: BTreeMap<String, String>,
-}
-
-impl Backend {
-    fn has(&self, pod: &Pod) -> bool {
-        pod.metadata.namespace == self.namespace
-            && self.selector.iter().all(|(key, value)| pod.metadata.labels.get(key) == Some(value))
-    }
-}
-
-/// Returns the backends of webhooks and aggregated APIs. Without them, the API may refuse to lift a
+/// Returns the Services of webhooks and aggregated APIs. Without them, the API may refuse to lift a
 /// cordon or to create their own replacements.
-async fn api_backends(client: &Client) -> Result<Vec<Backend>, ApiError> {
-    let mut services = BTreeSet::new();
-    for path in API_EXTENSIONS {
-        for extension in client.list::<Extension>(path).await? {
-            services
-                .extend(extension.webhooks.into_iter().filter_map(|it| it.client_config.service));
-            services.extend(extension.client_config.service);
-        }
-    }
-    let mut backends = Vec::new();
-    for ServiceName { namespace, name } in services {
-        let path = format!("/api/v1/namespaces/{}/services/{}", escape(&namespace), escape(&name));
-        let service = client.find::<Json>(&path).await?.unwrap_or_default();
-        let selector =
-            service.pointer("/spec/selector").and_then(|it| BTreeMap::deserialize(it).ok());
-        backends.extend(selector.map(|selector| Backend { namespace, selector }));
-    }
-    Ok(backends)
+async fn api_backends(client: &Client) -> Result<Vec<Service>, ApiError> {
+    let webhooks = webhooks(client).await?.into_iter();
+    let mut names: Vec<_> = webhooks.filter_map(|(_, it)| it.client_config.service).collect();
+    let apis = client.list::<ApiService>("/apis/apiregistration.k8s.io/v1/apiservices").await?;
+    names.extend(apis.into_iter().filter_map(|it| it.spec.service));
+    let names: BTreeSet<String> = names.iter().map(Metadata::qualified_name).collect();
+    let mut services: Vec<Service> = client.list("/api/v1/services").await?;
+    services.retain(|it| names.contains(&it.metadata.qualified_name()));
+    Ok(services)
 }
 
 /// Returns whether `pod` is deleted. The others stop with their nodes, and restart in place.
-fn is_application(pod: &Pod, priority: i64, api_backends: &[Backend]) -> bool {
+fn is_application(pod: &Pod, priority: i64, api_backends: &[Service]) -> bool {
     pod.metadata.controller().is_some()
         && !pod.spec.node_name.is_empty()
         && !pod.belongs_to_node()
         && !pod.has_finished()
         && priority < CRITICAL_PRIORITY
-        && !api_backends.iter().any(|it| it.has(pod))
+        && !api_backends.iter().any(|it| it.selects(pod))
 }
 
 /// Returns the pods that are deleted. A node that is down could not confirm their end.
@@ -189,22 +141,13 @@ mod tests {
         let mut web = pod("web-1", "a", Some("ReplicaSet"));
         web.metadata.labels.insert("app".to_owned(), "web".to_owned());
         let backend = |app: &str| {
-            let selector = BTreeMap::from([("app".to_owned(), app.to_owned())]);
-            [Backend { namespace: "shop".to_owned(), selector }]
+            let spec = json!({ "selector": { "app": app } });
+            [parse(json!({ "metadata": { "namespace": "shop" }, "spec": spec }))]
         };
         assert!(is_application(&web, 1000, &backend("policy")));
         assert!(!is_application(&web, 0, &backend("web")));
         assert!(!is_application(&web, CRITICAL_PRIORITY, &[]));
         assert!(!is_application(&pod("bare", "a", None), 0, &[]));
         assert!(!is_application(&pod("agent", "a", Some("DaemonSet")), 0, &[]));
-    }
-
-    #[test]
-    fn webhooks_and_aggregated_apis_name_their_services() {
-        let target = json!({ "service": { "namespace": "shop", "name": "policy" } });
-        let webhooks: Extension = parse(json!({ "webhooks": [{ "clientConfig": target }] }));
-        let api: Extension = parse(json!({ "spec": target }));
-        assert!(webhooks.webhooks[0].client_config.service.is_some());
-        assert!(api.client_config.service.is_some());
     }
 }

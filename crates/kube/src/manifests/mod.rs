@@ -15,7 +15,7 @@ mod ownership;
 mod parsing;
 mod planning;
 mod pruning;
-mod references;
+pub(crate) mod references;
 mod releases;
 mod resolving;
 mod services;

@@ -30,7 +30,7 @@ pub(super) async fn pod_that_needs(
 }
 
 /// Returns the fields, at any depth of a pod's specification, that name an object of `kind`.
-fn fields_for(kind: &str) -> &'static [&'static str] {
+pub(crate) fn fields_for(kind: &str) -> &'static [&'static str] {
     match kind {
         "ConfigMap" => &["configMap", "configMapKeyRef", "configMapRef"],
         "Secret" => &["imagePullSecrets", "secret", "secretKeyRef", "secretName", "secretRef"],

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use super::{Condition, Metadata, Object, Unread, condition};
+use super::{Condition, Labels, Metadata, Object, Pod, Selector, Unread, condition};
 
 pub(crate) type ApiService = Object<ApiServiceSpec, ApiServiceStatus>;
 
@@ -20,13 +20,39 @@ pub(crate) struct Webhook {
     pub(crate) name: String,
     pub(crate) client_config: ClientConfig,
     failure_policy: String,
-    rules: Vec<Unread>,
+    rules: Vec<Rule>,
+    namespace_selector: Selector,
+    object_selector: Selector,
+    match_conditions: Vec<Unread>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Rule {
+    api_groups: Vec<String>,
+    operations: Vec<String>,
+    resources: Vec<String>,
 }
 
 impl Webhook {
     /// Returns whether some requests fail while the webhook does not respond.
     pub(crate) fn is_fail_closed(&self) -> bool {
         self.failure_policy != "Ignore" && !self.rules.is_empty()
+    }
+
+    /// Returns whether it is known to be called for a copy of `pod`, whose namespace has these labels.
+    pub(crate) fn covers_creation(&self, pod: &Pod, namespace: &Labels) -> bool {
+        let has = |list: &[String], word: &str| {
+            list.iter().any(|it| [word, "*", "*/*"].contains(&it.as_str()))
+        };
+        self.match_conditions.is_empty()
+            && self.namespace_selector.matches(namespace)
+            && self.object_selector.matches(&pod.metadata.labels)
+            && self.rules.iter().any(|rule| {
+                has(&rule.api_groups, "")
+                    && has(&rule.resources, "pods")
+                    && has(&rule.operations, "CREATE")
+            })
     }
 }
 

@@ -6,14 +6,15 @@ mod services;
 mod storage;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use k3sup_rs_cluster::health::NodeState;
 use serde::Deserialize;
 
-pub(crate) use self::controllers::{Controller, Event, Job, Lease};
+pub(crate) use self::controllers::{Controller, Event, Job, Lease, LeaseSpec};
 pub(crate) use self::extensions::{ApiService, Webhook, WebhookConfiguration};
-pub(crate) use self::services::{Endpoints, Service, ServicePort, TargetPort};
+pub(crate) use self::services::{EndpointSlice, Endpoints, Service, ServicePort, TargetPort};
 pub(crate) use self::storage::{Claim, PersistentVolume, StorageClass};
 
 /// The labels or annotations of an object.
@@ -140,6 +141,13 @@ pub struct NodeStatus {
     addresses: Vec<NodeAddress>,
     #[serde(rename = "nodeInfo")]
     node_info: NodeInfo,
+    images: Vec<NodeImage>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct NodeImage {
+    names: Option<Vec<String>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -196,6 +204,14 @@ impl Node {
         state
     }
 
+    /// Returns whether the node reports `image`. It lists only its largest images.
+    pub(crate) fn has_image(&self, image: &str) -> bool {
+        let mut names = self.status.images.iter().flat_map(|it| it.names.iter().flatten());
+        names.any(|name| {
+            matches!(name.strip_suffix(image), Some("" | "docker.io/" | "docker.io/library/"))
+        })
+    }
+
     /// Returns the node's first internal address.
     pub fn internal_ip(&self) -> Option<&str> {
         let internal = self.status.addresses.iter().find(|address| address.kind == "InternalIP");
@@ -215,11 +231,14 @@ pub(crate) struct PodSpec {
     pub(crate) tolerations: Vec<Toleration>,
     pub(crate) volumes: Vec<PodVolume>,
     pub(crate) containers: Vec<Container>,
+    pub(crate) init_containers: Vec<Container>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub(crate) struct Container {
+    pub(crate) image: String,
+    pub(crate) image_pull_policy: String,
     pub(crate) ports: Vec<PortMapping>,
 }
 
@@ -276,9 +295,17 @@ pub(crate) struct PodStatus {
     pub(crate) phase: String,
     #[serde(rename = "podIP")]
     pub(crate) pod_ip: String,
+    #[serde(rename = "podIPs")]
+    pod_ips: Vec<PodAddress>,
     conditions: Vec<Condition>,
     init_container_statuses: Vec<ContainerStatus>,
     container_statuses: Vec<ContainerStatus>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct PodAddress {
+    ip: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -314,6 +341,18 @@ impl ContainerState {
 impl Pod {
     pub(crate) fn containers(&self) -> impl Iterator<Item = &ContainerStatus> {
         self.status.init_container_statuses.iter().chain(&self.status.container_statuses)
+    }
+
+    /// Returns its addresses of both families.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let all = self.status.pod_ips.iter().map(|it| &it.ip).chain([&self.status.pod_ip]);
+        all.filter_map(|it| it.parse().ok())
+    }
+
+    /// Describes the readiness gates that keep it unready although its containers are ready.
+    pub(crate) fn unmet_gates(&self) -> Option<&str> {
+        let ready = condition(&self.status.conditions, "Ready")?;
+        (ready.reason == "ReadinessGatesNotReady").then_some(&ready.message)
     }
 
     /// Returns the state of a container that has crashed or cannot start.

@@ -1,11 +1,12 @@
 //! Services and their endpoints.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::Deserialize;
 
-use super::{Labels, Object, Pod, Unread, has_labels};
+use super::controllers::InvolvedObject;
+use super::{Labels, Metadata, Object, Pod, Unread, has_labels};
 
 pub(crate) type Service = Object<ServiceSpec, ServiceStatus>;
 
@@ -19,6 +20,7 @@ pub(crate) struct ServiceSpec {
     pub(crate) cluster_ip: String,
     #[serde(rename = "externalIPs")]
     external_ips: Vec<String>,
+    ip_families: Vec<String>,
     pub(crate) ports: Vec<ServicePort>,
     pub(crate) publish_not_ready_addresses: bool,
     pub(crate) internal_traffic_policy: String,
@@ -80,12 +82,27 @@ struct LoadBalancerStatus {
 impl Service {
     /// Returns those of `pods` that it selects, or `None` if it has no selector.
     pub(crate) fn pods<'a>(&self, pods: &'a [Pod]) -> Option<Vec<&'a Pod>> {
-        let selector = Some(&self.spec.selector).filter(|it| !it.is_empty())?;
-        let is_selected = |pod: &&Pod| {
-            pod.metadata.namespace == self.metadata.namespace
-                && has_labels(&pod.metadata.labels, selector)
-        };
-        Some(pods.iter().filter(is_selected).collect())
+        (!self.spec.selector.is_empty())
+            .then(|| pods.iter().filter(|it| self.selects(it)).collect())
+    }
+
+    pub(crate) fn selects(&self, pod: &Pod) -> bool {
+        !self.spec.selector.is_empty()
+            && pod.metadata.namespace == self.metadata.namespace
+            && has_labels(&pod.metadata.labels, &self.spec.selector)
+    }
+
+    /// Returns whether its ready endpoints are those of its pods that are ready.
+    pub(crate) fn follows_readiness(&self) -> bool {
+        self.spec.kind != "ExternalName"
+            && !self.spec.publish_not_ready_addresses
+            && self.metadata.deletion_timestamp.is_none()
+    }
+
+    /// Returns whether `address` can be one of its endpoints.
+    pub(crate) fn has_family_of(&self, address: IpAddr) -> bool {
+        let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
+        self.spec.ip_families.is_empty() || self.spec.ip_families.iter().any(|it| it == family)
     }
 
     /// Returns its address for `port`, unless it is headless.
@@ -129,5 +146,42 @@ impl Endpoints {
             };
             subset.addresses.iter().filter_map(endpoint)
         })
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct EndpointSlice {
+    pub(crate) metadata: Metadata,
+    /// It is `null` in the slice of a Service without pods.
+    endpoints: Option<Vec<Endpoint>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Endpoint {
+    addresses: Vec<String>,
+    conditions: EndpointConditions,
+    pub(crate) target_ref: InvolvedObject,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct EndpointConditions {
+    ready: Option<bool>,
+}
+
+impl EndpointSlice {
+    /// Returns the endpoints that get traffic.
+    pub(crate) fn ready(&self) -> impl Iterator<Item = &Endpoint> {
+        self.endpoints.iter().flatten().filter(|it| it.conditions.ready != Some(false))
+    }
+}
+
+impl Endpoint {
+    /// Returns whether it is a current address of `pod`.
+    pub(crate) fn leads_to(&self, pod: &Pod) -> bool {
+        let address = self.addresses.first().and_then(|it| it.parse().ok());
+        self.target_ref.uid == pod.metadata.uid && pod.addresses().any(|it| Some(it) == address)
     }
 }

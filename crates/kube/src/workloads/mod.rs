@@ -62,8 +62,8 @@ pub(crate) async fn read_with(
     let needs_events = pods.iter().any(|pod| !pod.is_ready() && !pod.has_finished());
     let events = if needs_events { list(client, WARNINGS).await? } else { Vec::new() };
     let mut all = with_pods(controllers, pods, nodes, &events);
-    all.retain(|it| it.name != crate::deployment_probe::WORKLOAD);
     all.extend(services.iter().filter_map(|service| service_state(service, pods)));
+    all.retain(|it| !crate::controller_probe::is_probe(&it.name));
     Ok(all)
 }
 

@@ -46,6 +46,9 @@ pub(crate) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Event]) -> (Work
     if let Some(state) = pod.failure() {
         return (Application, describe(&state.reason, &state.message));
     }
+    if let Some(gates) = pod.unmet_gates() {
+        return (Starting, describe("a pod has not passed its readiness gates", gates));
+    }
     if pod.status.phase != "Pending" {
         let message = latest_event(pod, events, &["Unhealthy"]).map_or("", |it| &it.message);
         return (Starting, describe("a pod has not passed its readiness probe", message));

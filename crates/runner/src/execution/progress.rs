@@ -70,7 +70,7 @@ pub(crate) async fn change_with_progress(
     let is_drain = matches!(action, Some(ApiAction::StartMaintenance(it)) if it.drain.is_some());
     if awaited.is_none()
         && !is_drain
-        && !matches!(action, Some(ApiAction::ProbePods { .. } | ApiAction::ProbeDeployment { .. }))
+        && !matches!(action, Some(ApiAction::ProbePods { .. } | ApiAction::ProbeControllers { .. }))
     {
         return host.change(context, user, changes).await;
     }

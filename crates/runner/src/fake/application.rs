@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use k3sup_rs_cluster::__private::Applications;
+use k3sup_rs_cluster::__private::{Applications, DrainObstacles};
 use k3sup_rs_cluster::health::{ClusterObjects, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiQuery, MaintenancePlan, NodeEffect, NodeMetadata, ObjectChange,
@@ -96,9 +96,10 @@ impl FakeApplication {
                 is_due: request.drain.is_some() && !self.cordoned.contains(&request.node),
                 ..MaintenancePlan::default()
             }),
-            ApiQuery::DrainObstacles(request) => ApiAnswer::DrainObstacles(
-                self.pinned.get(&request.node).map(|_| "a budget".to_owned()).into_iter().collect(),
-            ),
+            ApiQuery::DrainObstacles(request) => ApiAnswer::DrainObstacles(DrainObstacles {
+                lasting: Vec::from_iter(self.pinned.get(&request.node).map(|_| "a budget".into())),
+                ..DrainObstacles::default()
+            }),
             ApiQuery::InMaintenance(node) => ApiAnswer::Flag(self.cordoned.contains(node)),
             ApiQuery::NodeEffects(nodes) => ApiAnswer::NodeEffects(self.effects(nodes)),
             ApiQuery::NodeMetadata(nodes) => {

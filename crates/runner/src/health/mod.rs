@@ -76,7 +76,8 @@ pub(crate) async fn kubernetes_health(run: &mut Run<'_>, cluster: &ClusterFacts)
     }
     let silent = cluster.hosts.iter().filter(|host| host.view.is_none());
     let silent: Vec<&str> = silent.map(|host| host.name.as_str()).collect();
-    let facts = configured_facts(run, HealthScope::Full);
+    let mut facts = configured_facts(run, HealthScope::Full);
+    facts.tests_services = true;
     Box::pin(complete_health(run, facts, &silent)).await
 }
 

@@ -3,8 +3,12 @@
 //! A command learns which nodes it drains from its plan or from a run in check mode, so the refusal
 //! precedes its first change.
 
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, DrainOptions, Maintenance};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_cluster::__private::MovingHostPath;
+use k3sup_rs_cluster::protocol::{
+    ApiAnswer, ApiQuery, DrainOptions, Maintenance, Read, ReadResult,
+};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::api;
@@ -35,8 +39,40 @@ pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) {
         if let Ok(ApiAnswer::DrainObstacles(obstacles)) =
             api::ask(run, ApiQuery::DrainObstacles(request)).await
         {
-            run.transactions.obstacles.extend(obstacles.iter().map(|it| format!("{node}: {it}")));
+            let mut lasting = obstacles.lasting;
+            for host_path in &obstacles.host_paths {
+                lasting.extend(files_left_behind(run, &node, host_path).await);
+            }
+            run.transactions.obstacles.extend(lasting.iter().map(|it| format!("{node}: {it}")));
         }
+    }
+}
+
+/// Describes a directory of `node` whose files another node is known to lack. A network file system
+/// shows the same files on all of them.
+async fn files_left_behind(
+    run: &mut Run<'_>,
+    node: &str,
+    MovingHostPath { workload, path, places }: &MovingHostPath,
+) -> Option<String> {
+    let own = entries(run, node, path).await.filter(|it| !it.is_empty())?;
+    for place in places {
+        if entries(run, place, path).await.is_some_and(|it| it.iter().all(|it| !own.contains(it))) {
+            return Some(format!(
+                "{workload} could move to {place}, which lacks the files of its hostPath {path}; give it a `nodeSelector` for {node}, or pass `--drain-force` to move it without them"
+            ));
+        }
+    }
+    None
+}
+
+/// Returns the names in the directory at `path` on `node`, or `None` if they are unknown.
+async fn entries(run: &mut Run<'_>, node: &str, path: &str) -> Option<Vec<String>> {
+    let host = run.hosts.iter_mut().find(|it| run.cluster.node_name(it.name()) == node)?;
+    let (user, read) = (host.observing_user(), Read::Directory { path: path.to_owned() });
+    match host.read_uncached(&run.context, user.as_deref(), read).await {
+        Ok(Ok(ReadResult::Names(names))) => Some(names.unwrap_or_default()),
+        _ => None,
     }
 }
 
@@ -47,8 +83,12 @@ pub(crate) fn refuse_obstacles(run: &mut Run<'_>) -> Result<(), Failure> {
         return Ok(());
     }
     let message = run.context.masker.mask(&format!("these nodes cannot be drained\n{lines}"));
-    Err(Failure::new(ExitCode::Refused, message)
-        .hint("no pod was evicted from them. Remove the cause, and run the command again")
-        .hint("to leave those pods out of the drain, set `drain_selector` to a label selector that matches only the others")
-        .hint("to skip the drains, add `-e drain=false`. A pod that is not evicted stops when its host reboots"))
+    let selector = "set `drain_selector` to a label selector that matches only the others";
+    Err(Refusal::new(message, Remedy::manual("remove the cause").then_again())
+        .or(Remedy::manual(selector).to("leave those pods out of the drain"))
+        .or(Remedy::again_with("`-e drain=false`")
+            .which("leaves the pods running until their host reboots")
+            .to("skip the drains"))
+        .unchanged("no pod was evicted from these nodes")
+        .into())
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_cluster::health::{ClusterHealth, HealthScope};
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError, Change, FileContent, PodProbe};
+use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 
@@ -158,9 +159,11 @@ async fn observe_baseline(run: &mut Run<'_>, host: &str) -> Result<ClusterHealth
         let reason = run.context.masker.mask(reason);
         if !waiter.retry(&*run.context, &reason).await? {
             let message = format!("it is unknown which applications run on {host}: {reason}");
-            return Err(Failure::new(ExitCode::Refused, message)
-                .hint(format!("{host} was not changed; run the command again once `k3sup-rs doctor` checks the workloads"))
-                .hint("to change it without that check, add --keep-changes"));
+            let wait = Remedy::manual("wait until `k3sup-rs doctor` checks the workloads");
+            return Err(Refusal::new(message, wait.then_again())
+                .or(Remedy::again_with("--keep-changes").to("change it without that check"))
+                .unchanged(format!("{host} was not changed"))
+                .into());
         }
     }
 }
@@ -180,9 +183,10 @@ async fn probe(run: &mut Run<'_>, node: &str, timeout: Duration) -> PodProbe {
     }
 }
 
-async fn replaces_pods(run: &mut Run<'_>) -> bool {
-    let action = ApiAction::ProbeDeployment { timeout_ms: PROBE_TIMEOUT.as_secs() * 1000 };
-    matches!(api::perform(run, action).await, Ok(ApiAnswer::Flag(true)))
+async fn probe_controllers(run: &mut Run<'_>) -> Result<(), ApiError> {
+    let action = ApiAction::ProbeControllers { timeout_ms: PROBE_TIMEOUT.as_secs() * 1000 };
+    let server = api::servers(run).first().map(|(index, _)| *index);
+    api::perform_on(run, server, action).await.map(drop)
 }
 
 fn ports_of(node: &str, health: &ClusterHealth) -> Ports {
@@ -223,7 +227,7 @@ pub(super) async fn begin(
         record.starts_pods = probe(run, &record.node, PROBE_TIMEOUT).await == PodProbe::Started;
         record.ports.extend(ports::open(run, index, ports_of(&record.node, &health)).await);
         if run.hosts.get(index).is_some_and(HostRun::is_server) {
-            record.replaces_pods |= replaces_pods(run).await;
+            record.replaces_pods |= probe_controllers(run).await.is_ok();
         }
     }
     // Other commands may replace the signing key on purpose.
@@ -311,8 +315,9 @@ impl Case {
             harms.extend(policy.probe_harm(&record.node, &result));
         }
         if record.replaces_pods {
-            record.replaces_pods = !replaces_pods(run).await;
-            harms.extend(record.replaces_pods.then(|| policy.deployment_harm()));
+            let fault = probe_controllers(run).await.err();
+            record.replaces_pods = fault.is_some();
+            harms.extend(fault.map(|it| policy.controller_harm(&it.message)));
         }
         harms
     }
@@ -362,8 +367,9 @@ async fn compare(
                 harms.push(policy.token_harm(&record.node, &reason));
             }
         }
-        // While requests of pods fail, the slow probes must not delay the rollback.
+        // While requests of pods fail or a rollback is near, the slow probes must not delay it.
         if harms.is_empty()
+            && !verification.is_urgent()
             && verification.remaining(waiter.elapsed()).is_none_or(|it| it <= PROBING_TIME)
         {
             for case in &mut cases {

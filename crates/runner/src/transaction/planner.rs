@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use k3sup_rs_cluster::health::{Aspect, ClusterHealth, WorkloadCause, WorkloadState};
+use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::PodProbe;
 use k3sup_rs_cluster::rolling::gates;
 
@@ -18,6 +18,10 @@ pub(super) const REFUSAL_TIME: Duration = Duration::from_secs(30);
 
 /// The same for a failing probe of the network or the runtime, which a slow host may also cause.
 const FAULT_TIME: Duration = Duration::from_secs(60);
+
+/// The time that other nodes get to reach a restarted API server again. Kubernetes takes their pods out
+/// of all Services 40 or 50 seconds after its controllers have started, so the rollback must come sooner.
+const SILENCE_TIME: Duration = Duration::from_secs(20);
 
 /// Something that worked before a change, and does not work now.
 #[derive(Debug)]
@@ -46,9 +50,14 @@ impl Policy {
     pub(super) fn harms(self, record: &Record, now: &ClusterHealth) -> Vec<Harm> {
         let mut harms = Vec::new();
         let faults = gates::regressions(&record.health(), now, &[&record.host]);
-        let is_back = faults.iter().all(|fault| fault.aspect > Aspect::Kubelet);
+        let is_cut_off = |fault: &Assessment| {
+            fault.aspect == Aspect::Node && fault.host.as_ref() != Some(&record.host)
+        };
+        let is_back = faults.iter().all(|it| it.aspect > Aspect::Kubelet || is_cut_off(it));
         for fault in faults {
-            harms.push(self.harm(fault.line(), RECOVERY_TIME, is_back.then_some(FAULT_TIME)));
+            let early_end = if is_cut_off(fault) { SILENCE_TIME } else { FAULT_TIME };
+            let is_early = is_back || is_cut_off(fault);
+            harms.push(self.harm(fault.line(), RECOVERY_TIME, is_early.then_some(early_end)));
         }
         // Another release may word an old warning differently.
         let warnings = component_warnings(now, &record.host);
@@ -88,11 +97,10 @@ impl Policy {
         self.harm(message, RECOVERY_TIME, Some(Duration::from_secs(2)))
     }
 
-    /// Judges a test Deployment without a pod. The controllers first have to elect a leader.
-    pub(super) fn deployment_harm(self) -> Harm {
-        let message =
-            "lost pods are not replaced: no pod of a test Deployment reaches the scheduler";
-        self.harm(message.to_owned(), RECOVERY_TIME, Some(2 * FAULT_TIME))
+    /// Judges test objects on which the controllers do not act. They first have to elect a leader.
+    pub(super) fn controller_harm(self, reason: &str) -> Harm {
+        let message = format!("lost pods would not be replaced: {reason}");
+        self.harm(message, RECOVERY_TIME, Some(2 * FAULT_TIME))
     }
 
     /// Judges the test pod of a node on which one started before.
@@ -214,6 +222,11 @@ impl Verification {
     pub(super) fn remaining(&self, now: Duration) -> Option<Duration> {
         let end = self.healthy_since.unwrap_or(now) + self.settling_time;
         self.harmed_since.is_empty().then(|| end.saturating_sub(now))
+    }
+
+    /// Returns whether the last observation has found harm that becomes an outage within seconds.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.harmed_since.keys().any(|patience| *patience <= SILENCE_TIME)
     }
 
     pub(super) fn next(&mut self, harms: &[Harm], now: Duration) -> Step {

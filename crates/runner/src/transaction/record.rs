@@ -29,7 +29,7 @@ pub(super) struct Record {
     pub(super) workloads: Vec<WorkloadState>,
     /// Whether a test pod has started on the node.
     pub(super) starts_pods: bool,
-    /// Whether the control plane has given a test Deployment its pod.
+    /// Whether the control plane has acted on a test Deployment and Service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) replaces_pods: bool,
     /// The ports of Services that have accepted a connection from the node.
@@ -73,9 +73,10 @@ impl Record {
         };
         let mut unknown = Vec::new();
         if health.workloads.is_none() || health.assessments.iter().any(is_unsure) {
-            unknown = [Aspect::Extensions, Aspect::UpstreamDns, Aspect::HostPorts]
-                .map(|aspect| (None, aspect))
-                .into();
+            unknown =
+                [Aspect::Extensions, Aspect::UpstreamDns, Aspect::HostPorts, Aspect::Endpoints]
+                    .map(|aspect| (None, aspect))
+                    .into();
         }
         let mut workloads = health.workloads.clone().unwrap_or_default();
         workloads.retain(|it| it.kind() != "Service" && it.ready_on.iter().any(|it| it == node));

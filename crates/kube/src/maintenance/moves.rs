@@ -1,0 +1,108 @@
+//! Predicts where a drain sends the last ready pods of workloads, and what their replacements need there.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use k3sup_rs_cluster::__private::MovingHostPath;
+
+use super::planning::Surroundings;
+use super::recovery::Workload;
+use crate::objects::{Node, Pod, PodSpec};
+use crate::workloads::name_of;
+
+/// The host paths that every node has for itself.
+const SYSTEM_DIRECTORIES: [&str; 11] = [
+    "/dev",
+    "/etc",
+    "/lib",
+    "/proc",
+    "/run",
+    "/sys",
+    "/usr",
+    "/var/lib/kubelet",
+    "/var/lib/rancher/k3s/agent",
+    "/var/log",
+    "/var/run",
+];
+
+/// A workload that has no ready pod on another node, and whose next pod is known.
+pub(super) struct Move<'a> {
+    pub(super) workload: Workload,
+    /// One of its ready pods.
+    pub(super) pod: &'a Pod,
+    pub(super) template: &'a PodSpec,
+    /// The other nodes that may take it.
+    pub(super) places: Vec<&'a Node>,
+}
+
+impl Surroundings {
+    /// Returns the UIDs of the workloads that fit on no other node, however much room there is.
+    pub(super) fn pinned(&self, node: &str) -> BTreeSet<String> {
+        let workloads = self.workloads().into_iter();
+        workloads.filter(|it| self.places(node, it).is_empty()).map(|it| it.uid).collect()
+    }
+
+    /// Returns the workloads that only `node` keeps ready. An operator may place its own pods.
+    fn moves(&self, node: &str) -> impl Iterator<Item = Move<'_>> {
+        self.confined().into_iter().filter_map(move |workload| {
+            Some(Move {
+                pod: self.pods.iter().find(|pod| workload.owns(pod) && pod.is_ready())?,
+                template: self.templates.get(&workload.uid)?,
+                places: self.places(node, &workload),
+                workload,
+            })
+        })
+    }
+
+    /// Returns the workloads whose last ready pod ends before its replacement starts.
+    pub(super) fn interruptions(&self, node: &str) -> Vec<Move<'_>> {
+        self.moves(node).filter(|it| it.workload.ready == 1 || it.places.is_empty()).collect()
+    }
+
+    /// Returns the directories that workloads leave behind, because nothing ties their pods to `node`.
+    pub(super) fn moving_host_paths(&self, node: &str) -> Vec<MovingHostPath> {
+        let is_data = |path: &&String| {
+            *path != "/" && !SYSTEM_DIRECTORIES.iter().any(|it| Path::new(path).starts_with(it))
+        };
+        let mut all = Vec::new();
+        for Move { pod, places, .. } in self.moves(node).filter(|it| !it.places.is_empty()) {
+            let paths = pod.spec.volumes.iter().filter_map(|it| Some(&it.host_path.as_ref()?.path));
+            all.extend(paths.filter(is_data).map(|path| MovingHostPath {
+                workload: name_of(pod).unwrap_or_default(),
+                path: path.clone(),
+                places: places.iter().map(|it| it.metadata.name.clone()).collect(),
+            }));
+        }
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::samples::{node, parse, pod};
+
+    #[test]
+    fn only_a_pod_that_is_known_to_move_leaves_its_host_path() {
+        for (path, node_count, template, expected) in [
+            ("/srv/db", 2, Some(json!({})), 1),
+            ("/etc/localtime", 2, Some(json!({})), 0),
+            ("/srv/db", 1, Some(json!({})), 0),
+            ("/srv/db", 2, Some(json!({ "nodeName": "a" })), 0),
+            ("/srv/db", 2, None, 0),
+        ] {
+            let mut db = pod("db-0", "a", Some("StatefulSet"));
+            db.spec.volumes = parse(json!([{ "hostPath": { "path": path } }]));
+            let all = Surroundings {
+                nodes: ["a", "b"].into_iter().take(node_count).map(node).collect(),
+                pods: vec![db.clone()],
+                neighbours: vec![db],
+                templates: template.iter().map(|it| ("db".to_owned(), parse(it.clone()))).collect(),
+                ..Surroundings::default()
+            };
+            assert_eq!(all.moving_host_paths("a").len(), expected, "{path} {template:?}");
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Checks that the pods which a drain evicts would be replaced. A running pod outlives most of what its
+//! replacement needs, so such a fault only becomes an outage at the eviction.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use k3sup_rs_cluster::protocol::PodProbe;
+
+use super::moves::Move;
+use super::planning::Surroundings;
+use super::{admission, images, webhooks};
+use crate::objects::Node;
+use crate::workloads::name_of;
+use crate::{Client, pod_probe};
+
+/// The number of nodes on which a test pod is started, which bounds the cost on a large cluster.
+const PLACES_MAX: usize = 5;
+
+const SANDBOX_TIMEOUT_MS: u64 = 20_000;
+
+/// Describes the workloads whose next pod the API server would not admit. This changes nothing.
+pub(super) async fn refusals(
+    client: &Client,
+    surroundings: &Surroundings,
+    node: &str,
+) -> Vec<String> {
+    let last_pods: Vec<_> = surroundings.interruptions(node).iter().map(|it| it.pod).collect();
+    let mut refusals = webhooks::deadlocks(client, &last_pods).await.unwrap_or_default();
+    refusals.extend(admission::lasting_rejections(client, &surroundings.workloads()).await);
+    refusals
+}
+
+/// Describes the first kind of problem that there is. The last kinds take test pods to find. They are left
+/// out for a workload whose last pod stays until its replacement is ready.
+pub(super) async fn problems(
+    client: &Client,
+    surroundings: &Surroundings,
+    node: &str,
+) -> Vec<String> {
+    let mut problems: Vec<String> = surroundings.lasting_harm(node).collect();
+    if problems.is_empty() {
+        problems = refusals(client, surroundings, node).await;
+    }
+    if problems.is_empty() {
+        let mut moves = surroundings.interruptions(node);
+        for places in moves.iter_mut().map(|it| &mut it.places) {
+            places.retain(|it| it.problem().is_none() && !it.spec.unschedulable);
+        }
+        let own = surroundings.nodes.iter().find(|it| it.metadata.name == node);
+        let pulls = join_all(moves.iter().map(|it| failing_pull(client, it, own)));
+        let (broken, pulls) = futures::join!(broken_places(client, &moves), pulls);
+        problems = broken.into_iter().chain(pulls.into_iter().flatten()).collect();
+    }
+    problems
+}
+
+/// Describes the nodes that are Ready and may get one of the pods, but start none.
+async fn broken_places(client: &Client, moves: &[Move<'_>]) -> Vec<String> {
+    let places = moves.iter().flat_map(|it| &it.places).map(|it| it.metadata.name.clone());
+    let places = places.collect::<BTreeSet<_>>().into_iter().take(PLACES_MAX).collect();
+    let describe = |(place, result)| match result {
+        // Without an event of the kubelet, the node may only be slow.
+        PodProbe::Failed(reason) if reason.starts_with("Failed") => Some(format!(
+            "the only pod of a workload could move to {place}, which starts no new pod ({reason})"
+        )),
+        _ => None,
+    };
+    pod_probe::probe(client, places, SANDBOX_TIMEOUT_MS)
+        .await
+        .into_iter()
+        .filter_map(describe)
+        .collect()
+}
+
+/// A pod that fits nowhere else starts again on its `own` node.
+async fn failing_pull(client: &Client, pending: &Move<'_>, own: Option<&Node>) -> Option<String> {
+    let Move { workload, pod, template, places } = pending;
+    let own = Vec::from_iter(own);
+    let place = images::pulling_node(template, if places.is_empty() { &own } else { places })?;
+    let problem = images::problem(client, workload, &place.metadata.name).await?;
+    Some(format!("{} could not replace its only pod: {problem}", name_of(pod)?))
+}
