@@ -7,7 +7,8 @@ use std::process::Command;
 use serde_json::{Value as Json, json};
 
 use crate::built_in_kubernetes::cluster::{Cluster, HOSTS, SINGLE, WEB, application};
-use crate::built_in_kubernetes::harm;
+use crate::built_in_kubernetes::volumes::TWO_HOSTS;
+use crate::built_in_kubernetes::{drains, harm, overrides};
 use crate::k3s::{self, SERVER_FLAGS, binary, fleet, node_flags, older_binary, older_fleet};
 use crate::k3s_upgrade::assert_nodes_run;
 use crate::machines::{Login, NET};
@@ -87,6 +88,41 @@ fn manual_real_k3s_judges_edits_by_the_application() {
         "{https-listen-port",
     ];
     harm::judge_edits(&mut cluster, &skipped);
+}
+
+#[test]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
+fn manual_real_k3s_drains_no_application_away() {
+    drains::spare_applications(&mut Cluster { fleet: fleet(&TWO_HOSTS) });
+}
+
+#[test]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
+fn manual_real_k3s_keeps_services_following_their_pods() {
+    drains::require_endpoints(&mut Cluster { fleet: fleet(&TWO_HOSTS) });
+}
+
+#[test]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
+fn manual_real_k3s_undoes_a_setting_before_its_agents_are_lost() {
+    let cluster = &mut Cluster { fleet: fleet(&TWO_HOSTS) };
+    write_manifest(cluster, "web.json", &application("web", WEB, 2));
+    cluster.fleet.common += "    manifests: [manifests]\n";
+    cluster.ok("up", &[]);
+    let ready_since = "get node agent1 -o jsonpath={.status.conditions[-1].lastTransitionTime}";
+    let before = cluster.kubectl(ready_since);
+    cluster.start_clients();
+    let (code, output) =
+        harm::up_with(cluster, "{bind-address: 127.0.0.1}", &["--limit", "server1"]);
+    assert!(code == Some(2) && output.contains("It was rolled back"), "{output}");
+    assert!(output.contains("at the address that it advertises"), "{output}");
+    assert_eq!(cluster.kubectl(ready_since), before);
+    cluster.assert_no_call_failed("a rollback");
+    cluster.stop_clients();
+    // The drain needs a node for each replica.
+    write_manifest(cluster, "web.json", &application("web", WEB, 1));
+    cluster.ok("up", &[]);
+    overrides::the_kubelet_gets_another_directory(cluster);
 }
 
 fn write_manifest(cluster: &Cluster, name: &str, object: &Json) {

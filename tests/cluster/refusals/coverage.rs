@@ -74,8 +74,11 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("ops/src/volume/rehearsal.rs", &[NeedsPods]),
     ("ops/src/volume/restore.rs", &[FollowedIn("one_claim_is_restored")]),
     ("runner/src/envelope/agent_settings.rs", &[NeedsPods]),
-    ("runner/src/envelope/components.rs", &[NeedsPods; 2]),
-    ("runner/src/envelope/hazards.rs", &[NeedsPods; 3]),
+    ("runner/src/envelope/components.rs", &[NeedsPods, FollowedIn("the_dns_is_turned_off")]),
+    (
+        "runner/src/envelope/hazards.rs",
+        &[NeedsK3s, NeedsPods, FollowedIn("the_kubelet_gets_another_directory")],
+    ),
     ("runner/src/envelope/identify.rs", &[NeedsAnotherCluster; 3]),
     ("runner/src/phases/bootstrap.rs", &[FollowedIn("run_all_advice")]),
     ("runner/src/phases/eviction.rs", &[NeedsPods]),
@@ -90,15 +93,14 @@ const OTHERS: &[(&str, &[Reason])] = &[
         &[FollowedIn("ciphertext_is_never_a_value_and_a_token_of_ciphertext_is_rotated")],
     ),
     ("runner/src/transaction/comparison.rs", &[NeedsPods]),
-    ("runner/src/transaction/domain.rs", &[NeedsPods]),
-    ("runner/src/transaction/drains.rs", &[NeedsPods]),
+    ("runner/src/transaction/domain.rs", &[FollowedIn("the_domain_changes")]),
+    ("runner/src/transaction/drains.rs", &[FollowedIn("the_only_pod_stays_with_its_image")]),
     ("runner/src/transaction/judge.rs", &[NeedsPods]),
     ("runner/src/transaction/metadata.rs", &[NeedsPods]),
 ];
 
-/// The files that create refusals from the exit code. The daemons print etcd's own advice.
-const WITHOUT_REMEDIES: [&str; 3] =
-    ["node/", "runner/src/transaction/drains.rs", "runner/src/transaction/judge.rs"];
+/// The daemons create their refusals from the exit code, because they print etcd's own advice.
+const DAEMONS: &str = "node/";
 
 /// The files that name the exit code in order to define it for a `Refusal` or a finding.
 const DEFINITIONS: [&str; 2] = ["core/src/advice.rs", "cluster/src/checks/finding.rs"];
@@ -139,7 +141,7 @@ fn every_refusal_is_followed_or_has_a_reason() {
         };
         let untyped = code.lines().filter(creates).count();
         let mut sites = code.matches("Refusal::new(").count();
-        if WITHOUT_REMEDIES.iter().any(|it| file.starts_with(it)) {
+        if file.starts_with(DAEMONS) {
             sites += untyped;
         } else if untyped > 0 && !DEFINITIONS.contains(&file.as_str()) {
             problems.push(format!("{file} creates a refusal without `Refusal::new`"));

@@ -7,7 +7,7 @@ use crate::pods::IMAGE;
 use crate::support::kubernetes::VERSION;
 
 /// Each edit is a variable, or entries of `config` in braces.
-const HARMFUL: [&str; 17] = [
+const HARMFUL: [&str; 19] = [
     "node_taints: ['CriticalAddonsOnly=true:NoExecute']",
     "dedicated_control_plane: true",
     "{kubelet-arg: [max-pods=1]}",
@@ -22,6 +22,8 @@ const HARMFUL: [&str; 17] = [
     "kubelet_config: {cgroupDriver: systemd}",
     "{kube-proxy-arg: [conntrack-max-per-core=0, nodeport-addresses=10.78.0.0/24]}",
     "{kube-controller-manager-arg: [controllers=bootstrapsigner]}",
+    "{kube-controller-manager-arg: ['controllers=*,-endpointslice-controller']}",
+    "{kube-controller-manager-arg: ['controllers=*,-statefulset-controller']}",
     "{kube-apiserver-arg: [api-audiences=vault]}",
     "{kube-apiserver-arg: ['service-account-issuer=https://issuer.test']}",
     "{kube-apiserver-arg: [api-audiences=vault], https-listen-port: 7443}",
@@ -46,7 +48,15 @@ const HARMLESS: [&str; 13] = [
 /// Runs `up` with `edit` for all hosts. The inventory does not keep it.
 pub fn up_with(cluster: &mut Cluster, edit: &str, options: &[&str]) -> (Option<i32>, String) {
     let original = cluster.fleet.common.clone();
-    cluster.fleet.common = if let Some(entries) = edit.strip_prefix('{') {
+    cluster.fleet.common = edited(&original, edit);
+    let result = cluster.run("up", options);
+    cluster.fleet.common = original;
+    result
+}
+
+/// Returns the variables `original` with `edit`.
+pub fn edited(original: &str, edit: &str) -> String {
+    if let Some(entries) = edit.strip_prefix('{') {
         let line = original.lines().find_map(|it| it.trim().strip_prefix("config: ")).unwrap();
         let mut config: serde_json::Map<_, _> = serde_json::from_str(line).unwrap();
         config.remove(entries.split(':').next().unwrap());
@@ -58,10 +68,7 @@ pub fn up_with(cluster: &mut Cluster, edit: &str, options: &[&str]) -> (Option<i
         let name = edit.split(':').next().unwrap();
         let others = original.split_inclusive('\n').filter(|line| !line.trim().starts_with(name));
         format!("{}    {edit}\n", others.collect::<String>())
-    };
-    let result = cluster.run("up", options);
-    cluster.fleet.common = original;
-    result
+    }
 }
 
 /// The application needs three nodes, so its pods can leave one of the four, but not two.

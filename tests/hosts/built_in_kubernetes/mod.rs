@@ -2,9 +2,11 @@
 
 pub mod boots;
 pub mod cluster;
+pub mod drains;
 pub mod goals;
 pub mod harm;
 mod health;
+pub mod overrides;
 mod removal;
 pub mod repositories;
 mod rotation;
@@ -47,6 +49,7 @@ fn applications_keep_serving_through_the_life_of_a_cluster() {
         the_pod_of_an_operator_is_awaited(cluster),
         remove_the_obstacles_to_drains(cluster),
         no_pod_is_evicted_that_could_not_be_replaced(cluster),
+        drains::a_pod_stays_with_the_files_of_its_host_path(cluster),
         reboots(cluster),
         upgrades(cluster),
         virtual_ip::serves_kubectl(cluster),

@@ -1,0 +1,189 @@
+//! Drains that would take an application or its files away, and the advice of their refusals.
+//!
+//! The scenarios need `server1` and `agent1`, and no application of their own.
+
+use serde_json::{Value as Json, json};
+
+use super::cluster::Cluster;
+use super::harm::up_with;
+use super::volumes::{TWO_HOSTS, apply, expect};
+use crate::pods::IMAGE;
+use crate::support::kubernetes::VERSION;
+
+const REBOOT: &str = "reboot --all --limit agent1";
+
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
+fn a_drain_leaves_no_application_without_its_pods() {
+    spare_applications(&mut empty_cluster());
+}
+
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test --soak`"]
+fn soak_services_keep_following_their_pods() {
+    require_endpoints(&mut empty_cluster());
+}
+
+fn empty_cluster() -> Cluster {
+    let mut cluster = Cluster::boot(VERSION, &TWO_HOSTS);
+    cluster.fleet.common = cluster.fleet.common.replace("[web.yaml]", "[]");
+    cluster
+}
+
+/// Creates the cluster, and runs the scenarios of drains.
+pub fn spare_applications(cluster: &mut Cluster) {
+    cluster.ok("up", &[]);
+    crate::scenarios![
+        a_pod_stays_with_the_files_of_its_host_path(cluster),
+        the_only_pod_stays_with_its_image(cluster),
+        the_last_ready_pod_outlasts_a_replacement_that_stays_unready(cluster),
+        force_accepts_the_loss_of_a_job_and_a_lack_of_room(cluster),
+    ];
+}
+
+/// Creates a Deployment whose pods start on `agent1`, but may run anywhere. `extra` has further fields of its pods.
+fn deploy(cluster: &Cluster, name: &str, replicas: u32, extra: &Json) {
+    let container = json!({ "name": "web", "image": IMAGE, "command": ["httpd", "-f"] });
+    let mut pod = json!({ "terminationGracePeriodSeconds": 1, "containers": [container] });
+    pod.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+    let labels = json!({ "app": name });
+    let template = json!({ "metadata": { "labels": labels }, "spec": pod });
+    let spec = json!({ "replicas": replicas, "selector": { "matchLabels": labels }, "template": template });
+    cluster.kubectl("cordon -l kubernetes.io/hostname!=agent1");
+    apply(
+        cluster,
+        &[
+            json!({ "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": name }, "spec": spec }),
+        ],
+    );
+    let phases = vec!["Running"; replicas as usize].join(" ");
+    cluster.wait_for_output(&format!("get pods -l app={name} -o jsonpath={{..phase}}"), &phases);
+    cluster.kubectl("uncordon -l kubernetes.io/hostname!=agent1");
+}
+
+fn ready_pods(name: &str) -> String {
+    format!("get deployment {name} -o jsonpath={{.status.readyReplicas}}")
+}
+
+/// Runs on a cluster with any number of nodes.
+pub fn a_pod_stays_with_the_files_of_its_host_path(cluster: &mut Cluster) {
+    cluster.fleet.on("agent1", "mkdir -p /srv/notes; echo text >/srv/notes/file");
+    let volume = json!({ "name": "data", "hostPath": { "path": "/srv/notes", "type": "DirectoryOrCreate" } });
+    deploy(cluster, "notes", 1, &json!({ "volumes": [volume] }));
+    cluster.wait_for_replicas("notes", "1");
+    expect(cluster, &format!("{REBOOT} --yes"), 6, "lacks the files of its hostPath /srv/notes");
+
+    // A network share shows the same files everywhere.
+    let others: Vec<String> =
+        cluster.nodes().filter(|it| *it != "agent1").map(str::to_owned).collect();
+    for host in &others {
+        cluster.fleet.on(host, "mkdir -p /srv/notes; touch /srv/notes/file");
+    }
+    expect(cluster, &format!("{REBOOT} --check"), 7, "gets that node's hostPath");
+    for host in &others {
+        cluster.fleet.on(host, "rm -r /srv/notes");
+    }
+
+    let pinned = json!({ "spec": { "template": { "spec": { "nodeSelector": { "kubernetes.io/hostname": "agent1" } } } } });
+    cluster.kubectl(&format!("patch deployment notes -p '{pinned}'"));
+    cluster.kubectl("rollout status deployment/notes --timeout=300s");
+    expect(cluster, &format!("{REBOOT} --check"), 7, "which fits on no other node");
+    cluster.kubectl("delete deployment notes --cascade=foreground");
+}
+
+fn the_only_pod_stays_with_its_image(cluster: &mut Cluster) {
+    let import = format!(
+        "ctr -a /run/k3s*/containerd/containerd.sock -n k8s.io images tag {IMAGE} k3sup.test/local:1"
+    );
+    cluster.fleet.on("agent1", &import);
+    let container = json!({ "name": "web", "image": "k3sup.test/local:1", "imagePullPolicy": "Never", "command": ["httpd", "-f"] });
+    deploy(cluster, "local", 1, &json!({ "containers": [container] }));
+    cluster.wait_for_replicas("local", "1");
+    let pods = "get pods -o jsonpath={.items[*].metadata.uid}";
+    let before = cluster.kubectl(pods);
+
+    cluster.kubectl("cordon server1");
+    expect(cluster, &format!("{REBOOT} --check"), 6, "`kubectl uncordon server1`");
+    cluster.kubectl("uncordon server1");
+    expect(cluster, &format!("{REBOOT} --yes"), 2, "server1 does not get its image");
+    cluster.wait_for_output(pods, &before);
+
+    cluster.fleet.on("server1", &import);
+    expect(cluster, &format!("{REBOOT} --yes"), 0, "");
+    assert_eq!(cluster.kubectl("get pods -l app=local -o jsonpath={..nodeName}"), "server1");
+    cluster.kubectl("delete deployment local --cascade=foreground");
+}
+
+fn the_last_ready_pod_outlasts_a_replacement_that_stays_unready(cluster: &mut Cluster) {
+    deploy(
+        cluster,
+        "gated",
+        2,
+        &json!({ "readinessGates": [{ "conditionType": "k3sup.test/open" }] }),
+    );
+    let open =
+        json!({ "status": { "conditions": [{ "type": "k3sup.test/open", "status": "True" }] } });
+    for pod in cluster.kubectl("get pods -l app=gated -o name").lines() {
+        cluster.kubectl(&format!("patch {pod} --subresource=status -p '{open}'"));
+    }
+    cluster.wait_for_replicas("gated", "2");
+    let reboot = format!("{REBOOT} --yes --drain-timeout 15s");
+    expect(cluster, &reboot, 2, "has not passed its readiness gates");
+    assert_eq!(cluster.kubectl(&ready_pods("gated")), "1");
+    cluster.kubectl("delete deployment gated --cascade=foreground");
+}
+
+fn force_accepts_the_loss_of_a_job_and_a_lack_of_room(cluster: &mut Cluster) {
+    let blocker = json!({ "spec": { "nodeName": "server1", "terminationGracePeriodSeconds": 1 } });
+    cluster.kubectl(&format!("run blocker --image={IMAGE} '--overrides={blocker}'"));
+    let term = json!({ "topologyKey": "kubernetes.io/hostname", "labelSelector": { "matchLabels": { "run": "blocker" } } });
+    let repulsion = json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] });
+    deploy(cluster, "large", 2, &json!({ "affinity": { "podAntiAffinity": repulsion } }));
+    cluster.wait_for_replicas("large", "2");
+    let reboot = format!("{REBOOT} --yes --drain-timeout 15s");
+    expect(cluster, &reboot, 2, "make room on another node, or pass `--drain-force`");
+    cluster.wait_for_replicas("large", "2");
+
+    let container = json!({ "name": "work", "image": IMAGE, "command": ["sleep", "900"] });
+    let pod = json!({ "restartPolicy": "Never", "nodeName": "agent1", "terminationGracePeriodSeconds": 0, "containers": [container] });
+    let spec = json!({ "backoffLimit": 0, "template": { "spec": pod } });
+    apply(
+        cluster,
+        &[
+            json!({ "apiVersion": "batch/v1", "kind": "Job", "metadata": { "name": "once" }, "spec": spec }),
+        ],
+    );
+    cluster.wait_for_output("get pods -l job-name=once -o jsonpath={..status.phase}", "Running");
+    expect(
+        cluster,
+        &format!("{REBOOT} --yes --drain-timeout 2s"),
+        2,
+        "pass `--drain-force` to end it",
+    );
+
+    expect(cluster, &format!("{REBOOT} --yes --drain-force"), 0, "");
+    assert_eq!(cluster.kubectl(&ready_pods("large")), "2");
+    cluster.kubectl("delete deployment/large pod/blocker job/once");
+}
+
+/// Creates the cluster. Without their controller, endpoints stay right until the next pod moves.
+pub fn require_endpoints(cluster: &mut Cluster) {
+    cluster.ok("up", &[]);
+    deploy(cluster, "web", 1, &json!({}));
+    cluster.kubectl("expose deployment web --port=80");
+    let edit = "{kube-controller-manager-arg: ['controllers=*,-endpointslice-controller']}";
+    let (code, output) = up_with(cluster, edit, &["--keep-changes"]);
+    assert!(code == Some(0) && output.contains("gives a test Service its endpoints"), "{output}");
+    expect(cluster, &format!("{REBOOT} --yes"), 2, "evicted pods would not be replaced");
+
+    cluster.kubectl("scale deployment web --replicas=2");
+    cluster.wait_for_replicas("web", "2");
+    let (code, output) = cluster.run("doctor", &[]);
+    assert!(
+        code == Some(1) && output.contains("are not their ready pods: default/web"),
+        "{output}"
+    );
+    assert!(output.contains("`k3sup-rs up"), "{output}");
+    cluster.ok("up", &[]);
+    assert!(!cluster.run("doctor", &[]).1.contains("are not their ready pods"));
+}
