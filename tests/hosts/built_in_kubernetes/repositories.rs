@@ -2,7 +2,7 @@
 //!
 //! Each of the four nodes has a volume and a repository of another kind, so one restore tests four.
 
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use serde_json::{Value as Json, json};
 
@@ -65,6 +65,27 @@ pub fn lose_everything_twice(cluster: &mut Cluster) {
     lose_everything(cluster, &nodes);
     assert!(!restore(cluster, &nodes).contains("NOT RESTORED"));
     assert_files(cluster, "late", &nodes[0]);
+    follow_the_advice_for_a_damaged_repository(cluster, &nodes[1]);
+}
+
+/// `claim` is in the repository that the REST server keeps.
+fn follow_the_advice_for_a_damaged_repository(cluster: &mut Cluster, claim: &str) {
+    let mut damage = Command::new("find");
+    damage.arg(cluster.file("rest")).args(["-path", "*/data/*", "-type", "f"]);
+    assert!(
+        damage
+            .args(["-exec", "shred", "--exact", "--force", "{}", "+"])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let (code, output) = cluster.run("snapshot", &["rehearse", "--from", "s3", "--volumes"]);
+    assert_ne!(code, Some(0), "{output}");
+    let command = advised(&output, &format!("volume default/{claim}: "));
+    for command in [&command, &format!("volume backup {claim}")] {
+        let (code, output) = cluster.run("volume", &command.split(' ').skip(1).collect::<Vec<_>>());
+        assert!(code != Some(0) && output.contains("repository is damaged"), "{output}");
+    }
 }
 
 /// Returns the variables of the nodes, for two rounds.

@@ -179,6 +179,7 @@ fn a_restore_brings_back_the_files() {
         remove_spares_a_claim_that_is_being_deleted(cluster),
         remove_leaves_the_files(cluster),
         the_backup_of_a_node_without_a_host_is_restored_elsewhere(cluster),
+        a_snapshot_from_before_a_rotation_elsewhere_is_superseded(cluster),
     ];
 }
 
@@ -342,6 +343,27 @@ fn a_host_that_is_reinstalled_during_an_outage_gets_its_files(
     wipe(cluster, "agent1");
     expect(cluster, "up", 0, "gets the backup");
     assert_eq!(describe(cluster, "shop"), original);
+}
+
+fn a_snapshot_from_before_a_rotation_elsewhere_is_superseded(cluster: &mut Cluster) {
+    cluster.ok("snapshot", &["save"]);
+    cluster.fleet.common = cluster.fleet.common.replace("    token: saved-token\n", "");
+    cluster.ok("token", &["rotate", "--yes"]);
+    std::fs::remove_dir_all(cluster.fleet.bundle()).unwrap();
+    let inventory = cluster.fleet.inventory();
+    let report = cluster.fleet.run(&["doctor", "-i", &inventory, "-o", "json"]).stdout;
+    let report: Json = serde_json::from_slice(&report).unwrap();
+    let mut findings = report["findings"].as_array().unwrap().iter();
+    let finding = findings.find(|it| it["message"].as_str().unwrap().contains("needs a token"));
+    let advice = finding.unwrap_or_else(|| panic!("{report:#}"))["action"].as_str().unwrap();
+    for command in advice.split('`').filter_map(|it| it.strip_prefix("k3sup-rs ")) {
+        expect(cluster, command.split(" -i ").next().unwrap(), 0, "");
+    }
+    let prediction = cluster.run("doctor", &[]).1;
+    assert!(
+        !prediction.contains("needs a token") && prediction.contains("a copy of"),
+        "{prediction}"
+    );
 }
 
 fn a_drain_spares_a_job_without_retries(cluster: &mut Cluster) {

@@ -140,7 +140,8 @@ impl Prediction {
         if !tokens.iter().any(|it| token::opens(view, &it.password)) {
             return Err(self.refute(
                 "the newest snapshot in S3 needs a token that neither the inventory nor this machine has".to_owned(),
-                "run `k3sup-rs snapshot rehearse --from s3`, which stores the servers' token; then keep a copy of it",
+                // The snapshot may predate a rotation, and only the current token is stored.
+                "run `k3sup-rs snapshot save`; then run `k3sup-rs snapshot rehearse --from s3`, which stores the servers' token; then keep a copy of it",
             ));
         }
         let (age, token) = (age(view.created_unix_s), token_place(inventory));
