@@ -9,6 +9,7 @@ use super::harm::up_with;
 use super::volumes::{TWO_HOSTS, apply, expect};
 use crate::pods::IMAGE;
 use crate::support::kubernetes::VERSION;
+use crate::support::wait_for;
 
 const REBOOT: &str = "reboot --all --limit agent1";
 
@@ -36,6 +37,7 @@ pub fn spare_applications(cluster: &mut Cluster) {
     crate::scenarios![
         a_pod_stays_with_the_files_of_its_host_path(cluster),
         the_only_pod_stays_with_its_image(cluster),
+        the_only_pod_stays_while_its_replacement_would_not_be_admitted(cluster),
         the_last_ready_pod_outlasts_a_replacement_that_stays_unready(cluster),
         force_accepts_the_loss_of_a_job_and_a_lack_of_room(cluster),
     ];
@@ -112,6 +114,39 @@ fn the_only_pod_stays_with_its_image(cluster: &mut Cluster) {
     expect(cluster, &format!("{REBOOT} --yes"), 0, "");
     assert_eq!(cluster.kubectl("get pods -l app=local -o jsonpath={..nodeName}"), "server1");
     cluster.kubectl("delete deployment local --cascade=foreground");
+}
+
+fn the_only_pod_stays_while_its_replacement_would_not_be_admitted(cluster: &mut Cluster) {
+    deploy(cluster, "single", 1, &json!({}));
+    cluster.wait_for_replicas("single", "1");
+    let check = format!("{REBOOT} --check");
+    for (limit, code, text) in [("0", 6, "exceeded quota"), ("1", 7, "interrupts the workloads")] {
+        cluster.kubectl(&format!("create quota pods --hard=pods={limit}"));
+        cluster.wait_for_output("get quota pods -o jsonpath={.status.used.pods}", "1");
+        expect(cluster, &check, code, text);
+        cluster.kubectl("delete quota pods");
+    }
+
+    let rule = json!({ "apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"] });
+    let policy = json!({ "matchConstraints": { "resourceRules": [rule] }, "validations": [{ "expression": "false" }] });
+    let binding = json!({ "policyName": "none", "validationActions": ["Deny"] });
+    let object = |kind, spec| json!({ "apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": { "name": "none" }, "spec": spec });
+    apply(
+        cluster,
+        &[
+            object("ValidatingAdmissionPolicy", policy),
+            object("ValidatingAdmissionPolicyBinding", binding),
+        ],
+    );
+    let dry_run = format!("run test --image={IMAGE} --dry-run=server");
+    wait_for("the policy", || (!cluster.try_kubectl(&dry_run).status.success()).then_some(()));
+    expect(cluster, &check, 6, "if the policy exempts controllers");
+    expect(cluster, &format!("{check} --drain-force"), 7, "");
+    cluster.kubectl("delete -f objects.json");
+    wait_for("the end of the policy", || {
+        cluster.try_kubectl(&dry_run).status.success().then_some(())
+    });
+    cluster.kubectl("delete deployment single --cascade=foreground");
 }
 
 fn the_last_ready_pod_outlasts_a_replacement_that_stays_unready(cluster: &mut Cluster) {

@@ -41,7 +41,7 @@ impl NodeLease {
 }
 
 /// Returns the Nodes whose kubelets have stopped renewing their Leases.
-pub(super) async fn silent_nodes(client: &Client) -> Result<Vec<String>, ApiError> {
+pub(crate) async fn silent_nodes(client: &Client) -> Result<Vec<String>, ApiError> {
     let leases = super::list::<NodeLease>(client, LEASES).await?;
     Ok(leases.into_iter().filter(NodeLease::is_overdue).map(|it| it.metadata.name).collect())
 }

@@ -6,7 +6,7 @@ mod controllers;
 mod dns;
 mod endpoints;
 pub(crate) mod extensions;
-mod heartbeats;
+pub(crate) mod heartbeats;
 mod pod_socket;
 mod pods;
 mod probes;

@@ -2,6 +2,7 @@
 //!
 //! Running pods outlive a dead webhook, a stricter Pod Security level, or a deleted service account or key.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
@@ -9,43 +10,64 @@ use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
 use super::recovery::Workload;
+use super::references;
 use crate::client::POLL_INTERVAL;
 use crate::json::{items, text};
-use crate::{Client, escape};
+use crate::{Client, escape, quantity};
 
 /// The time that a webhook gets to come back, for example after the drain of another node.
 const RECOVERY_TIME: Duration = Duration::from_secs(20);
 
-/// The API server's words for a webhook that does not respond. It has no reason code for that.
-const DEAD_WEBHOOK: &str = "failed calling webhook";
-
-/// Describes those of `workloads` that could not create a pod now.
-pub(super) async fn rejections(client: &Client, workloads: &[Workload]) -> Vec<String> {
-    let rejections = workloads.iter().map(|it| rejection(client, it));
-    join_all(rejections).await.into_iter().flatten().collect()
+/// How an error of the dry run bears on the controller's own request after the eviction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outlook {
+    Passes,
+    /// A policy has denied the pod, but may treat the controller differently from this client.
+    Doubtful,
+    /// A webhook does not respond, but may come back.
+    Unanswered,
+    Fails,
 }
 
-/// Like [`rejections`], for those that remain unable to.
-pub(super) async fn lasting_rejections(client: &Client, workloads: &[Workload]) -> Vec<String> {
+/// Describes those of `workloads` that remain unable to create a pod. The denial of a policy counts
+/// only for the `strict` ones, by their UIDs.
+pub(super) async fn rejections(
+    client: &Client,
+    workloads: &[Workload],
+    strict: &BTreeSet<String>,
+) -> Vec<String> {
     let deadline = Instant::now() + RECOVERY_TIME;
     loop {
-        let rejections = rejections(client, workloads).await;
-        let may_recover = rejections.iter().all(|it| it.contains(DEAD_WEBHOOK));
+        let rejections = workloads.iter().map(|it| rejection(client, it, strict.contains(&it.uid)));
+        let rejections: Vec<_> = join_all(rejections).await.into_iter().flatten().collect();
+        let may_recover = rejections.iter().all(|(outlook, _)| *outlook == Outlook::Unanswered);
         if rejections.is_empty() || !may_recover || Instant::now() >= deadline {
-            return rejections;
+            return rejections.into_iter().map(|(_, description)| description).collect();
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn rejection(client: &Client, workload: &Workload) -> Option<String> {
+async fn rejection(
+    client: &Client,
+    workload: &Workload,
+    is_strict: bool,
+) -> Option<(Outlook, String)> {
     let pod = new_pod(&client.get(&workload.template_path()?).await.ok()?)?;
     let path = format!("/api/v1/namespaces/{}/pods?dryRun=All", escape(&workload.namespace));
-    let reason = match client.write(ApiVerb::Create, &path, &pod).await.err().filter(is_lasting) {
-        Some(error) => error.message,
-        None => super::references::missing(client, &workload.namespace, pod.get("spec")?).await?,
+    let error = client.write(ApiVerb::Create, &path, &pod).await.err();
+    let (outlook, reason) = match error.map(|it| (outlook(&it), it.message)) {
+        Some((outlook @ (Outlook::Unanswered | Outlook::Fails), message)) => (outlook, message),
+        Some((Outlook::Doubtful, message)) if is_strict => (
+            Outlook::Doubtful,
+            format!("{message}; if the policy exempts controllers, pass `--drain-force`"),
+        ),
+        _ => (
+            Outlook::Fails,
+            references::missing(client, &workload.namespace, pod.get("spec")?).await?,
+        ),
     };
-    Some(format!("{} could not replace an evicted pod: {reason}", workload.name))
+    Some((outlook, format!("{} could not replace an evicted pod: {reason}", workload.name)))
 }
 
 /// Returns the pod that `controller` would create, unless it wants none.
@@ -78,12 +100,35 @@ fn new_pod(controller: &Json) -> Option<Json> {
     Some(json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec }))
 }
 
-/// Returns whether the controller would get the same error after the eviction. The evicted pod
-/// frees its quota, and a policy may treat the controller differently from this client.
-fn is_lasting(error: &ApiError) -> bool {
+/// The API server has no reason codes for these causes.
+fn outlook(error: &ApiError) -> Outlook {
     let has = |part: &str| error.message.contains(part);
-    let may_differ = ["exceeded quota", "denied the request", "denied request", "cannot create"];
-    has(DEAD_WEBHOOK) || (error.is("Forbidden") && !may_differ.into_iter().any(has))
+    if has("failed calling webhook") {
+        Outlook::Unanswered
+    } else if has("denied the request") || has("denied request") {
+        Outlook::Doubtful
+    } else if has("exceeded quota") {
+        if is_over_quota(&error.message) { Outlook::Fails } else { Outlook::Passes }
+    } else if error.is("Forbidden") && !has("cannot create") {
+        Outlook::Fails
+    } else {
+        Outlook::Passes
+    }
+}
+
+/// Returns whether the running pods alone exceed the quota, so that the evicted one frees too little. The
+/// message ends with `used: A=1,B=2, limited: A=1,B=1` (Kubernetes `pkg/admission/plugin/resourcequota`).
+fn is_over_quota(message: &str) -> bool {
+    let amounts = |list: &str| -> Vec<Option<f64>> {
+        list.split(',').map(|it| quantity::parse(&it.split_once('=')?.1.into())).collect()
+    };
+    let lists = message.split_once(", used: ").and_then(|(_, it)| it.split_once(", limited: "));
+    lists.is_some_and(|(used, limits)| {
+        amounts(used)
+            .into_iter()
+            .zip(amounts(limits))
+            .any(|(used, limit)| limit.is_some() && used > limit)
+    })
 }
 
 #[cfg(test)]
@@ -104,16 +149,36 @@ mod tests {
 
     #[test]
     fn only_an_error_that_outlasts_the_eviction_counts() {
+        use Outlook::{Doubtful, Fails, Passes, Unanswered};
         for (reason, message, expected) in [
-            ("InternalError", r#"failed calling webhook "a": no endpoints available"#, true),
-            ("Forbidden", r#"violates PodSecurity "restricted:latest""#, true),
-            ("Forbidden", r#"serviceaccount "web" not found"#, true),
-            ("Forbidden", "exceeded quota: pods, requested: pods=1", false),
-            ("Forbidden", r#"admission webhook "a" denied the request: no"#, false),
-            ("InternalError", "etcdserver: leader changed", false),
+            ("InternalError", r#"failed calling webhook "a": no endpoints available"#, Unanswered),
+            ("Forbidden", r#"violates PodSecurity "restricted:latest""#, Fails),
+            ("Forbidden", r#"serviceaccount "web" not found"#, Fails),
+            (
+                "Forbidden",
+                "exceeded quota: q, requested: pods=1, used: pods=2, limited: pods=2",
+                Passes,
+            ),
+            (
+                "Forbidden",
+                "exceeded quota: q, requested: pods=1, used: pods=3, limited: pods=2",
+                Fails,
+            ),
+            (
+                "Forbidden",
+                "exceeded quota: q, used: cpu=1,memory=1100Mi, limited: cpu=1,memory=1Gi",
+                Fails,
+            ),
+            ("Forbidden", r#"admission webhook "a" denied the request: no"#, Doubtful),
+            (
+                "Invalid",
+                "ValidatingAdmissionPolicy 'a' with binding 'b' denied request: no",
+                Doubtful,
+            ),
+            ("InternalError", "etcdserver: leader changed", Passes),
         ] {
             let error = ApiError { reason: Some(reason.to_owned()), message: message.to_owned() };
-            assert_eq!(is_lasting(&error), expected, "{message}");
+            assert_eq!(outlook(&error), expected, "{message}");
         }
     }
 }

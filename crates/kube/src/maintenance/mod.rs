@@ -103,10 +103,9 @@ pub(crate) async fn plan(
         }
     };
     let mut plan = surroundings.plan(request);
-    if !plan.evictions.is_empty() {
-        plan.warnings.extend(admission::rejections(client, &surroundings.workloads()).await);
-    }
     if let Some(drain) = request.drain.as_ref().filter(|_| !plan.evictions.is_empty()) {
+        plan.warnings
+            .extend(replacement::refusals(client, &surroundings, &request.node, drain).await);
         let jobs = jobs::endangered(client, &request.node, drain).await.unwrap_or_default();
         plan.warnings.extend(jobs.iter().map(|job| {
             format!("the drain of {} waits up to `drain_timeout` for the Job {job}, which would not be retried", request.node)
@@ -124,7 +123,7 @@ pub(crate) async fn obstacles(
     let mut obstacles = DrainObstacles::default();
     if let Some(drain) = request.drain.as_ref().filter(|_| surroundings.obstacle(node).is_none()) {
         obstacles.lasting = surroundings.lasting_obstacles(request);
-        obstacles.lasting.extend(replacement::refusals(client, &surroundings, node).await);
+        obstacles.lasting.extend(replacement::refusals(client, &surroundings, node, drain).await);
         if !drain.force {
             obstacles.host_paths = surroundings.moving_host_paths(node);
         }
@@ -160,12 +159,12 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
         }
     }
     let workloads = surroundings.workloads();
-    if drain.is_some() {
+    if let Some(drain) = drain {
         // Not every drain was planned, and a hook may have changed the cluster since.
-        let problems = replacement::problems(client, &surroundings, &request.node).await;
+        let problems = replacement::problems(client, &surroundings, &request.node, drain).await;
         if !problems.is_empty() {
             return Err(ApiError::other(format!(
-                "cannot drain {}: {}. No pod was evicted. Remove the cause, or skip the drain with `-e drain=false`",
+                "cannot drain {}: {}. No pod was evicted. Remove the cause, or leave that workload out with `--drain-selector`, which restarts its pod in place if the host reboots",
                 request.node,
                 problems.join("; ")
             )));

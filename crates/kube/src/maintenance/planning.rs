@@ -7,6 +7,7 @@ use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
 
 use super::Record;
 use super::recovery::Workload;
+use crate::health::heartbeats::silent_nodes;
 use crate::objects::{Claim, Controller, DisruptionBudget, Node, PersistentVolume, Pod, PodSpec};
 use crate::workloads::name_of;
 use crate::workloads::placement::{fits_without_cordon, is_repelled, selects};
@@ -25,6 +26,8 @@ pub(super) struct Surroundings {
     pub(super) volumes: Vec<PersistentVolume>,
     /// The claims that are deleted as soon as no pod uses them, as `namespace/name`.
     pub(super) deleted_claims: BTreeSet<String>,
+    /// The Nodes that are not Ready, or whose kubelets have gone silent.
+    pub(super) lost_nodes: BTreeSet<String>,
     /// The next pod of each confined workload whose template shows it, by the workload's UID.
     pub(super) templates: BTreeMap<String, PodSpec>,
 }
@@ -86,6 +89,11 @@ impl Surroundings {
         }
         let mut all =
             Self { nodes, pods, neighbours, budgets, volumes, deleted_claims, ..Self::default() };
+        if request.drain.is_some() {
+            let unready = all.nodes.iter().filter(|it| it.problem().is_some());
+            all.lost_nodes = unready.map(|it| it.metadata.name.clone()).collect();
+            all.lost_nodes.extend(silent_nodes(client).await.unwrap_or_default());
+        }
         let confined = all.confined().into_iter().filter(|_| request.drain.is_some());
         let templates = confined.map(|workload| async move {
             let controller: Controller = client.get(&workload.template_path()?).await.ok()?;
@@ -174,7 +182,28 @@ impl Surroundings {
         }
         obstacles.extend(self.lasting_harm(&request.node));
         obstacles.extend(self.confined().iter().filter_map(|it| self.failing_replica(it)));
+        let workloads = self.workloads().into_iter().filter(|_| !drain.force);
+        obstacles.extend(workloads.filter_map(|it| self.lost_replica(&request.node, &it)));
         obstacles.into_iter().collect()
+    }
+
+    /// Describes a replicated `workload` that has only one pod left, on `node`, because another node is down.
+    fn lost_replica(&self, node: &str, workload: &Workload) -> Option<String> {
+        let own = || self.neighbours.iter().filter(|pod| workload.owns(pod));
+        let is_lost = |pod: &&Pod| {
+            pod.spec.node_name != node && self.lost_nodes.contains(&pod.spec.node_name)
+        };
+        // A Deployment has replaced a pod that is being deleted. A StatefulSet has to wait for it.
+        let is_replaced = |pod: &&Pod| {
+            pod.metadata.deletion_timestamp.is_some() && workload.name.starts_with("ReplicaSet ")
+        };
+        let lost = &own().filter(is_lost).find(|pod| !is_replaced(pod))?.spec.node_name;
+        (own().filter(|pod| pod.is_ready() && !is_lost(pod)).count() == 1).then(|| {
+            format!(
+                "it has the last working pod of {}, because {lost} is down; bring that node back, or pass `--drain-force` to interrupt the workload",
+                workload.name
+            )
+        })
     }
 
     /// Describes the evictions that would succeed, but whose pods or data would not return.
@@ -285,10 +314,16 @@ impl Surroundings {
         }));
         let pinned = self.pinned(node);
         let describe = |workload: Workload| {
-            if pinned.contains(&workload.uid) {
-                return Some(format!("{} (which fits on no other node)", workload.name));
-            }
-            (workload.ready == 1).then_some(workload.name)
+            let pod = self.pods.iter().find(|pod| workload.owns(pod))?;
+            let is_pinned = pinned.contains(&workload.uid);
+            let has_scratch = pod.spec.volumes.iter().any(|it| it.empty_dir.is_some());
+            let notes = [
+                (is_pinned, " (which fits on no other node, so it is down while this node is)"),
+                (has_scratch, " (which loses the files in its emptyDir)"),
+            ];
+            let notes: String =
+                notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
+            (is_pinned || workload.ready == 1).then(|| workload.name + &notes)
         };
         let interrupted: Vec<String> = self.confined().into_iter().filter_map(describe).collect();
         if !interrupted.is_empty() {
@@ -497,6 +532,29 @@ mod tests {
         assert!(obstacles("", "maintenance", 2).contains("has a taint"));
         assert_eq!(obstacles("other/data", "maintenance", 1), "");
         assert_eq!(obstacles("", "node.kubernetes.io/unschedulable", 2), "");
+    }
+
+    #[test]
+    fn the_last_working_pod_is_an_obstacle_while_the_node_of_its_replica_is_down() {
+        for (places, force, expected) in [
+            (&["a", "b"][..], false, 1),
+            (&["a", "b"], true, 0),
+            (&["a", "b", "c"], false, 0),
+            (&["a", "c"], false, 0),
+        ] {
+            let neighbours: Vec<Pod> =
+                places.iter().map(|it| pod("web-1", it, Some("ReplicaSet"))).collect();
+            let drain = DrainOptions { force, ..DrainOptions::default() };
+            let all = Surroundings {
+                nodes: ["a", "b", "c"].map(node).into(),
+                pods: neighbours[..1].to_vec(),
+                neighbours,
+                lost_nodes: BTreeSet::from(["b".to_owned()]),
+                ..Surroundings::default()
+            };
+            let request = Maintenance { node: "a".to_owned(), drain: Some(drain) };
+            assert_eq!(all.lasting_obstacles(&request).len(), expected, "{places:?} {force}");
+        }
     }
 
     #[test]

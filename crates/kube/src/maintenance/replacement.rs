@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::protocol::PodProbe;
+use k3sup_rs_cluster::protocol::{DrainOptions, PodProbe};
 
 use super::moves::Move;
 use super::planning::Surroundings;
@@ -23,10 +23,14 @@ pub(super) async fn refusals(
     client: &Client,
     surroundings: &Surroundings,
     node: &str,
+    drain: &DrainOptions,
 ) -> Vec<String> {
-    let last_pods: Vec<_> = surroundings.interruptions(node).iter().map(|it| it.pod).collect();
+    let interruptions = surroundings.interruptions(node);
+    let last_pods: Vec<_> = interruptions.iter().map(|it| it.pod).collect();
+    let strict =
+        interruptions.into_iter().map(|it| it.workload.uid).filter(|_| !drain.force).collect();
     let mut refusals = webhooks::deadlocks(client, &last_pods).await.unwrap_or_default();
-    refusals.extend(admission::lasting_rejections(client, &surroundings.workloads()).await);
+    refusals.extend(admission::rejections(client, &surroundings.workloads(), &strict).await);
     refusals
 }
 
@@ -36,10 +40,11 @@ pub(super) async fn problems(
     client: &Client,
     surroundings: &Surroundings,
     node: &str,
+    drain: &DrainOptions,
 ) -> Vec<String> {
     let mut problems: Vec<String> = surroundings.lasting_harm(node).collect();
     if problems.is_empty() {
-        problems = refusals(client, surroundings, node).await;
+        problems = refusals(client, surroundings, node, drain).await;
     }
     if problems.is_empty() {
         let mut moves = surroundings.interruptions(node);

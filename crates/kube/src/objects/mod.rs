@@ -275,6 +275,7 @@ pub(crate) struct Toleration {
 pub(crate) struct PodVolume {
     pub(crate) persistent_volume_claim: ClaimReference,
     pub(crate) host_path: Option<HostPath>,
+    pub(crate) empty_dir: Option<Unread>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

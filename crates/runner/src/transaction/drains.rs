@@ -87,7 +87,7 @@ pub(crate) fn refuse_obstacles(run: &mut Run<'_>) -> Result<(), Failure> {
     Err(Refusal::new(message, Remedy::manual("remove the cause").then_again())
         .or(Remedy::manual(selector).to("leave those pods out of the drain"))
         .or(Remedy::again_with("`-e drain=false`")
-            .which("leaves the pods running until their host reboots")
+            .which("interrupts all pods of a host that reboots")
             .to("skip the drains"))
         .unchanged("no pod was evicted from these nodes")
         .into())
