@@ -484,6 +484,17 @@ mod tests {
     }
 
     #[test]
+    fn the_cause_of_a_kubelets_exit_is_not_displaced_by_its_pods() {
+        let cause = r#"E0101 kubelet.go:1703] "Failed to start ContainerManager" err="invalid Node Allocatable""#;
+        let pods =
+            "k3s.service: Unit process 7 (containerd-shim) remains running after unit stopped.\n";
+        assert_eq!(
+            log_excerpt(&format!("{cause}\na\nb\n{}", pods.repeat(9)), 1),
+            format!("{cause}\nb")
+        );
+    }
+
+    #[test]
     fn excerpt_keeps_old_fatal_lines() {
         let log = "a\nlevel=fatal msg=x\nlevel=fatal msg=x\nb\nc\nd";
         assert_eq!(log_excerpt(log, 2), "level=fatal msg=x\nc\nd");

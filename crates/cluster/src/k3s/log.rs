@@ -22,8 +22,9 @@ const STORE_FULL: &str = "mvcc: database space exceeded";
 /// Returns the lines of the current and the previous start that can explain a failure: the last ones,
 /// all fatal ones, and the last one about the quota. Stack traces and lists of flags are left out.
 pub fn relevant_lines(log: &str) -> Vec<&str> {
-    let mut lines: Vec<&str> =
-        log.lines().filter(|line| !is_stack_trace(line) && !is_flag_help(line)).collect();
+    let is_noise =
+        |line: &str| is_stack_trace(line) || is_flag_help(line) || lists_pod_process(line);
+    let mut lines: Vec<&str> = log.lines().filter(|line| !is_noise(line)).collect();
     // K3s also logs fatal errors when it is asked to stop.
     let mut is_stopping = false;
     lines.retain(|line| {
@@ -79,6 +80,16 @@ fn reports_full_store(line: &str) -> Option<bool> {
     (is_full || strip_journal_prefix(line).starts_with("error: ")).then_some(is_full)
 }
 
+/// systemd lists the containers that outlive the node, at each of its stops and starts.
+fn lists_pod_process(line: &str) -> bool {
+    let phrases = [
+        "remains running after unit stopped",
+        "Found left-over process",
+        "indicates unclean termination",
+    ];
+    phrases.iter().any(|it| line.contains(it))
+}
+
 /// Returns a line without the journal's prefix, `TIME HOST k3s[PID]: `.
 fn strip_journal_prefix(line: &str) -> &str {
     let is_prefix = |head: &str| {
@@ -103,6 +114,8 @@ fn is_fatal(line: &str) -> bool {
         "Failed to load kubelet config file",
         "Failed to set feature gates from",
         "Failed to run kubelet",
+        "Failed to start ContainerManager",
+        "Failed to start cAdvisor",
         "\"Leaderelection lost\"",
     ];
     // A program that K3s embeds has returned an error. The built-in node would put its name first.
