@@ -57,7 +57,10 @@ mod tests {
         let stored: Json =
             serde_json::from_str(include_str!("fixtures/k3sup-rs-rollouts.json")).unwrap();
         let entries = decode(&stored);
-        assert_eq!(Vec::from_iter(&entries), ["Deployment shop/web", "Helm release shop/db"]);
+        assert_eq!(
+            Vec::from_iter(&entries),
+            ["Deployment shop/web", "Helm release shop/db", "Stranded DaemonSet shop/log"]
+        );
         assert_eq!(encode(entries), stored);
     }
 }
