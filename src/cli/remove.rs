@@ -20,8 +20,9 @@ Examples:
   k3sup-rs remove agent2 -i inventory.yaml --check   show what would be done
 
 Removes the member and the node's record, which frees the node's name. If the host is reachable, the
-node is uninstalled and ALL ITS DATA is deleted. The node is also removed from the load balancers
-and from the `server:` setting of the other nodes. The removal is refused if it would break quorum.
+node is uninstalled and its data is deleted, except for the files of its volumes. The removal is
+refused if it would break quorum. It ends with `up` on the other hosts, which updates the load
+balancers and the `server:` setting, and also applies any other changes in the inventory.
 
 Afterwards, the command prints the lines to delete from the inventory. While the node is listed
 there, `up` adds it back.")]

@@ -13,7 +13,7 @@ const INTRODUCTION: &str = "\
 
 <!-- Generated from crates/ansible/src/inventory/variables/catalog.rs. -->
 
-These are all the inventory variables that describe a cluster. [The inventory guide](../guide/inventory.md#validation)
+These are all the inventory variables that describe a cluster. [The inventory reference](inventory.md#validation)
 explains how they are checked, and the other ways in which a value may be written. An empty value is the same as none.
 
 Variables marked with † have names that playbooks often use for other purposes, so a value of another form causes only a
