@@ -9,6 +9,7 @@ use k3sup_rs_cluster::protocol::{
 use serde_json::Value as Json;
 
 use crate::client::{FAILOVER_TIME, POLL_INTERVAL, retry};
+use crate::maintenance::withdrawal;
 use crate::objects::Node;
 use crate::watch::{PODS, Watch};
 use crate::{
@@ -110,7 +111,14 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
         ApiAction::ReplaceStuckPod(set) => {
             return Ok(ApiAnswer::Flag(rollouts::replace_stuck_pod(client, &set).await?.is_some()));
         }
-        ApiAction::Delete(path) => delete(client, &path).await?,
+        ApiAction::WithdrawPods(nodes) => withdrawal::withdraw_running(client, &nodes).await?,
+        ApiAction::Delete(path) => {
+            delete(client, &path).await?;
+            // The pods of a deleted Node stay in their Services until they are collected.
+            if let Some(node) = path.strip_prefix("/api/v1/nodes/") {
+                drop(withdrawal::withdraw(client, &[node.to_owned()]).await);
+            }
+        }
         _ => return Err(unknown_instruction()),
     }
     Ok(ApiAnswer::Done)

@@ -4,7 +4,7 @@
 
 use serde_json::{Value as Json, json};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, WEB, application};
 use super::harm::up_with;
 use super::volumes::{TWO_HOSTS, apply, expect};
 use crate::pods::IMAGE;
@@ -40,6 +40,8 @@ pub fn spare_applications(cluster: &mut Cluster) {
         the_only_pod_stays_while_its_replacement_would_not_be_admitted(cluster),
         the_last_ready_pod_outlasts_a_replacement_that_stays_unready(cluster),
         force_accepts_the_loss_of_a_job_and_a_lack_of_room(cluster),
+        a_service_stops_using_the_daemon_of_a_host_that_reboots(cluster),
+        a_restart_warns_of_a_drop_in_that_has_never_run(cluster),
     ];
 }
 
@@ -176,7 +178,7 @@ fn force_accepts_the_loss_of_a_job_and_a_lack_of_room(cluster: &mut Cluster) {
     deploy(cluster, "large", 2, &json!({ "affinity": { "podAntiAffinity": repulsion } }));
     cluster.wait_for_replicas("large", "2");
     let reboot = format!("{REBOOT} --yes --drain-timeout 15s");
-    expect(cluster, &reboot, 2, "make room on another node, or pass `--drain-force`");
+    expect(cluster, &reboot, 2, "from the other nodes, or pass `--drain-force`");
     cluster.wait_for_replicas("large", "2");
 
     let container = json!({ "name": "work", "image": IMAGE, "command": ["sleep", "900"] });
@@ -199,6 +201,32 @@ fn force_accepts_the_loss_of_a_job_and_a_lack_of_room(cluster: &mut Cluster) {
     expect(cluster, &format!("{REBOOT} --yes --drain-force"), 0, "");
     assert_eq!(cluster.kubectl(&ready_pods("large")), "2");
     cluster.kubectl("delete deployment/large pod/blocker job/once");
+}
+
+fn a_service_stops_using_the_daemon_of_a_host_that_reboots(cluster: &mut Cluster) {
+    let mut objects = application("web", WEB, 0);
+    let daemons = &mut objects["items"][0];
+    daemons["kind"] = json!("DaemonSet");
+    daemons["spec"].as_object_mut().unwrap().remove("replicas");
+    apply(cluster, &objects["items"].as_array().unwrap()[..2]);
+    cluster.wait_for_output("get daemonset web -o jsonpath={.status.numberReady}", "2");
+    cluster.start_clients();
+    // Only the calls from the host that stays are of interest.
+    cluster.fleet.on("agent1", "systemctl --quiet disable --now client");
+    expect(cluster, &format!("{REBOOT} --yes"), 0, "");
+    cluster.stop_clients();
+    let calls = cluster.fleet.on("server1", "cat /var/log/calls");
+    assert!(!calls.is_empty() && calls.lines().all(|it| it == "served"), "{calls}");
+    cluster.wait_for_output("get daemonset web -o jsonpath={.status.numberReady}", "2");
+}
+
+fn a_restart_warns_of_a_drop_in_that_has_never_run(cluster: &mut Cluster) {
+    let write = "cd /etc/rancher/k3s 2>/dev/null || cd /etc/k3sup; mkdir -p config.yaml.d; sleep 3; \
+                 echo 'kubelet-arg+: [max-pods=50]' >config.yaml.d/mine.yaml";
+    cluster.fleet.on("agent1", write);
+    let warning = "mine.yaml has changed since its node started";
+    expect(cluster, "restart --limit agent1 --yes", 0, warning);
+    assert!(!cluster.run("restart", &["--limit", "agent1", "--check"]).1.contains(warning));
 }
 
 /// Creates the cluster. Without their controller, endpoints stay right until the next pod moves.

@@ -216,6 +216,9 @@ pub enum ApiAction {
     /// Deletes a pod of an outdated revision that blocks the rollout of this `StatefulSet`.
     #[doc(hidden)]
     ReplaceStuckPod(String),
+    /// Takes the pods that stay on these nodes out of their Services for the next few seconds.
+    #[doc(hidden)]
+    WithdrawPods(Vec<String>),
     /// Like [`Self::ProbeDeployment`], but fails with the part of the control plane that has not acted.
     #[doc(hidden)]
     ProbeControllers {

@@ -221,7 +221,7 @@ async fn timeout_error(
         let problem = unready.map(|pod| problems::explain(pod, &[], &events)).max();
         let reason = problem.as_ref().map_or("there is none", |(_, reason)| reason);
         let advice = if workload.scheduling_problem(neighbours).is_some() {
-            "make room on another node, or pass `--drain-force` to interrupt it"
+            "remove what keeps it from the other nodes, or pass `--drain-force` to interrupt it"
         } else {
             "repair it, or raise `drain_timeout` if it is only slow"
         };

@@ -16,6 +16,7 @@ mod references;
 mod replacement;
 mod shutdown;
 mod webhooks;
+pub(crate) mod withdrawal;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -187,6 +188,10 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
     let protection =
         Protection { workloads: &workloads, pinned: &pinned, is_forced: options.force };
     let Err(error) = drain::evict_all(client, &request.node, options, protection).await else {
+        if options.is_final {
+            // The node leaves in any case.
+            drop(withdrawal::withdraw_running(client, std::slice::from_ref(&request.node)).await);
+        }
         return Ok(());
     };
     let outcome = match finish(client, &request.node, false, None).await {

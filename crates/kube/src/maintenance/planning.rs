@@ -318,7 +318,10 @@ impl Surroundings {
             let is_pinned = pinned.contains(&workload.uid);
             let has_scratch = pod.spec.volumes.iter().any(|it| it.empty_dir.is_some());
             let notes = [
-                (is_pinned, " (which fits on no other node, so it is down while this node is)"),
+                (
+                    is_pinned,
+                    " (which fits on no other node, so it is down until this node returns or you give it another)",
+                ),
                 (has_scratch, " (which loses the files in its emptyDir)"),
             ];
             let notes: String =

@@ -35,6 +35,7 @@ impl Driver<'_, '_, '_> {
         self.prepare_next_start().await?;
         self.run_hook_and_drain().await?;
         self.apply().await?;
+        self.withdraw_remaining_pods().await;
         self.restart().await?;
         self.wait().await?;
         self.return_to_service().await?;
@@ -123,6 +124,17 @@ impl Driver<'_, '_, '_> {
                 self.attempt(Node::restarts, tasks, Setback::NotRestarted).await
             }
             None => Ok(()),
+        }
+    }
+
+    /// The Services would otherwise send requests to a host that is down. A failure only loses that benefit.
+    async fn withdraw_remaining_pods(&mut self) {
+        let hosts = self.judged(|node| node.kind == Kind::Reboot && node.restarts());
+        let run = &mut *self.stage.run;
+        let hosts = run.host_names(&hosts).into_iter().filter(|it| run.cluster.has_kubelet(it));
+        let nodes: Vec<String> = hosts.map(|it| run.cluster.node_name(&it).to_owned()).collect();
+        if !nodes.is_empty() {
+            drop(api::perform(run, ApiAction::WithdrawPods(nodes)).await);
         }
     }
 
