@@ -243,7 +243,7 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         Diagnosis {
             cause: "a Kubernetes component rejects one of its settings",
             remedy: "the log names the setting; correct it in the inventory (`kubelet-arg`, \
-                 `kube-apiserver-arg` and the like)",
+                 `kube-apiserver-arg` and the like), or in your own file in config.yaml.d",
         },
     ),
     (

@@ -8,6 +8,7 @@ use serde_json::Value as Json;
 use super::reader::Reader;
 use crate::Run;
 use crate::hosts::host::HostRun;
+use crate::phases::repair::process::{process_age_s, process_read};
 
 /// The drop-ins of the configuration that `up` writes.
 const OWN_DROP_INS: [&str; 4] =
@@ -24,6 +25,21 @@ pub(super) fn of_configuration(layout: &Layout, reader: &mut Reader<'_>) -> Vec<
 pub(super) fn is_foreign(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or_default();
     !OWN_DROP_INS.contains(&name) && !name.contains("k3sup")
+}
+
+/// Returns those of `paths` that were written after the start of the running `service`.
+pub(super) fn changed_since_start(
+    paths: &[String],
+    service: &str,
+    reader: &mut Reader<'_>,
+) -> Option<Vec<String>> {
+    const SCRIPT: &str = r#"start=$(($(date +%s) - $1)); shift
+for file; do [ "$(stat -L -c %Y "$file")" -le $((start + 1)) ] || echo "$file"; done"#;
+    let pid = reader.service(service)?.pid.filter(|_| !paths.is_empty())?;
+    let age = process_age_s(reader.get(process_read(pid))?)?.to_string();
+    let arguments: Vec<&str> = [&age].into_iter().chain(paths).map(String::as_str).collect();
+    let output = reader.script(SCRIPT, &arguments)?;
+    Some(paths.iter().filter(|path| output.lines().any(|it| it == *path)).cloned().collect())
 }
 
 /// Describes each key of the host's `config` to which a later file gives another value.

@@ -293,6 +293,9 @@ fn inspect_files(
     let unit_drop_ins = reader.files_in(&format!("{}.d", layout.unit_file), &[".conf"]);
     let all = drop_ins.iter().chain(&unit_drop_ins);
     inspection.foreign_drop_ins = all.filter(|path| drop_ins::is_foreign(path)).cloned().collect();
+    inspection.untried_drop_ins =
+        drop_ins::changed_since_start(&inspection.foreign_drop_ins, &layout.service, reader)
+            .unwrap_or_default();
     if adopted.is_none() {
         inspection.overrides = drop_ins::overrides(run, host, layout, reader);
     }
