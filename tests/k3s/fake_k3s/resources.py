@@ -98,7 +98,7 @@ def respond(state: Json, cluster: Json, method: str, url: str, body: Json) -> Re
         return respond_about_stored_secrets(state, cluster, method, path)
     if path.startswith(MONITOR_OBJECTS):
         return respond_about_monitor(cluster, method, unquote(url))
-    if path in ("/api/v1/services", "/api/v1/persistentvolumes", "/api/v1/persistentvolumeclaims"):
+    if path in ("/api/v1/services", "/api/v1/persistentvolumes", "/api/v1/persistentvolumeclaims", "/apis/apiregistration.k8s.io/v1/apiservices"):
         return 200, {"items": []}
     if path == "/metrics":
         return 200, DEPRECATED_API if os.path.exists(f"{LAB}/fake-k3s-deprecated-api") else b""
