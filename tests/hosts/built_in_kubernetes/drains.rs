@@ -39,6 +39,7 @@ pub fn spare_applications(cluster: &mut Cluster) {
         the_only_pod_stays_with_its_image(cluster),
         the_only_pod_stays_while_its_replacement_would_not_be_admitted(cluster),
         the_last_ready_pod_outlasts_a_replacement_that_stays_unready(cluster),
+        a_host_is_not_rebooted_again_for_a_workload_that_has_not_recovered(cluster),
         force_accepts_the_loss_of_a_job_and_a_lack_of_room(cluster),
         a_service_stops_using_the_daemon_of_a_host_that_reboots(cluster),
         a_restart_warns_of_a_drop_in_that_has_never_run(cluster),
@@ -151,19 +152,32 @@ fn the_only_pod_stays_while_its_replacement_would_not_be_admitted(cluster: &mut 
     cluster.kubectl("delete deployment single --cascade=foreground");
 }
 
-fn the_last_ready_pod_outlasts_a_replacement_that_stays_unready(cluster: &mut Cluster) {
-    deploy(
-        cluster,
-        "gated",
-        2,
-        &json!({ "readinessGates": [{ "conditionType": "k3sup.test/open" }] }),
-    );
+/// Creates a Deployment whose first pods are ready, and whose later ones never are.
+fn deploy_gated(cluster: &Cluster, replicas: u32) {
+    let gates = json!({ "readinessGates": [{ "conditionType": "k3sup.test/open" }] });
+    deploy(cluster, "gated", replicas, &gates);
     let open =
         json!({ "status": { "conditions": [{ "type": "k3sup.test/open", "status": "True" }] } });
     for pod in cluster.kubectl("get pods -l app=gated -o name").lines() {
         cluster.kubectl(&format!("patch {pod} --subresource=status -p '{open}'"));
     }
-    cluster.wait_for_replicas("gated", "2");
+    cluster.wait_for_replicas("gated", &replicas.to_string());
+}
+
+fn a_host_is_not_rebooted_again_for_a_workload_that_has_not_recovered(cluster: &mut Cluster) {
+    deploy_gated(cluster, 1);
+    let advice = "-e drain_ready_timeout=0";
+    expect(cluster, &format!("{REBOOT} --yes -e drain_ready_timeout=3"), 2, advice);
+    let boot =
+        |cluster: &Cluster| cluster.fleet.on("agent1", "cat /proc/sys/kernel/random/boot_id");
+    let before = boot(cluster);
+    expect(cluster, &format!("{REBOOT} --yes {advice}"), 0, "has already restarted it");
+    assert_eq!(boot(cluster), before);
+    cluster.kubectl("delete deployment gated --cascade=foreground");
+}
+
+fn the_last_ready_pod_outlasts_a_replacement_that_stays_unready(cluster: &mut Cluster) {
+    deploy_gated(cluster, 2);
     let reboot = format!("{REBOOT} --yes --drain-timeout 15s");
     expect(cluster, &reboot, 2, "has not passed its readiness gates");
     assert_eq!(cluster.kubectl(&ready_pods("gated")), "1");

@@ -33,7 +33,7 @@ pub(crate) fn is_finished(run: &Run<'_>, host: &str) -> bool {
         .any(|it| it.finished_hosts.iter().any(|name| name == host));
     if is_finished {
         run.context.warn(format!(
-            "{host} is skipped, because the unfinished `{line}` has completed it; `--limit {host}` repeats it"
+            "{host} is skipped and only checked, because the unfinished `{line}` has already restarted it"
         ));
     }
     is_finished

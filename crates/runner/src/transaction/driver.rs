@@ -166,8 +166,14 @@ impl Driver<'_, '_, '_> {
         self.attempt_file(Node::returns_to_service, file, json!({}), Setback::NotReturned).await?;
         if self.kind == Kind::Reboot {
             let file = "virtual-ip/check.yml";
-            self.attempt_file(Node::interrupts_server, file, json!({}), Setback::NotReturned)
+            self.attempt_file(Node::is_restarted_server, file, json!({}), Setback::NotReturned)
                 .await?;
+            // The next run repeats this step and the verification. Another reboot would only interrupt again.
+            let is_up = |node: &&Node| {
+                node.restarts() && matches!(node.setback, Some(Setback::NotReturned(_)))
+            };
+            let rebooted: Vec<usize> = self.nodes.iter().filter(is_up).map(|it| it.index).collect();
+            progress::record(self.stage.run, &rebooted).await;
         }
         Ok(())
     }

@@ -75,6 +75,8 @@ pub(super) struct Node {
     pub(super) is_k3s: bool,
     /// Whether new settings have replaced files to which it can return.
     pub(super) has_previous_files: bool,
+    /// Whether an unfinished run of the same command has restarted it.
+    was_restarted: bool,
     /// Whether its hook or drain may have run.
     pub(super) is_out_of_service: bool,
     pub(super) setback: Option<Setback>,
@@ -95,7 +97,8 @@ impl Node {
             }
         };
         request.serving &= !run.context.options.past_fence;
-        request.restart = request.restart && !progress::is_finished(run, host.name());
+        let was_restarted = request.restart && progress::is_finished(run, host.name());
+        request.restart &= !was_restarted;
         Some(Self {
             index: job.owner,
             name: host.name().to_owned(),
@@ -105,6 +108,7 @@ impl Node {
             has_previous_files: request.kind == Kind::Settings
                 && host.previous_files.as_ref().is_some_and(|files| !files.is_empty()),
             request,
+            was_restarted,
             is_out_of_service: false,
             setback: None,
             outcome: ItemOutcome::default(),
@@ -135,6 +139,11 @@ impl Node {
 
     pub(super) fn interrupts_server(&self) -> bool {
         self.interrupts() && self.role == Some(Role::Server) && self.kind != Kind::Repair
+    }
+
+    /// Returns whether this run or the one that it continues interrupts a server.
+    pub(super) fn is_restarted_server(&self) -> bool {
+        self.interrupts_server() || (self.was_restarted && self.role == Some(Role::Server))
     }
 
     /// Returns whether the driver waits until the other servers can do without this one. For new
