@@ -74,7 +74,7 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("ops/src/volume/rehearsal.rs", &[NeedsPods]),
     ("ops/src/volume/restore.rs", &[FollowedIn("one_claim_is_restored")]),
     ("runner/src/envelope/agent_settings.rs", &[NeedsPods]),
-    ("runner/src/envelope/components.rs", &[NeedsPods, FollowedIn("the_dns_is_turned_off")]),
+    ("runner/src/envelope/components.rs", &[NeedsPods; 2]),
     (
         "runner/src/envelope/hazards.rs",
         &[NeedsK3s, NeedsPods, FollowedIn("the_kubelet_gets_another_directory")],

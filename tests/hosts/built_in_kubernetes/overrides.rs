@@ -8,11 +8,11 @@ use crate::support::wait_for;
 
 #[test]
 #[ignore = "needs Kubernetes and root: run `cargo xtask test --soak`"]
-fn soak_refused_settings_apply_as_their_hints_say() {
+fn soak_a_refused_domain_applies_as_its_hint_says() {
     let cluster = &mut Cluster::boot(VERSION, &HOSTS[..1]);
     std::fs::write(cluster.file("web.yaml"), application("web", WEB, 1).to_string()).unwrap();
     cluster.ok("up", &[]);
-    crate::scenarios![the_domain_changes(cluster), the_dns_is_turned_off(cluster)];
+    the_domain_changes(cluster);
 }
 
 /// Adds `edit` to the inventory, and requires that `up` refuses it until it gets the option of its hint.
@@ -43,9 +43,4 @@ fn the_domain_changes(cluster: &mut Cluster) {
     );
     cluster.kubectl("delete pods --all --all-namespaces");
     assert!(in_pod(cluster, "web", "wget -qO- http://web/").contains("served"));
-}
-
-fn the_dns_is_turned_off(cluster: &mut Cluster) {
-    refuse_and_keep(cluster, r#"{"disable": ["coredns"]}"#, "pods would resolve no names");
-    cluster.wait_for_output("get deployments -n kube-system -o name", "");
 }

@@ -353,3 +353,22 @@ fn a_slow_api_server_does_not_hide_a_component_that_crashes() {
         kubernetes.components = vec![component("kube-apiserver", 0), component("containerd", 2)];
     });
 }
+
+#[test]
+fn a_ready_node_that_has_recently_kept_ending_is_reported() {
+    let line = "s3: its node has ended and been restarted 3 times";
+    assert_diagnosis(line, "restart --limit s3", |it| it.s3().restarts = Some((3, 60)));
+    for restarts in [(2, 60), (3, 86_400)] {
+        let mut cluster = Cluster::new();
+        cluster.s3().restarts = Some(restarts);
+        assert!(cluster.problems().is_empty(), "{restarts:?}");
+    }
+}
+
+#[test]
+fn a_missing_interface_of_the_pod_network_is_reported() {
+    let mut cluster = Cluster::new();
+    cluster.s3().missing_interface = Some("eth9".to_owned());
+    let problems = cluster.problems();
+    assert!(problems[0].line().starts_with("s3: it has no interface eth9"), "{problems:#?}");
+}
