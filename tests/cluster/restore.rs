@@ -116,8 +116,9 @@ fn a_running_cluster_is_restored_and_rolled_back() {
     );
     let runs: serde_json::Value =
         serde_json::from_str(&lab.ok(["runs", "ls", "--output", "json"])).unwrap();
-    let mut runs = runs.as_array().unwrap().iter();
-    let run = runs.find(|run| run["what"] == "restore --snapshot latest").unwrap();
+    let runs = runs.as_array().unwrap();
+    let run = runs.iter().find(|run| run["what"] == "restore --snapshot latest").unwrap();
+    assert_eq!(runs.iter().filter(|it| it["by"] == run["by"]).count(), 1, "{runs:#?}");
     let details = lab.ok(["runs", "show", run["id"].as_str().unwrap()]);
     for step in ["server1: stop the node", "compare the members' data", "remove stale node agent1"]
     {

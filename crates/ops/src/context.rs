@@ -124,6 +124,8 @@ pub struct Context {
     login: Arc<Mutex<Option<LoginOptions>>>,
     /// The envelope of the operation in progress.
     pub(crate) envelope: Option<Arc<Envelope>>,
+    /// The journal of that operation, once its first step has started it.
+    pub(crate) journal: Arc<Mutex<Option<k3sup_rs_runner::Journal>>>,
     /// The servers that the operation takes for lost.
     pub(crate) left_out: Vec<String>,
 }
@@ -147,6 +149,7 @@ impl Context {
             observer: Arc::new(observer),
             login: Arc::default(),
             envelope: None,
+            journal: Arc::default(),
             left_out: Vec::new(),
         }
     }

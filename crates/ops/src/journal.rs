@@ -10,7 +10,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::envelope::OperationRecord;
 use k3sup_rs_runner::history::{RunHistory, RunRecord, RunStatus};
 use k3sup_rs_runner::operator::owner;
-use k3sup_rs_runner::{Journal, JournalHeader, history};
+use k3sup_rs_runner::{Journal, JournalFooter, JournalHeader, history};
 
 use crate::cluster_state::io_failure;
 use crate::{Context, operation};
@@ -32,8 +32,46 @@ pub(crate) fn new_run_id() -> (String, String) {
     (id, stamp)
 }
 
-/// Creates the journal of the run `id` of the given command.
+/// Returns the journal for the run `id` of the given command. All steps of an operation share one, which
+/// lasts until [`end`].
 pub(crate) fn start(
+    id: &str,
+    command: String,
+    context: &Context,
+    inventory: &Inventory,
+) -> Result<Journal, Failure> {
+    let options = &context.options;
+    let Some(envelope) = &context.envelope else { return create(id, command, options, inventory) };
+    let mut shared = context.journal.lock();
+    let journal = if let Some(journal) = shared.take() {
+        journal
+    } else {
+        // A step may know more of the arguments than the operation does.
+        let line = &envelope.command_line;
+        let command = if command.starts_with(line.as_str()) { command } else { line.clone() };
+        create(id, command, options, inventory)?
+    };
+    let journal = shared.insert(journal);
+    journal.for_step().map_err(|error| io_failure(journal.path(), &error))
+}
+
+/// Ends the journal of the operation of `context`, if it has one.
+pub(crate) fn end(context: &Context, failure: Option<&Failure>) {
+    let journal = context.journal.lock().take();
+    if let Some(mut journal) = journal {
+        journal.end(&footer(failure));
+    }
+}
+
+/// Returns the last line of a run that has ended with `failure`, or has succeeded.
+pub(crate) fn footer(failure: Option<&Failure>) -> JournalFooter {
+    failure.map_or_else(JournalFooter::default, |failure| JournalFooter {
+        exit: failure.code as u8,
+        message: Some(failure.message.clone()),
+    })
+}
+
+fn create(
     id: &str,
     command: String,
     options: &crate::RunOptions,

@@ -97,6 +97,7 @@ impl<'a> OperationRequest<'a> {
         }
         let (envelope, mut context) = (Arc::new(self.envelope), self.context.clone());
         context.envelope = Some(Arc::clone(&envelope));
+        context.journal = Arc::default();
         let (context, envelope) = (&context, &*envelope);
         let (options, connector) = (&context.options, context.connector(&envelope.inventory)?);
         let mut job = read_only_job(&envelope.inventory, options.limit.as_deref(), &connector);
@@ -110,7 +111,9 @@ impl<'a> OperationRequest<'a> {
             command(&Operation { context, envelope, supervisor: Some(supervisor) }).await
         };
         let sink = &mut SupervisorSink(context);
-        let output = Box::pin(supervise(job, envelope, &snapshot, sink, command)).await?;
+        let result = Box::pin(supervise(job, envelope, &snapshot, sink, command)).await;
+        journal::end(context, result.as_ref().err());
+        let output = result?;
         report_goal(context, envelope);
         Ok(output)
     }

@@ -2,8 +2,8 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::Journal;
 use k3sup_rs_runner::event::{Event, EventSink as _, Status, TaskResult};
-use k3sup_rs_runner::{Journal, JournalFooter};
 
 use crate::context::Context;
 use crate::journal;
@@ -21,7 +21,7 @@ impl StepJournal {
         inventory: &Inventory,
     ) -> Result<Self, Failure> {
         let (id, _) = journal::new_run_id();
-        let mut journal = journal::start(&id, command.to_owned(), &context.options, inventory)?;
+        let mut journal = journal::start(&id, command.to_owned(), context, inventory)?;
         journal.event(&Event::Run { id, playbook: command.to_owned(), check: false });
         Ok(Self { journal })
     }
@@ -53,13 +53,7 @@ impl StepJournal {
 
     /// Records the outcome in the journal, and returns it unchanged.
     pub(crate) fn end<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
-        let footer = match &outcome {
-            Ok(_) => JournalFooter::default(),
-            Err(failure) => {
-                JournalFooter { exit: failure.code as u8, message: Some(failure.message.clone()) }
-            }
-        };
-        self.journal.end(&footer);
+        self.journal.end(&journal::footer(outcome.as_ref().err()));
         outcome
     }
 }

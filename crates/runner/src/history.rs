@@ -86,25 +86,37 @@ pub fn list(directory: &Path) -> io::Result<Vec<RunRecord>> {
     Ok(records)
 }
 
-/// Returns the run whose ID equals or starts with `id`. `last` selects the newest run. Returns
-/// `None` if no run or several runs match.
+/// Returns the run whose ID equals or starts with `id`, or that has a step with this ID. `last`
+/// selects the newest run. Returns `None` if no run or several runs match.
 ///
 /// # Errors
 /// Returns an error if the journal cannot be read.
 pub fn load_run(directory: &Path, id: &str) -> io::Result<Option<RunHistory>> {
     let mut paths = journal_paths(directory)?;
+    let has_prefix = |path: &PathBuf| run_id_from_path(path).is_some_and(|it| it.starts_with(id));
     if id == "last" {
         let Some(newest) = list(directory)?.into_iter().next() else { return Ok(None) };
         paths.retain(|path| run_id_from_path(path) == Some(&newest.beginning.id));
     } else if paths.iter().any(|path| run_id_from_path(path) == Some(id)) {
         paths.retain(|path| run_id_from_path(path) == Some(id));
+    } else if paths.iter().any(has_prefix) {
+        paths.retain(has_prefix);
     } else {
-        paths.retain(|path| run_id_from_path(path).is_some_and(|name| name.starts_with(id)));
+        paths.retain(|path| has_step(path, id));
     }
     let [path] = paths.as_slice() else { return Ok(None) };
     let mut events = Vec::new();
     let record = read(path, |at_unix_ms, event| events.push((at_unix_ms, event)))?;
     Ok(Some(RunHistory { record, events }))
+}
+
+/// Each playbook of a command announces an ID of its own.
+fn has_step(path: &Path, step: &str) -> bool {
+    let mut is_found = false;
+    let result = read(path, |_, event| {
+        is_found |= matches!(event, Event::Run { id, .. } if id == step);
+    });
+    result.is_ok() && is_found
 }
 
 fn journal_paths(directory: &Path) -> io::Result<Vec<PathBuf>> {
@@ -247,6 +259,22 @@ mod tests {
         assert!(load_run(&runs, "100").unwrap().is_none(), "two runs have this prefix");
         assert_eq!(load_run(&runs, "2").unwrap().unwrap().record.beginning.id, "200-3");
         assert!(load_run(&runs, "7").unwrap().is_none());
+    }
+
+    #[test]
+    fn the_steps_of_a_command_are_one_run_with_the_outcome_of_the_command() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut journal = begin(dir.path(), "100-1-2");
+        for id in ["100-1-2", "105-1-3"] {
+            let mut step = journal.for_step().unwrap();
+            step.event(&Event::Run { id: id.to_owned(), playbook: String::new(), check: false });
+            step.end(&JournalFooter::default());
+        }
+        assert_eq!(list(dir.path()).unwrap()[0].outcome, RunStatus::Running);
+        journal.end(&JournalFooter { exit: 2, message: Some("s1 is not ready".to_owned()) });
+        assert_eq!(list(dir.path()).unwrap().len(), 1);
+        let history = load_run(dir.path(), "105-1-3").unwrap().unwrap();
+        assert_eq!((history.events.len(), history.record.exit), (2, Some(2)));
     }
 
     #[test]

@@ -11,10 +11,12 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use k3sup_rs_core::error::ExitCode;
+use parking_lot::Mutex;
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
@@ -87,6 +89,10 @@ pub struct Journal {
     path: PathBuf,
     failed: bool,
     sync_requests: SyncSender<()>,
+    /// Whether this is the handle of one step of the run.
+    is_step: bool,
+    /// The outcome of the step that has ended last.
+    last_step: Arc<Mutex<JournalFooter>>,
 }
 
 impl Journal {
@@ -102,11 +108,25 @@ impl Journal {
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         // A clone of `file` would share its lock, and hold it after the journal is dropped.
         let sync_requests = sync_in_background(File::open(&path)?)?;
-        let mut journal = Self { file, path, failed: false, sync_requests };
+        let (is_step, last_step) = (false, Arc::default());
+        let mut journal = Self { file, path, failed: false, sync_requests, is_step, last_step };
         journal.append(&BoundaryEntry::Begin(header))?;
         journal.file.sync_data()?;
         File::open(directory)?.sync_all()?;
         Ok(journal)
+    }
+
+    /// Returns a handle through which one step writes to this journal, without ending it.
+    #[doc(hidden)]
+    pub fn for_step(&self) -> io::Result<Self> {
+        Ok(Self {
+            file: self.file.try_clone()?,
+            path: self.path.clone(),
+            failed: self.failed,
+            sync_requests: self.sync_requests.clone(),
+            is_step: true,
+            last_step: Arc::clone(&self.last_step),
+        })
     }
 
     /// Returns the journal's path.
@@ -117,6 +137,14 @@ impl Journal {
     /// Records the run's outcome. A journal without one belongs to a run that died or is still in
     /// progress.
     pub fn end(&mut self, footer: &JournalFooter) {
+        if self.is_step {
+            self.last_step.lock().clone_from(footer);
+            return;
+        }
+        // A step has masked the secrets that only it knew.
+        let of_step = self.last_step.lock().clone();
+        let footer =
+            if footer.exit != 0 && of_step.exit == footer.exit { &of_step } else { footer };
         self.append_or_warn(&BoundaryEntry::End(footer));
         if let Err(error) = self.file.sync_data() {
             tracing::warn!("cannot sync the journal {}: {error}", self.path.display());

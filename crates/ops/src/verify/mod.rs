@@ -125,6 +125,11 @@ async fn run_drill(
             if let Some(probe) = probe {
                 verdict.virtual_ip = Some(probe.finish(&failures).await);
             }
+            // The operation succeeds with any verdict, and its caller fails.
+            let violation = verdict.violation().map(|it| Failure::new(ExitCode::Error, it));
+            if let Some(failure) = violation.as_ref().or(playbook.as_ref().err()) {
+                crate::journal::end(context, Some(failure));
+            }
             verdict.store().map(|()| Some(VerifyOutcome { verdict, playbook }))
         }
         (Err(failure), Ok(())) => Err(failure),
