@@ -51,7 +51,7 @@ use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::__private::Remedy;
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
 pub(crate) use observation::reads;
 use parking_lot::Mutex;
 pub use plan::ChangePlan;
@@ -121,6 +121,8 @@ struct State {
     expectation: Expectation,
     /// The hosts whose disruption is complete.
     disrupted: BTreeSet<String>,
+    /// The hosts that have left the run because a task for the manifests has failed, which is no fault of theirs.
+    stopped_by_manifests: BTreeSet<String>,
     /// Whether all plays have succeeded on all hosts. The goal may still be missed.
     is_applied: bool,
     /// The hosts to which a later step of `remove` or `replace` has applied the whole inventory.
@@ -196,9 +198,14 @@ impl Envelope {
         self.state.lock().conclusion.clone()
     }
 
+    /// Notes that `hosts` have left the run because a task for the manifests has failed.
+    pub(crate) fn blame_manifests(&self, hosts: Vec<String>) {
+        self.state.lock().stopped_by_manifests.extend(hosts);
+    }
+
     /// Adds the advice for unfinished operations, which may be the cause of `failure`.
     fn explain(&self, mut failure: Failure) -> Failure {
-        if failure.code != k3sup_rs_core::error::ExitCode::WouldChange {
+        if failure.code != ExitCode::WouldChange {
             for hint in self.state.lock().unfinished.iter().map(ToString::to_string) {
                 if !failure.hints.contains(&hint) {
                     failure.hints.push(hint);
@@ -313,6 +320,7 @@ pub(crate) async fn after_plays(
                 crate::transaction::report_losses(run, &before.workloads).await;
             }
             recording::finish_playbook(run, envelope, plays.as_ref().err()).await;
+            let plays = plays.and_then(|()| check_manifests(run, envelope));
             plays.map_err(|failure| envelope.explain(failure))
         }
         Some(Participation::Step(envelope)) => {
@@ -321,4 +329,21 @@ pub(crate) async fn after_plays(
         }
         None => plays,
     }
+}
+
+/// Fails if the manifests are the only reason that the run has ended. Otherwise its summary names the hosts
+/// that have a fault of their own.
+fn check_manifests(run: &mut Run<'_>, envelope: &Envelope) -> Result<(), Failure> {
+    let innocent = std::mem::take(&mut envelope.state.lock().stopped_by_manifests);
+    for host in &mut run.hosts {
+        host.stopped |= innocent.contains(host.name());
+    }
+    let has_failed = |host: &HostRun| {
+        host.is_out && !host.stopped && !host.observe_only && host.lost_reason.is_none()
+    };
+    if innocent.is_empty() || run.hosts.iter().any(has_failed) {
+        return Ok(());
+    }
+    Err(Failure::new(ExitCode::HostFailed, "the manifests and charts cannot be applied")
+        .hint("fix the errors above and run the same command again"))
 }

@@ -17,6 +17,7 @@ use super::play::PlayState;
 use super::result_conditions::vars_with_result;
 use crate::Run;
 use crate::context::RunContext;
+use crate::envelope::Participation;
 use crate::event::{Status, TaskResult};
 use crate::hosts::host::HostRun;
 use crate::hosts::initial_reads::mark_host_lost;
@@ -120,6 +121,13 @@ impl Run<'_> {
             self.update_hosts(hosts, |host| {
                 host.last_failure.iter_mut().for_each(|(task, _)| name.clone_into(task));
             });
+            if step.task.module.name == "kube_manifests"
+                && let Some(Participation::Owner(envelope, _)) = self.context.participation
+            {
+                let failed = hosts.iter().filter_map(|index| self.hosts.get(*index));
+                let ended = failed.filter(|host| host.flow.is_dead());
+                envelope.blame_manifests(ended.map(|host| host.name().to_owned()).collect());
+            }
         }
     }
 
