@@ -32,7 +32,7 @@ fn check_server(cluster: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Fi
     let confirmed_status = ServerSnapshotStatus { s3_error: None, ..status.clone() };
     let mut findings: Vec<Finding> =
         confirmed_status.warnings().into_iter().map(to_failure).collect();
-    if let Some(message) = status.s3_warning() {
+    if let Some(message) = &status.s3_error {
         let finding = Finding::warning(Check::Snapshots, value.clone(), message);
         findings.push(finding.with_action(Remedy::manual(
             "check the server's S3 settings and its connection to the endpoint",

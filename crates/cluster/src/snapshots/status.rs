@@ -25,34 +25,22 @@ pub struct ServerSnapshotStatus {
     pub problem: Option<String>,
     /// The reason that an expected snapshot is missing from S3.
     pub not_in_s3: Option<String>,
-    /// The reason that the S3 contents are unknown, or that expired ones stay there.
+    /// A sentence that says why the S3 contents are unknown, or why expired ones stay there.
     pub s3_error: Option<String>,
 }
 
-/// The start of an `s3_error` about the retention. The type is exhaustive, so it has no field of its own.
-const RETENTION_FAILURE: &str = "expired snapshots stay in S3";
-
 impl ServerSnapshotStatus {
+    /// Records the result of listing the snapshots in S3.
+    #[doc(hidden)]
+    pub fn set_listing_failure(&mut self, reason: Option<&str>) {
+        self.s3_error = reason.map(|it| format!("the snapshots in S3 cannot be listed: {it}"));
+    }
+
     /// Records the result of deleting expired snapshots in S3.
     #[doc(hidden)]
     pub fn set_retention_failure(&mut self, reason: Option<&str>) {
         let advice = "if the bucket forbids deletion on purpose, set `snapshot.s3.retention: 0`";
-        self.s3_error = reason.map(|reason| format!("{RETENTION_FAILURE}: {reason}; {advice}"));
-    }
-
-    /// Returns whether `s3_error` is about that deletion.
-    #[doc(hidden)]
-    pub fn has_retention_failure(&self) -> bool {
-        self.s3_error.as_ref().is_some_and(|it| it.starts_with(RETENTION_FAILURE))
-    }
-
-    pub(crate) fn s3_warning(&self) -> Option<String> {
-        let prefix = if self.has_retention_failure() {
-            ""
-        } else {
-            "the snapshots in S3 cannot be listed: "
-        };
-        self.s3_error.as_ref().map(|reason| format!("{prefix}{reason}"))
+        self.s3_error = reason.map(|it| format!("expired snapshots stay in S3: {it}; {advice}"));
     }
 
     /// Returns the warnings for the user, one line each.
@@ -72,7 +60,7 @@ impl ServerSnapshotStatus {
         if let Some(problem) = self.problem.as_ref().filter(|_| self.problem != self.not_in_s3) {
             warnings.push(format!("{}: the last snapshot failed: {problem}", self.node));
         }
-        warnings.extend(self.s3_warning().map(|it| format!("{}: {it}", self.node)));
+        warnings.extend(self.s3_error.as_ref().map(|it| format!("{}: {it}", self.node)));
         warnings
     }
 }

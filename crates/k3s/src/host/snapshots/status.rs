@@ -45,7 +45,7 @@ pub async fn snapshot_status(
     if let Some(s3) = S3Settings::from_installation(&installed) {
         match list_bucket(s3, node, &installed).await {
             Ok(uploaded) => add_uploads(&mut snapshot_status, &uploaded, now_s),
-            Err(reason) => snapshot_status.s3_error = Some(reason),
+            Err(reason) => snapshot_status.set_listing_failure(Some(&reason)),
         }
     }
     Ok(Some(snapshot_status))

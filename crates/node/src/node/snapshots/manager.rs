@@ -100,6 +100,8 @@ pub struct SnapshotManager {
     started_at: Instant,
     busy: Mutex<()>,
     pub(super) snapshot_status: Lock<ServerSnapshotStatus>,
+    /// The reason that the last scheduled run has left expired snapshots in S3.
+    retention_failure: Lock<Option<String>>,
     failures: std::sync::atomic::AtomicU64,
 }
 
@@ -128,6 +130,7 @@ impl SnapshotManager {
             started_at: Instant::now(),
             busy: Mutex::new(()),
             snapshot_status: Lock::new(snapshot_status),
+            retention_failure: Lock::new(None),
             failures: std::sync::atomic::AtomicU64::new(0),
         };
         let newest = manager.list_local(&manager.dir).unwrap_or_default().into_iter();
@@ -157,6 +160,9 @@ impl SnapshotManager {
                 .unwrap_or(0)
                 .max(started);
             snapshot_status.overdue = super::schedule::is_overdue(schedule, since, now);
+        }
+        if snapshot_status.s3_error.is_none() {
+            snapshot_status.set_retention_failure(self.retention_failure.lock().as_deref());
         }
         snapshot_status.problem =
             snapshot_status.problem.or_else(|| snapshot_status.not_in_s3.clone());
@@ -361,8 +367,18 @@ impl SnapshotManager {
         keep: Option<usize>,
         options: &SnapshotOptions,
     ) -> Result<SnapshotOutcome, SnapshotManagerError> {
+        Ok(self.delete_expired(keep, options).await?.0)
+    }
+
+    /// Like [`Self::prune`], but also returns the first of the problems that concern S3.
+    async fn delete_expired(
+        &self,
+        keep: Option<usize>,
+        options: &SnapshotOptions,
+    ) -> Result<(SnapshotOutcome, Option<String>), SnapshotManagerError> {
         let base = options.base.as_deref().unwrap_or(&self.config.name);
         let (snapshots, mut problems) = self.list(options).await?;
+        let mut s3_problem = problems.first().cloned();
         let mut outcome = SnapshotOutcome::default();
         // A rebuilt cluster has the same names and bucket as the lost one. So has a restored copy, whose
         // ancestor may still be running.
@@ -387,11 +403,14 @@ impl SnapshotManager {
                     stored_snapshots.iter().copied().filter(|view| view.name == name).collect();
                 match self.remove(&name, &location, options).await {
                     Ok(()) => outcome.deleted.push(name),
-                    Err(error) => problems.push(error),
+                    Err(error) => {
+                        s3_problem = s3_problem.or((scheme == "s3://").then(|| error.clone()));
+                        problems.push(error);
+                    }
                 }
             }
         }
-        Ok(SnapshotOutcome { problems, ..outcome })
+        Ok((SnapshotOutcome { problems, ..outcome }, s3_problem))
     }
 
     /// Performs a scheduled run: takes a snapshot, retries earlier failed uploads, and prunes.
@@ -403,13 +422,12 @@ impl SnapshotManager {
             self.retry_uploads().await;
         }
         // Each location has its own retention, so local pruning does not depend on S3.
-        let pruned = self.prune(None, &options).await?;
+        let (pruned, s3_problem) = self.delete_expired(None, &options).await?;
         for problem in &pruned.problems {
             tracing::warn!("snapshot retention: {problem}");
         }
         if saved.problems.is_empty() {
-            let problem = pruned.problems.iter().find(|it| it.starts_with("S3"));
-            self.snapshot_status.lock().set_retention_failure(problem.map(String::as_str));
+            *self.retention_failure.lock() = s3_problem;
         }
         Ok(())
     }

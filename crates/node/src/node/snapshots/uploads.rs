@@ -91,7 +91,8 @@ impl SnapshotManager {
             // Wrong keys would otherwise go unnoticed until the first snapshot.
             if !config.access_key.is_empty() {
                 let error = async { Bucket::open(config)?.names().await }.await.err();
-                self.snapshot_status.lock().s3_error = error.map(|it| chain(&it));
+                let reason = error.map(|it| chain(&it));
+                self.snapshot_status.lock().set_listing_failure(reason.as_deref());
             }
             return Ok(());
         }
@@ -112,9 +113,7 @@ impl SnapshotManager {
         // A marker that stays only causes another look at the bucket.
         let _ = std::fs::remove_file(self.upload_marker(&view.name));
         let mut status = self.snapshot_status.lock();
-        if !status.has_retention_failure() {
-            status.s3_error = None;
-        }
+        status.set_listing_failure(None);
         status.uploaded_unix_s = status.uploaded_unix_s.max(Some(view.created_unix_s));
     }
 }
