@@ -2,7 +2,7 @@
 
 use k3sup_rs_core::limits::{KUBELET_PORT, VXLAN_PORT};
 
-use crate::k3s::diagnose::{Diagnosis, diagnose};
+use crate::k3s::diagnose::{LogCause, classify};
 use crate::k3s::installed::K3sInstallation;
 use crate::layout::Distribution;
 use crate::protocol::Facts;
@@ -38,7 +38,7 @@ pub(crate) struct Profile {
     /// Parts of the messages with which a node refuses to start from a damaged store.
     pub(crate) damaged_store_messages: &'static [&'static str],
     /// Returns the known cause of a failure in the node's log.
-    pub(crate) diagnose: fn(&str) -> Option<Diagnosis>,
+    pub(crate) classify_log: fn(&str) -> Option<LogCause>,
 }
 
 static BUILT_IN: Profile = Profile {
@@ -64,7 +64,8 @@ static BUILT_IN: Profile = Profile {
     agent_credentials: &["agent/client"],
     replaces_damaged_credentials: true,
     damaged_store_messages: &[" is damaged at byte ", "the write-ahead log is missing"],
-    diagnose: |_| None,
+    // It uses the words of K3s for this cause. For the others, its own errors have the advice.
+    classify_log: |log| classify(log).filter(|cause| *cause == LogCause::NodePassword),
 };
 
 static K3S: Profile = Profile {
@@ -90,7 +91,7 @@ static K3S: Profile = Profile {
         "failed to recover v3 backend from snapshot",
         "Was the raft log corrupted",
     ],
-    diagnose,
+    classify_log: classify,
 };
 
 impl Distribution {

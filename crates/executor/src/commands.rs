@@ -167,7 +167,11 @@ pub(crate) async fn apply_run(spec: &CommandSpec) -> HostResult<Output> {
 /// Runs `spec` and requires exit status 0. A timeout or any other status is an error that starts
 /// with `cannot <action>`.
 pub(crate) async fn run_checked(spec: &CommandSpec, action: &str) -> HostResult<Output> {
-    let output = run(spec).await?;
+    check(spec, action, run(spec).await?)
+}
+
+/// Returns the `output` of `spec`, or the error of [`run_checked`] if it shows a failure.
+pub(crate) fn check(spec: &CommandSpec, action: &str, output: Output) -> HostResult<Output> {
     if output.timed_out {
         let message =
             format!("cannot {action}: {} timed out after {} ms", program(spec), spec.timeout_ms);

@@ -10,7 +10,8 @@ use super::machine::is_overloaded;
 use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
-use crate::k3s::log::failure_message;
+use crate::k3s::diagnose::LogCause;
+use crate::k3s::log::{failure_message, reports_leader_loss};
 use crate::layout::{Distribution, Role};
 use crate::logs::{CONTAINERD, component_named_in};
 
@@ -23,10 +24,6 @@ const BOLT_ERRORS: [&str; 6] = [
     "invalid page type",
     "freepages: ",
 ];
-
-/// The errors with which K3s exits when its store has no leader.
-const LEADER_LOSS_ERRORS: [&str; 3] =
-    ["leaderelection lost", "Leaderelection lost", "leader election lost"];
 
 /// Returns the findings for each reachable host that should run a node.
 pub(super) fn check(
@@ -157,11 +154,10 @@ pub(super) fn awaited_servers<'a>(
     host: &HostObservation,
 ) -> Vec<&'a str> {
     let is_down = |server: &HostObservation| {
-        let has_own_error = |line: &str| !LEADER_LOSS_ERRORS.iter().any(|it| line.contains(it));
         server.lost.is_some()
             || (server.service.is_some() && !server.is_running())
             || inspections.get(&server.name).is_some_and(|it| it.frozen_pid.is_some())
-            || last_failure(server).is_some_and(has_own_error)
+            || last_failure(server).is_some_and(|line| !reports_leader_loss(line))
     };
     let may_wait = cluster.distribution == Distribution::K3s
         && inspections.get(&host.name).is_some_and(|it| it.has_store)
@@ -229,19 +225,20 @@ pub(super) fn last_failure(host: &HostObservation) -> Option<&str> {
 /// Returns the advice for a node whose fault no other check explains.
 fn repair(cluster: &ClusterFacts, host: &HostObservation, foreign_drop_ins: &[String]) -> Remedy {
     let (name, failure) = (&host.name, last_failure(host));
-    // K3s logs the same message, and retries instead of exiting.
+    let classify = cluster.distribution.profile().classify_log;
+    let cause = failure.and_then(classify);
+    // With a rejected password, K3s retries instead of exiting.
     let last_line = host.last_words.as_deref().and_then(|log| log.lines().last());
-    if failure.into_iter().chain(last_line).any(|line| line.contains("Node password rejected")) {
+    if [cause, last_line.and_then(classify)].contains(&Some(LogCause::NodePassword)) {
         return Remedy::replace(name)
             .because("it has lost the password that proves its name")
             .or_if("another host has the same name, correct the inventory instead");
     }
-    let diagnose = cluster.distribution.profile().diagnose;
     let check_drop_ins = (failure.is_some() && !foreign_drop_ins.is_empty()).then(|| {
         let files = foreign_drop_ins.join(", ");
         Remedy::manual(format!("check {files} on {name}, which `up` does not manage"))
     });
-    if let Some(diagnosis) = failure.filter(|_| !host.logs_full_store()).and_then(diagnose) {
+    if let Some(diagnosis) = cause.filter(|_| !host.logs_full_store()).map(LogCause::diagnosis) {
         let remedy = Remedy::from_hint(&format!("{}: {}", diagnosis.cause, diagnosis.remedy));
         let others = check_drop_ins.map(|it| it.when("the cause is not in the inventory"));
         return others.into_iter().fold(remedy, Remedy::or);

@@ -18,272 +18,192 @@ pub struct Diagnosis {
 /// K3s's refusal to start with files that differ from the datastore (`pkg/cluster/bootstrap.go`).
 const NEWER_THAN_DATASTORE: &str = "newer than datastore and could cause a cluster outage";
 
-/// The diagnosis for that refusal when it concerns the Secret encryption keys. In that case, K3s's
-/// own advice to remove the file can lose data.
-const NEWER_ENCRYPTION_KEYS: Diagnosis = Diagnosis {
-    cause: "this server has other encryption keys for Secrets than the datastore: a key rotation was \
-            interrupted, an older snapshot was restored, or the file is damaged",
-    remedy: "do NOT remove encryption-config.json, whatever the log says: it may hold the only copy of a key \
-             in use. Copy server/cred of every server to a safe place and restart no other server. The file is \
-             no longer needed if `k3sup-rs doctor` calls it damaged, or if `kubectl get secrets -A` succeeds \
-             through another server; otherwise restore a snapshot from before the rotation",
-};
+/// Defines each cause with the patterns that imply it, its description and its remedy.
+macro_rules! causes {
+    ($($name:ident [$($pattern:expr),* $(,)?] $cause:literal $remedy:literal;)*) => {
+        /// A cause of failure that a node's log shows. All advice follows from this, and not from the text.
+        #[doc(hidden)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum LogCause { $($name,)* }
 
-const STORE_FULL: Diagnosis = Diagnosis {
-    cause: "the datastore is full: it has reached its quota and refuses all writes",
-    remedy: "run `k3sup-rs defrag`, which also works while K3s keeps crashing",
-};
+        const PATTERNS: &[(LogCause, &[&str])] = &[$((LogCause::$name, &[$($pattern),*]),)*];
 
-/// Log patterns and the diagnosis that any of them implies. Patterns for root causes come before
-/// those for symptoms.
-const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
-    (
-        &["level=fatal msg=\"yaml: ", "server is not ready: yaml: "],
-        Diagnosis {
-            cause: "K3s cannot parse one of its YAML files, such as registries.yaml",
-            remedy: "correct the line that the log names",
-        },
-    ),
-    (
-        &["snapshotter cannot be enabled"],
-        Diagnosis {
-            cause: "the file system of the data directory does not support containerd's snapshotter",
-            remedy: "set `snapshotter` in `config` to one that the log suggests",
-        },
-    ),
-    (
-        &["please drain node and remove policy state file"],
-        Diagnosis {
-            cause: "the kubelet's checkpoint is of another `cpu-manager-policy` or `memory-manager-policy`",
-            remedy: "to change the policy, drain the node and delete that manager's state file in /var/lib/kubelet first",
-        },
-    ),
-    (
-        &["token CA hash does not match the Cluster CA certificate hash"],
-        Diagnosis {
-            cause: "the token belongs to another cluster: its CA hash does not match the CA that \
-                 the server presents",
-            remedy: "use the token from server/node-token in the data directory of one of this \
-                 cluster's servers, and check that the address does not point to another \
-                 cluster",
-        },
-    ),
-    (
-        &["please pass --token to complete the restoration"],
-        Diagnosis {
-            cause: "K3s restores a snapshot only with `--token` or an existing server/token; `token-file` does \
-                    not count",
-            remedy: "write the token that the snapshot was taken with to server/token in the data directory, \
-                     and run again",
-        },
-    ),
-    (
-        &["cannot perform cluster-reset while server URL is set"],
-        Diagnosis {
-            cause: "K3s refuses to reset a server that has a `server` setting",
-            remedy: "remove `server` from the server's configuration, and K3S_URL from its \
-                 environment, for the reset",
-        },
-    ),
-    (
-        &["etcd: snapshot path does not exist"],
-        Diagnosis {
-            cause: "the snapshot to restore is not on this server",
-            remedy: "`k3sup-rs snapshot ls` lists the snapshots and their locations, and \
-                 `k3sup-rs snapshot push` uploads one",
-        },
-    ),
-    (
-        &["kubelet is configured to not run on a host using cgroup v1"],
-        Diagnosis {
-            cause: "the host uses cgroup v1, which the kubelet refuses since Kubernetes 1.35",
-            remedy: "boot the host with `systemd.unified_cgroup_hierarchy=1`, or set \
-                 `failCgroupV1: false` in `kubelet_config`",
-        },
-    ),
-    (
-        &["bootstrap data already found and encrypted with different token"],
-        Diagnosis {
-            cause: "the token is not the cluster's, or K3s opened other data than intended: the datastore was \
-                    encrypted with another token",
-            remedy: "use the token that the data was written with (server/token on a running server; for a \
-                     snapshot, the token of that time), and check that `data-dir` is the service's",
-        },
-    ),
-    (
-        &[
-            "no bootstrap data found in datastore - check server token value",
-            "failed to normalize server token",
-            "invalid token format",
-            "invalid token CA hash length",
-            "token is required to join a cluster",
-            "--token is required",
-            "not authorized",
-            "401 Unauthorized",
-        ],
-        Diagnosis {
-            cause: "the token is not the cluster's",
-            remedy: "set `token` to the content of server/token in the data directory of a \
-                 running server; a server token joins servers and agents, an agent token only \
-                 agents",
-        },
-    ),
-    (
-        &["critical configuration value mismatch", "critical configuration mismatched"],
-        Diagnosis {
-            cause: "a setting that all servers must share differs from the running servers'",
-            remedy: "the log names the setting (`critical configuration mismatched: …`); set it \
-                 in `config` for the server group, not for a single host",
-        },
-    ),
-    (
-        &["Node password rejected", "unable to verify password for node"],
-        Diagnosis {
-            cause: "the node's password does not match the one that the cluster stores for its \
-                 name: the host was reinstalled, or another host has the same name",
-            remedy: "replace the node with the command `replace`, which deletes the stored password, or \
-                 preserve /etc/rancher/node when reinstalling a host",
-        },
-    ),
-    (
-        &["duplicate node name found"],
-        Diagnosis {
-            cause: "the cluster already has another node of this name, or this node from before \
-                 it was reinstalled",
-            remedy: "run again with a reachable server in the inventory: the old node and its password are \
-                     removed first",
-        },
-    ),
-    (
-        &[NEWER_THAN_DATASTORE],
-        Diagnosis {
-            cause: "files of this server are newer than the cluster's: an older snapshot was restored, they \
-                    were edited, or the clocks of the servers differ",
-            remedy: "check the clocks (NTP), move the files that the log names to a safe place and start \
-                     again: K3s recreates them from the datastore. If it names only cred/passwd, the \
-                     agent token has changed: `k3sup-rs up` repairs that",
-        },
-    ),
-    (
-        &["server time isn't set properly", "certificate has expired or is not yet valid"],
-        Diagnosis {
-            cause: "the clock of this host, or of the server, is wrong, or a certificate has expired",
-            remedy: "correct the clock (NTP); `k3s certificate check` on the host lists the \
-                 certificates",
-        },
-    ),
-    (
-        &["tombstone file has been detected", "This node has been removed from the cluster"],
-        Diagnosis {
-            cause: "this server's member was removed from the cluster",
-            remedy: "run `k3sup-rs up`: the server's data is moved aside and it joins as a \
-                 new member",
-        },
-    ),
-    (
-        &[
-            "this server is not a member of the etcd cluster",
-            "this server is a not a member of the etcd cluster",
-        ],
-        Diagnosis {
-            cause: "the data on this server's disk belongs to a member that the cluster does not \
-                 have (its address may have changed)",
-            remedy: "run `k3sup-rs up`, which joins it as a new member if the others have quorum",
-        },
-    ),
-    (
-        &["etcd disabled"],
-        Diagnosis {
-            cause: "the server to join through has no embedded etcd",
-            remedy: "join through a server with embedded etcd, or set `datastore_endpoint` on all \
-                 servers",
-        },
-    ),
-    (
-        &["no space left on device"],
-        Diagnosis {
-            cause: "the disk is full",
-            remedy: "free up space under /var/lib/rancher and run again",
-        },
-    ),
-    (
-        &["bind: address already in use"],
-        Diagnosis {
-            cause: "another process is using a port that K3s needs",
-            remedy: "the log names the port; `ss -ltnp` on the host shows which process is using it",
-        },
-    ),
-    (
-        &["invalid datastore endpoint", "unknown driver", "failed to create kine", "building kine"],
-        Diagnosis {
-            cause: "the external datastore cannot be used",
-            remedy: "`datastore_endpoint` must be like postgres://…, mysql://… or https://…:2379, reachable from \
-                     every server, with its TLS files",
-        },
-    ),
-    (
-        &["requires additional privilege"],
-        Diagnosis { cause: "K3s does not run as root", remedy: "set `ansible_become: true`" },
-    ),
-    (
-        &["flag provided but not defined"],
-        Diagnosis {
-            cause: "this version of K3s does not know a setting",
-            remedy: "the log names the setting; remove it from `config`, or use a K3s version \
-                 that supports it",
-        },
-    ),
-    (
-        &[
-            "to parse kubelet flag",
-            "to validate kubelet ",
-            "Error: unknown flag: --",
-            "Error: invalid argument \"",
-        ],
-        Diagnosis {
-            cause: "a Kubernetes component rejects one of its settings",
-            remedy: "the log names the setting; correct it in the inventory (`kubelet-arg`, \
-                 `kube-apiserver-arg` and the like), or in your own file in config.yaml.d",
-        },
-    ),
-    (&["containerd: exit status"], CONTAINERD_DOWN),
-    (
-        &["panic: "],
-        Diagnosis {
-            cause: "K3s itself crashed",
-            remedy: "the log contains the stack trace; another version may not crash",
-        },
-    ),
-    (
-        &[
-            "too many learner members",
-            "Waiting for other members to finish joining etcd cluster",
-            "unhealthy cluster",
-        ],
-        Diagnosis {
-            cause: "another member is still joining, or the cluster is not healthy: etcd adds \
-                 members one at a time",
-            remedy: "`k3sup-rs status` shows the members; start or remove the unhealthy one, then \
-                 run again",
-        },
-    ),
-    (
-        &["has not yet been promoted from learner to voting member"],
-        Diagnosis {
-            cause: "the member has not caught up with the cluster's data yet",
-            remedy: "wait and run again; if there is no progress, check the disks and port 2380 \
-                 between the servers",
-        },
-    ),
-    (
-        &["etcdserver: no leader", "Waiting to retrieve etcd cluster member list"],
-        Diagnosis {
-            cause: "the cluster has no leader: too few servers are running for a quorum",
-            remedy: "start the other servers; `k3sup-rs up` starts all servers that have data \
-                 concurrently",
-        },
-    ),
-];
+        impl LogCause {
+            /// Returns its description and its remedy.
+            pub fn diagnosis(self) -> Diagnosis {
+                match self { $(Self::$name => Diagnosis { cause: $cause, remedy: $remedy },)* }
+            }
+        }
+    };
+}
+
+// Root causes come before symptoms. `classify` has rules of its own for those without a pattern.
+causes! {
+    // K3s's own advice to remove the file can lose data.
+    NewerEncryptionKeys []
+        "this server has other encryption keys for Secrets than the datastore: a key rotation was \
+         interrupted, an older snapshot was restored, or the file is damaged"
+        "do NOT remove encryption-config.json, whatever the log says: it may hold the only copy \
+         of a key in use. Copy server/cred of every server to a safe place and restart no other \
+         server. The file is no longer needed if `k3sup-rs doctor` calls it damaged, or if \
+         `kubectl get secrets -A` succeeds through another server; otherwise restore a snapshot \
+         from before the rotation";
+    StoreFull []
+        "the datastore is full: it has reached its quota and refuses all writes"
+        "run `k3sup-rs defrag`, which also works while K3s keeps crashing";
+    InvalidYaml ["level=fatal msg=\"yaml: ", "server is not ready: yaml: "]
+        "K3s cannot parse one of its YAML files, such as registries.yaml"
+        "correct the line that the log names";
+    Snapshotter ["snapshotter cannot be enabled"]
+        "the file system of the data directory does not support containerd's snapshotter"
+        "set `snapshotter` in `config` to one that the log suggests";
+    KubeletCheckpoint ["please drain node and remove policy state file"]
+        "the kubelet's checkpoint is of another `cpu-manager-policy` or `memory-manager-policy`"
+        "to change the policy, drain the node and delete that manager's state file in \
+         /var/lib/kubelet first";
+    ForeignToken ["token CA hash does not match the Cluster CA certificate hash"]
+        "the token belongs to another cluster: its CA hash does not match the CA that the server \
+         presents"
+        "use the token from server/node-token in the data directory of one of this cluster's \
+         servers, and check that the address does not point to another cluster";
+    RestoreWithoutToken ["please pass --token to complete the restoration"]
+        "K3s restores a snapshot only with `--token` or an existing server/token; `token-file` \
+         does not count"
+        "write the token that the snapshot was taken with to server/token in the data directory, \
+         and run again";
+    ResetWithServer ["cannot perform cluster-reset while server URL is set"]
+        "K3s refuses to reset a server that has a `server` setting"
+        "remove `server` from the server's configuration, and K3S_URL from its environment, for \
+         the reset";
+    MissingSnapshot ["etcd: snapshot path does not exist"]
+        "the snapshot to restore is not on this server"
+        "`k3sup-rs snapshot ls` lists the snapshots and their locations, and `k3sup-rs snapshot \
+         push` uploads one";
+    CgroupV1 ["kubelet is configured to not run on a host using cgroup v1"]
+        "the host uses cgroup v1, which the kubelet refuses since Kubernetes 1.35"
+        "boot the host with `systemd.unified_cgroup_hierarchy=1`, or set `failCgroupV1: false` in \
+         `kubelet_config`";
+    DatastoreToken ["bootstrap data already found and encrypted with different token"]
+        "the token is not the cluster's, or K3s opened other data than intended: the datastore \
+         was encrypted with another token"
+        "use the token that the data was written with (server/token on a running server; for a \
+         snapshot, the token of that time), and check that `data-dir` is the service's";
+    WrongToken [
+        "no bootstrap data found in datastore - check server token value",
+        "failed to normalize server token",
+        "invalid token format",
+        "invalid token CA hash length",
+        "token is required to join a cluster",
+        "--token is required",
+        "not authorized",
+        "401 Unauthorized",
+    ]
+        "the token is not the cluster's"
+        "set `token` to the content of server/token in the data directory of a running server; a \
+         server token joins servers and agents, an agent token only agents";
+    SharedSetting ["critical configuration value mismatch", "critical configuration mismatched"]
+        "a setting that all servers must share differs from the running servers'"
+        "the log names the setting (`critical configuration mismatched: …`); set it in `config` \
+         for the server group, not for a single host";
+    NodePassword ["Node password rejected"]
+        "the node's password does not match the one that the cluster stores for its name: the \
+         host was reinstalled, or another host has the same name"
+        "replace the node with the command `replace`, which deletes the stored password, or \
+         preserve /etc/rancher/node when reinstalling a host";
+    // A server logs this about any node.
+    UnverifiedNode ["unable to verify password for node"]
+        "the password of the node that the log names does not match the one that the cluster \
+         stores: its host was reinstalled, or another host has the same name"
+        "replace that node with the command `replace`, which deletes the stored password";
+    DuplicateName ["duplicate node name found"]
+        "the cluster already has another node of this name, or this node from before it was \
+         reinstalled"
+        "run again with a reachable server in the inventory: the old node and its password are \
+         removed first";
+    NewerFiles [NEWER_THAN_DATASTORE]
+        "files of this server are newer than the cluster's: an older snapshot was restored, they \
+         were edited, or the clocks of the servers differ"
+        "check the clocks (NTP), move the files that the log names to a safe place and start \
+         again: K3s recreates them from the datastore. If it names only cred/passwd, the agent \
+         token has changed: `k3sup-rs up` repairs that";
+    Clock ["server time isn't set properly", "certificate has expired or is not yet valid"]
+        "the clock of this host, or of the server, is wrong, or a certificate has expired"
+        "correct the clock (NTP); `k3s certificate check` on the host lists the certificates";
+    RemovedMember [
+        "tombstone file has been detected",
+        "This node has been removed from the cluster",
+    ]
+        "this server's member was removed from the cluster"
+        "run `k3sup-rs up`: the server's data is moved aside and it joins as a new member";
+    UnknownMember [
+        "this server is not a member of the etcd cluster",
+        "this server is a not a member of the etcd cluster",
+    ]
+        "the data on this server's disk belongs to a member that the cluster does not have (its \
+         address may have changed)"
+        "run `k3sup-rs up`, which joins it as a new member if the others have quorum";
+    NoEtcd ["etcd disabled"]
+        "the server to join through has no embedded etcd"
+        "join through a server with embedded etcd, or set `datastore_endpoint` on all servers";
+    DiskFull ["no space left on device"]
+        "the disk is full"
+        "free up space under /var/lib/rancher and run again";
+    PortTaken ["bind: address already in use"]
+        "another process is using a port that K3s needs"
+        "the log names the port; `ss -ltnp` on the host shows which process is using it";
+    ExternalDatastore [
+        "invalid datastore endpoint",
+        "unknown driver",
+        "failed to create kine",
+        "building kine",
+    ]
+        "the external datastore cannot be used"
+        "`datastore_endpoint` must be like postgres://…, mysql://… or https://…:2379, reachable \
+         from every server, with its TLS files";
+    NotRoot ["requires additional privilege"]
+        "K3s does not run as root"
+        "set `ansible_become: true`";
+    UnknownFlag ["flag provided but not defined"]
+        "this version of K3s does not know a setting"
+        "the log names the setting; remove it from `config`, or use a K3s version that supports \
+         it";
+    ComponentSetting [
+        "to parse kubelet flag",
+        "to validate kubelet ",
+        "Error: unknown flag: --",
+        "Error: invalid argument \"",
+    ]
+        "a Kubernetes component rejects one of its settings"
+        "the log names the setting; correct it in the inventory (`kubelet-arg`, \
+         `kube-apiserver-arg` and the like), or in your own file in config.yaml.d";
+    Containerd ["containerd: exit status"]
+        "containerd does not start"
+        "read agent/containerd/containerd.log in the data directory. A template for its \
+         configuration must begin with K3s's `base` template";
+    Panic ["panic: "]
+        "K3s itself crashed"
+        "the log contains the stack trace; another version may not crash";
+    OtherLearner [
+        "too many learner members",
+        "Waiting for other members to finish joining etcd cluster",
+        "unhealthy cluster",
+    ]
+        "another member is still joining, or the cluster is not healthy: etcd adds members one at \
+         a time"
+        "`k3sup-rs status` shows the members; start or remove the unhealthy one, then run again";
+    Learner ["has not yet been promoted from learner to voting member"]
+        "the member has not caught up with the cluster's data yet"
+        "wait and run again; if there is no progress, check the disks and port 2380 between the \
+         servers";
+    NoLeader ["etcdserver: no leader", "Waiting to retrieve etcd cluster member list"]
+        "the cluster has no leader: too few servers are running for a quorum"
+        "start the other servers; `k3sup-rs up` starts all servers that have data concurrently";
+    UnreachableServer []
+        "the server to join through cannot be reached"
+        "port 6443 must be open from every node to every server, and 2379 and 2380 between \
+         servers, including at each server's own address";
+}
 
 /// The errors of a connection. Every start logs some while K3s waits for its own components.
 const CONNECTION_ERRORS: [&str; 5] = [
@@ -298,42 +218,35 @@ const CONNECTION_ERRORS: [&str; 5] = [
 /// request for their certificates counts all the same.
 const LOCAL_ADDRESSES: [&str; 4] = ["127.0.0.1", "[::1]", "localhost", "unix"];
 
-const UNREACHABLE_SERVER: Diagnosis = Diagnosis {
-    cause: "the server to join through cannot be reached",
-    remedy: "port 6443 must be open from every node to every server, and 2379 and 2380 \
-         between servers, including at each server's own address",
-};
-
-const CONTAINERD_DOWN: Diagnosis = Diagnosis {
-    cause: "containerd does not start",
-    remedy: "read agent/containerd/containerd.log in the data directory. A template for its \
-         configuration must begin with K3s's `base` template",
-};
-
-/// Returns the known cause that a node's log indicates, if any. If several causes match, the order
-/// of the table decides, not the order in the log.
+/// Describes the known cause that a node's log indicates, if any.
 pub fn diagnose(log: &str) -> Option<Diagnosis> {
+    classify(log).map(LogCause::diagnosis)
+}
+
+/// Returns that cause. If several match, the order of the table decides, not the order in the log.
+#[doc(hidden)]
+pub fn classify(log: &str) -> Option<LogCause> {
     let lines = relevant_lines(log);
     let has_newer_keys =
         |line: &&str| line.contains(NEWER_THAN_DATASTORE) && line.contains("/encryption-");
     if lines.iter().any(has_newer_keys) {
-        return Some(NEWER_ENCRYPTION_KEYS);
+        return Some(LogCause::NewerEncryptionKeys);
     }
     if is_store_full(log) {
-        return Some(STORE_FULL);
+        return Some(LogCause::StoreFull);
     }
     // Every start logs this for a moment.
     let awaits_containerd = |line: &&&str| line.contains("Waiting for containerd startup");
     if lines.iter().rev().take(10).filter(awaits_containerd).count() > 5 {
-        return Some(CONTAINERD_DOWN);
+        return Some(LogCause::Containerd);
     }
     let log_contains = |text: &&str| lines.iter().any(|line| line.contains(*text));
-    let known = KNOWN_FAILURES.iter().find(|(texts, _)| texts.iter().any(log_contains));
+    let known = PATTERNS.iter().find(|(_, texts)| texts.iter().any(log_contains));
     let is_unreachable = match failure_message(log) {
         Some(message) => CONNECTION_ERRORS.iter().any(|text| message.contains(text)),
         None => lines.iter().any(|line| reports_unreachable_server(line)),
     };
-    known.map(|(_, diagnosis)| *diagnosis).or(is_unreachable.then_some(UNREACHABLE_SERVER))
+    known.map(|(cause, _)| *cause).or(is_unreachable.then_some(LogCause::UnreachableServer))
 }
 
 fn reports_unreachable_server(line: &str) -> bool {
@@ -456,6 +369,13 @@ mod tests {
     }
 
     #[test]
+    fn a_server_is_not_blamed_for_the_password_of_another_node() {
+        let line = "unable to verify password for node a1: hash does not match";
+        assert_eq!(classify(line), Some(LogCause::UnverifiedNode));
+        assert_eq!(classify("error: Node password rejected"), Some(LogCause::NodePassword));
+    }
+
+    #[test]
     fn harmless_lines_are_not_diagnosed() {
         assert_eq!(diagnose("msg=\"Unknown flag --x found in config.yaml, skipping\""), None);
         assert_eq!(diagnose("level=info msg=\"NOSPACE disarmed successfully\""), None);
@@ -492,7 +412,10 @@ mod tests {
     #[test]
     fn an_unknown_fatal_error_is_not_blamed_on_the_network() {
         assert_eq!(diagnose("dial tcp: connection refused\nlevel=fatal msg=\"bad key\""), None);
-        assert_eq!(diagnose("level=fatal msg=\"no route to host\""), Some(UNREACHABLE_SERVER));
+        assert_eq!(
+            classify("level=fatal msg=\"no route to host\""),
+            Some(LogCause::UnreachableServer)
+        );
     }
 
     #[test]
@@ -501,7 +424,7 @@ mod tests {
             assert_eq!(diagnose(&format!("dial {peer}: connect: connection refused")), None);
         }
         let join = "failed to get CA certs: Get https://127.0.0.1:6444/cacerts: i/o timeout";
-        assert_eq!(diagnose(join), Some(UNREACHABLE_SERVER));
+        assert_eq!(classify(join), Some(LogCause::UnreachableServer));
     }
 
     #[test]
@@ -524,6 +447,6 @@ mod tests {
     #[test]
     fn a_containerd_that_stays_down_is_not_taken_for_an_unreachable_server() {
         let line = "msg=\"Waiting for containerd startup: dial unix: connection refused\"\n";
-        assert_eq!(diagnose(&line.repeat(20)), Some(CONTAINERD_DOWN));
+        assert_eq!(classify(&line.repeat(20)), Some(LogCause::Containerd));
     }
 }

@@ -64,6 +64,12 @@ pub fn failure_message(log: &str) -> Option<&str> {
     lines.into_iter().skip(start).find(|line| is_fatal(line)).map(strip_journal_prefix)
 }
 
+/// Returns whether `line` is one of the errors with which K3s exits when its store has no leader.
+pub(crate) fn reports_leader_loss(line: &str) -> bool {
+    let errors = ["leaderelection lost", "Leaderelection lost", "leader election lost"];
+    errors.iter().any(|it| line.contains(it))
+}
+
 /// Returns whether a line must be shown, however long ago it was logged.
 pub(super) fn names_cause(line: &str) -> bool {
     is_fatal(line) || line.contains("critical configuration mismatched")

@@ -1,5 +1,6 @@
 //! Quotes the lines of a log that explain why a service failed.
 
+use k3sup_rs_cluster::k3s::diagnose::{LogCause, classify};
 use k3sup_rs_cluster::k3s::log::{failure_message, relevant_lines};
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::logs::{
@@ -62,7 +63,7 @@ impl QuoteReader<'_, '_> {
         let log = self.last_lines(service, node.log_lines()).await?;
         let mut quotes = vec![node.explain_log(service, &log)?];
         let cause = failure_message(&log).unwrap_or_default();
-        if (cause.contains(CONTAINERD) || quotes.concat().contains("containerd: exit status"))
+        if (cause.contains(CONTAINERD) || classify(&log) == Some(LogCause::Containerd))
             && let Some(query) = containerd_log(&writer, layout, SEARCHED_LINES)
         {
             quotes.extend(self.quote_component(query, CONTAINERD).await);
