@@ -56,11 +56,9 @@ pub(super) fn check_interface(inspection: &HostInspection) -> Option<Finding> {
         "set `flannel-iface` to one of its interfaces ({}), or remove it",
         others.join(", ")
     );
-    Some(
-        Finding::failure(Check::Route, "no interface", message)
-            .with_action(Remedy::manual(action))
-            .forceable(),
-    )
+    let why = "K3s sends the traffic of pods through this interface, and does not start without it";
+    let finding = Finding { why, ..Finding::failure(Check::Route, "no interface", message) };
+    Some(finding.with_action(Remedy::manual(action)).forceable())
 }
 
 /// Returns a warning for each route that overlaps a network of the cluster and is not part of it.

@@ -242,7 +242,7 @@ fn describe_holder(port_listener: &PortListener) -> String {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::layout::{Distribution, Layout};
+    use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, ServerComponents};
     use k3sup_rs_cluster::protocol::{PathFacts, PathKind};
 
     use super::*;
@@ -287,6 +287,31 @@ mod tests {
         assert_eq!(taken(8, Some(7)), [observation(Some("nginx (pid 8)"))]);
         assert_eq!(taken(8, None), taken(8, Some(7)));
         assert_eq!(taken(7, Some(7)), [observation(None)]);
+    }
+
+    #[test]
+    fn the_kubelet_that_a_running_k3s_has_started_is_its_own() {
+        let k3s = K3sNode {
+            binary: String::new(),
+            data_dir: String::new(),
+            kubeconfig: String::new(),
+            name: String::new(),
+            is_server: true,
+            has_kubelet: true,
+            duties: ServerComponents::default(),
+        };
+        let endpoint = ("10.0.0.1".to_owned(), 10250);
+        let location =
+            NodeLocation { k3s: Some(k3s), listeners: vec![endpoint.clone()], ..location() };
+        let holder = |active: bool| {
+            let kubelet = PortListener { pid: Some(8), process: Some("kubelet".to_owned()) };
+            let answers = vec![(listener(&endpoint), ReadResult::Listener(Some(kubelet)))];
+            let service =
+                ServiceFacts { active, starting: !active, pid: Some(7), ..ServiceFacts::default() };
+            ports(&location, &service, &host_state(answers)).remove(0).taken_by
+        };
+        assert_eq!(holder(true), None);
+        assert_eq!(holder(false).as_deref(), Some("kubelet (pid 8)"));
     }
 
     #[test]

@@ -397,4 +397,6 @@ fn a_missing_interface_of_the_pod_network_is_reported() {
     cluster.s3().missing_interface = Some(("eth9".to_owned(), vec!["eth0".to_owned()]));
     let problems = cluster.problems();
     assert!(problems[0].line().starts_with("s3: it has no interface eth9"), "{problems:#?}");
+    assert!(problems[0].why.contains("through this interface"), "{problems:#?}");
+    assert!(problems[0].action.as_ref().unwrap().contains("(eth0)"), "{problems:#?}");
 }
