@@ -261,9 +261,25 @@ fn a_single_server_keeps_sqlite_until_the_inventory_needs_etcd() {
     assert!(output.contains("nothing to change") && !db.join("etcd").exists(), "{output}");
     assert_eq!((others.processes(), others.files()), (before, files));
 
-    let output = others.up(&["-e", "{snapshot: {retention: 5}}"]);
+    // The hint of `restore` names the setting that needs etcd.
+    let file = others.lab.dir.path().join("mine-server1-1790000000");
+    let restore = ["restore", "--snapshot", file.to_str().unwrap()];
+    let refusal = others.run(&[&restore[..], &["-i", &others.adopted, "--yes"]].concat());
+    let text = shown(&refusal);
+    assert_eq!(refusal.status.code(), Some(6), "{text}");
+    let hint = text.lines().find(|it| it.contains("to restore a snapshot")).expect(&text);
+    let quoted: Vec<&str> = hint.split('`').skip(1).step_by(2).collect();
+    others.edit("    k3s_binary:", &format!("    {}\n    k3s_binary:", quoted[0]));
+    assert!(quoted[1].starts_with("k3sup-rs up") && hint.ends_with("again"), "{hint}");
+    let output = others.up(&[]);
     assert!(output.contains("migrate server1 from SQLite to etcd"), "{output}");
     assert!(db.join("state.db.migrated").exists(), "{output}");
+    // This stands in for the snapshot that the user has brought.
+    let saved = others.ok(&["snapshot", "save", "--name", "mine", "-i", &others.adopted]);
+    let name = saved.split_whitespace().find(|word| word.starts_with("mine")).expect(&saved);
+    std::fs::copy(db.join("snapshots").join(name), &file).unwrap();
+    others.operate(&restore);
+    assert_eq!(state(&others.lab)["resets"], 1);
 }
 
 #[test]

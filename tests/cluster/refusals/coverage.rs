@@ -52,7 +52,17 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ),
     ("ops/src/distribution/builtin/encryption.rs", &[NeedsPods]),
     ("ops/src/distribution/builtin/key_rotation.rs", &[NeedsOldRelease, NeedsDamage, NeedsDamage]),
-    ("ops/src/distribution/k3s/restore/check.rs", &[NeedsK3s; 6]),
+    (
+        "ops/src/distribution/k3s/restore/check.rs",
+        &[
+            NeedsK3s,
+            NeedsK3s,
+            NeedsK3s,
+            NeedsK3s,
+            NeedsK3s,
+            FollowedIn("a_single_server_keeps_sqlite_until_the_inventory_needs_etcd"),
+        ],
+    ),
     ("ops/src/distribution/k3s/restore/peer_url.rs", &[NeedsK3s]),
     ("ops/src/distribution/k3s/restore/versions.rs", &[NeedsK3s; 2]),
     ("ops/src/distribution/k3s/verify/mod.rs", &[NeedsK3s]),

@@ -133,7 +133,14 @@ pub(super) fn check_supported(
             let message = format!("{}: the server's datastore is not etcd", host.name);
             let remedy = Remedy::manual("add `snapshot: {retention: 5}` to the inventory")
                 .then(Remedy::up().which("then migrates a single server from SQLite to etcd"));
-            Err(Refusal::new(message, remedy.then_again()).unchanged(UNTOUCHED).into())
+            let remedy = remedy.to("restore a snapshot from a file or from S3").then_again();
+            let by_hand = Remedy::manual(
+                "stop K3s, put the copy back as server/db in its data directory, and start it",
+            );
+            Err(Refusal::new(message, remedy)
+                .or(by_hand.to("restore a copy of SQLite, of which K3s takes no snapshots"))
+                .unchanged(UNTOUCHED)
+                .into())
         }
         None => Ok(()),
     }
