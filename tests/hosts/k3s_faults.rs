@@ -1,9 +1,10 @@
-//! Faults on a real K3s of one server and one agent: a broken runtime, a refused drain and a full store.
+//! Faults on a real K3s: a wrong interface, a missing image of DNS, a broken runtime, a refused drain and a full store.
 
 use k3sup_rs::rpc::client::TlsFiles;
+use serde_json::json;
 
 use crate::fleet::Fleet;
-use crate::k3s::{binary, older_fleet};
+use crate::k3s::{self, binary, older_fleet};
 use crate::machines::Login;
 use crate::pods;
 use crate::support::store::Store;
@@ -19,6 +20,28 @@ fn fails(fleet: &Fleet, command: &str, more: &[&str]) -> String {
 
 fn kubectl(fleet: &Fleet, line: &str) -> String {
     fleet.on("server1", &format!("k3s kubectl --cache-dir=/dev/null {line}"))
+}
+
+#[test]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
+fn manual_real_k3s_hints_lead_to_a_first_cluster_with_dns() {
+    let mut fleet = k3s::fleet(&[("server1", 11, Login::Root)]);
+    let others = json!(["traefik", "metrics-server", "local-storage", "servicelb"]);
+    k3s::configure(&mut fleet, "disable", others);
+    k3s::configure(&mut fleet, "flannel-iface", json!("eth9"));
+    let refusal = fails(&fleet, "up", &["--yes"]);
+    let (_, names) = refusal.split_once("one of its interfaces (").expect(&refusal);
+    k3s::configure(&mut fleet, "flannel-iface", json!(names.split([',', ')']).next()));
+
+    // The hosts reach no registry, and lack the image of CoreDNS.
+    for _ in 0..2 {
+        let failure = fails(&fleet, "up", &["--yes", "-e", "manifests_timeout=45"]);
+        assert!(failure.contains("kube-system/coredns has no ready pod"), "{failure}");
+        assert!(failure.contains("in `k3s_airgap_images`"), "{failure}");
+    }
+    k3s::enable_components(&mut fleet, &[]);
+    let output = fleet.ok("up", &["--yes"]);
+    assert!(output.contains("1 of 1 application serves."), "{output}");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use serde_json::{Value as Json, json};
 
 use super::{
     assert_absent, assert_contains, config_map, create, get, job, object, owned_by, send,
-    set_pod_status, up, up_with, workload, write,
+    set_pod_status, set_status_of_pod, up, up_with, workload, write,
 };
 use crate::support::Lab;
 use crate::support::kubernetes::kubectl;
@@ -111,10 +111,10 @@ pub(super) fn warnings_and_missing_namespaces_are_reported(lab: &Lab) {
         object("v1", "Namespace", "locked", json!({ "metadata": { "labels": labels } }));
     let mut objects = [workload("Deployment", "web"), namespace];
     objects[0]["metadata"]["namespace"] = "locked".into();
-    assert_contains(
-        &up_with(lab, &objects[..1], &["--check"], 2),
-        "the namespace locked does not exist",
-    );
+    let output = up_with(lab, &objects[..1], &["--check"], 2);
+    assert_contains(&output, "the namespace locked does not exist");
+    assert_contains(&output, "the manifests and charts cannot be applied");
+    assert!(!output.contains("the playbook failed"), "{output}");
     assert_contains(
         &up_with(lab, &objects, &[], 0),
         "Deployment locked/web: would violate PodSecurity \"restricted",
@@ -150,15 +150,36 @@ pub(super) fn ordinary_edits_succeed(lab: &Lab) {
 }
 
 pub(super) fn an_edit_that_pods_do_not_see_is_announced(lab: &Lab) {
-    let mut reader = workload("Deployment", "reader");
-    reader["spec"]["replicas"] = 1.into();
-    reader["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
-        json!([{ "configMapRef": { "name": "level" } }]);
-    let settings =
-        |level: &str| object("v1", "ConfigMap", "level", json!({ "data": { "LEVEL": level } }));
-    let advice = "rollout restart deployment/reader`";
-    assert!(!up_with(lab, &[settings("info"), reader.clone()], &[], 0).contains(advice));
-    assert_contains(&up_with(lab, &[settings("debug"), reader], &[], 0), advice);
+    let objects = |level: &str, unread: &str, replicas: u8| {
+        let mut reader = workload("Deployment", "reader");
+        reader["spec"]["replicas"] = replicas.into();
+        let source = json!({ "configMapKeyRef": { "name": "level", "key": "level" } });
+        reader["spec"]["template"]["spec"]["containers"][0]["env"] =
+            json!([{ "name": "LEVEL", "valueFrom": source }]);
+        let data = json!({ "data": { "level": level, "unread": unread } });
+        [object("v1", "ConfigMap", "level", data), reader]
+    };
+    let advice = "`kubectl -n default rollout restart deployment/reader`";
+    let run = |id: &str| {
+        let container = json!({ "name": "app", "containerID": id, "state": { "running": {} } });
+        json!({ "containerStatuses": [container] })
+    };
+    up_with(lab, &objects("info", "a", 1), &[], 0);
+    set_status_of_pod(lab, "app=reader", &run("containerd://1"));
+    let pod = kubectl(lab, "get pods -o name -l app=reader");
+    assert!(!up_with(lab, &objects("info", "b", 1), &[], 0).contains(advice));
+    let edited = objects("debug", "b", 2);
+    assert_contains(&up_with(lab, &edited, &["--check"], 7), advice);
+    assert_contains(&up_with(lab, &edited, &[], 0), advice);
+    assert_contains(&up_with(lab, &edited, &["--check"], 0), advice);
+
+    // A container that starts again reads the new value.
+    let status = json!({ "status": run("containerd://2") });
+    kubectl(lab, &format!("patch {pod} --subresource status -p '{status}'"));
+    assert!(!up_with(lab, &edited, &[], 0).contains(advice));
+    up_with(lab, &objects("debug", "c", 2), &[], 0);
+    let record = "-n kube-system get configmap k3sup-rs-rollouts --ignore-not-found -o yaml";
+    assert!(!kubectl(lab, record).contains("containerd://"));
 }
 
 pub(super) fn a_secret_stays_masked_once_the_inventory_has_lost_it(lab: &Lab) {

@@ -40,5 +40,5 @@ pub mod __private {
         Cordons, abandon_maintenance, lasting_budgets, resume_applications, stop_applications,
     };
     pub use crate::manifests::applying::rollout_entries;
-    pub use crate::rollouts::{replacement_note, stranded_entry};
+    pub use crate::rollouts::{PACKAGED_DNS, failure_entry, replacement_note, stranded_entry};
 }

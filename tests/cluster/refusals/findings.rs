@@ -64,7 +64,10 @@ const FILES: &[(&str, Coverage)] = &[
     ("cluster/src/checks/network.rs", Faults(&["peer-port-blocked", "large-packets-lost"])),
     ("cluster/src/checks/nodes.rs", Faults(&["stopped", "hung", "kubelet-missing"])),
     ("cluster/src/checks/requirements.rs", NeedsMachine),
-    ("cluster/src/checks/routes.rs", NeedsNetwork),
+    (
+        "cluster/src/checks/routes.rs",
+        FollowedIn("manual_real_k3s_hints_lead_to_a_first_cluster_with_dns"),
+    ),
     ("cluster/src/checks/secrets.rs", NeedsDamage),
     ("cluster/src/checks/snapshots.rs", NeedsDamage),
     ("cluster/src/checks/store.rs", Faults(&["nospace-alarm"])),
@@ -78,7 +81,10 @@ const FILES: &[(&str, Coverage)] = &[
     ),
     ("cluster/src/health/nodes.rs", Faults(&["cordoned", "kubelet-port-blocked", "runc-broken"])),
     ("cluster/src/health/objects.rs", FollowedIn("doctor_finds_stale_dns_and_dead_extensions")),
-    ("cluster/src/health/workloads.rs", NeedsDecision),
+    (
+        "cluster/src/health/workloads.rs",
+        FollowedIn("the_advice_for_localhost_and_a_missed_edit_opens_the_service"),
+    ),
     (
         "ops/src/preflight/backups.rs",
         FollowedIn("a_snapshot_from_before_a_rotation_elsewhere_is_superseded"),

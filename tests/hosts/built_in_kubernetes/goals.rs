@@ -25,6 +25,8 @@ pub fn run_scenarios(cluster: &mut Cluster, release: &str, versions: [&str; 2]) 
         a_failure_ends_with_its_exemption_or_its_manifest(cluster),
         a_port_that_no_longer_matches_its_service_fails(cluster),
         a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster),
+        the_advice_for_localhost_and_a_missed_edit_opens_the_service(cluster),
+        the_advice_for_a_failed_job_runs_it_again(cluster),
         a_later_failure_is_only_counted(cluster),
         the_advice_for_a_downgrade_undoes_the_upgrade(cluster, release, versions),
     ];
@@ -78,6 +80,26 @@ fn up(cluster: &mut Cluster, objects: &[Json], options: &[&str], code: i32) -> S
 #[track_caller]
 fn assert_has(output: &str, expected: &str) {
     assert!(output.contains(expected), "expected `{expected}` in {output}");
+}
+
+/// Runs the kubectl command in `output` that has `words`.
+#[track_caller]
+fn follow(cluster: &Cluster, output: &str, words: &str) {
+    let mut commands = output.split('`').filter_map(|it| it.strip_prefix("kubectl "));
+    cluster.kubectl(commands.find(|it| it.contains(words)).expect(output));
+}
+
+/// Returns the `ConfigMap` `settings` with the variable `VALUE`.
+fn settings(value: &str) -> Json {
+    let metadata = json!({ "name": "settings" });
+    json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": { "VALUE": value } })
+}
+
+/// Returns a pod whose `script` gets the variable of [`settings`].
+fn pod_with_settings(script: &str) -> Json {
+    let mut pod = pod(script);
+    pod["containers"][0]["envFrom"] = json!([{ "configMapRef": { "name": "settings" } }]);
+    pod
 }
 
 fn healthy_deployments_raise_no_alarm(cluster: &mut Cluster) {
@@ -206,6 +228,36 @@ fn a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster: &mut Cluster) {
     up(cluster, &on("server-1"), &IMPATIENT, 2);
     assert_has(&up(cluster, &on("server-1"), &IMPATIENT, 2), "default/radio has lost its pods");
     up(cluster, &on("server1"), &[], 0);
+}
+
+fn the_advice_for_localhost_and_a_missed_edit_opens_the_service(cluster: &mut Cluster) {
+    let objects = |address: &str| {
+        let web = workload("Deployment", "local", |it| {
+            it["template"]["spec"] = pod_with_settings("httpd -f -p $VALUE:8080 -h /");
+        });
+        [settings(address), web, service("local", 8080)]
+    };
+    let output = up(cluster, &objects("127.0.0.1"), &IMPATIENT, 2);
+    assert_has(&output, "that its pods listen on more than localhost");
+    assert_has(&cluster.run("doctor", &["--output", "json"]).1, "not only on localhost");
+    let output = up(cluster, &objects("0.0.0.0"), &["-e", "manifests_timeout=1"], 2);
+    follow(cluster, &output, "rollout restart");
+    let output = up(cluster, &objects("0.0.0.0"), &[], 0);
+    assert!(!output.contains("rollout restart"), "{output}");
+}
+
+fn the_advice_for_a_failed_job_runs_it_again(cluster: &mut Cluster) {
+    let objects = |code: &str| {
+        let mut pod = pod_with_settings("exit $VALUE");
+        pod["restartPolicy"] = json!("Never");
+        let spec = json!({ "backoffLimit": 0, "ttlSecondsAfterFinished": 3600, "template": { "spec": pod } });
+        [settings(code), object("batch/v1", "Job", "migrate", spec)]
+    };
+    let output = up(cluster, &objects("1"), &[], 2);
+    assert!(!output.contains("only slow"), "{output}");
+    follow(cluster, &output, "delete job");
+    up(cluster, &objects("0"), &[], 0);
+    cluster.wait_for_output("get job migrate -o jsonpath={.status.succeeded}", "1");
 }
 
 fn a_later_failure_is_only_counted(cluster: &mut Cluster) {

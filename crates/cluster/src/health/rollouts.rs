@@ -18,6 +18,8 @@ pub struct Applications {
     pub workloads: Vec<WorkloadState>,
     /// The rollouts that the cluster records as pending.
     pub rollouts: Vec<Rollout>,
+    /// The warning for each workload whose pods have missed an edit of a `ConfigMap` or Secret.
+    pub outdated: BTreeMap<String, String>,
 }
 
 /// The rollout of one object. Objects are named `Kind namespace/name`.
@@ -38,6 +40,10 @@ pub struct Rollout {
     pub ready_for: Option<Duration>,
     /// Whether one of its containers has crashed recently.
     pub has_crashed: bool,
+    /// Whether it has failed, or one of its containers has crashed or cannot start.
+    pub has_failure: bool,
+    /// Whether a run waits for it, but succeeds without it.
+    pub is_optional: bool,
     /// A pod of an outdated revision that Kubernetes would never replace.
     pub stuck_pod: Option<String>,
     /// The ports of a Service, and whether its pods declare only other ports.

@@ -10,13 +10,14 @@ use super::charts::{self, Installation};
 use super::ledger::{Entry, Ledger};
 use super::planning::{dry_run, is_partial, unknown_kind, validate_alone};
 use super::pruning::{StaleObject, stale_objects};
+use super::readers::Readings;
 use super::releases::{Releases, name_of};
 use super::resolving::resolve;
 use super::takeover::SharedObjects;
 use super::unchanged::is_applied;
 use super::{
-    Desired, FIELD_MANAGER, apply_path, find, handover, is_invalid, ownership, references,
-    services, successors, uid,
+    Desired, FIELD_MANAGER, apply_path, find, handover, is_invalid, ownership, services,
+    successors, uid,
 };
 use crate::client::{POLL_INTERVAL, retry};
 use crate::discovery::Discovery;
@@ -39,15 +40,35 @@ pub(crate) async fn apply(
     timeout: Option<Duration>,
     warnings: &mut Vec<String>,
 ) -> Result<(), ApiError> {
-    let (desired, ledger, edited) = retry(|| record(client, set)).await?;
-    for chart in retry(|| handover::charts_to_detach(client, &desired)).await? {
+    let (desired, ledger) = retry(|| record(client, set)).await?;
+    let readings = Box::pin(Readings::start(client, set, &desired)).await;
+    let result = Box::pin(apply_recorded(client, set, &desired, ledger, timeout, warnings)).await;
+    let finished = match readings {
+        Ok(Some(readings)) => readings.finish(client).await,
+        other => other.map(drop),
+    };
+    // The manifests may be what repairs the API, so this must not stop them.
+    if let Err(error) = finished {
+        warnings.push(format!("it is unknown whether running pods see the new settings: {error}"));
+    }
+    result
+}
+
+async fn apply_recorded(
+    client: &Client,
+    set: &ManifestSet,
+    desired: &[Desired<'_>],
+    ledger: Ledger,
+    timeout: Option<Duration>,
+    warnings: &mut Vec<String>,
+) -> Result<(), ApiError> {
+    for chart in retry(|| handover::charts_to_detach(client, desired)).await? {
         charts::set_detached(client, chart, true).await?;
     }
     warnings.extend(desired.iter().filter_map(|it| it.takeover.clone()));
     let uids = desired.iter().filter_map(|it| it.left_alone.as_ref().map(uid)).collect();
     let shared = SharedObjects::default();
-    let mut applier =
-        Applier { client, ledger, warnings, uids, charts: Vec::new(), shared, edited };
+    let mut applier = Applier { client, ledger, warnings, uids, charts: Vec::new(), shared };
     let mut pending: Vec<_> = desired.iter().filter(|it| it.left_alone.is_none()).collect();
     let mut releases = None;
     if let Some((helm, timeout)) = set.helm.as_ref().zip(timeout) {
@@ -59,7 +80,7 @@ pub(crate) async fn apply(
     let Some(timeout) = timeout else { return Ok(()) };
     let (ledger, uids) = (&applier.ledger, &applier.uids);
     let mut stale =
-        retry(|| stale_objects(client, ledger, &desired, &set.empty_sources, uids.clone())).await?;
+        retry(|| stale_objects(client, ledger, desired, &set.empty_sources, uids.clone())).await?;
     if failures.iter().all(|(new, error)| {
         is_invalid(error) && stale.iter().any(|old| services::replaces(&new.object, old))
     }) {
@@ -75,7 +96,7 @@ pub(crate) async fn apply(
         releases.record_ready().await?;
         releases.postpone_until_ready(&mut stale);
     }
-    Box::pin(successors::wait(client, &desired, &mut stale, timeout)).await?;
+    Box::pin(successors::wait(client, desired, &mut stale, timeout)).await?;
     for object in stale.iter().rev() {
         if object.is_deleted() {
             // A Job would orphan its pods by default.
@@ -92,17 +113,16 @@ pub(crate) async fn apply(
     ledger.empty_sources = ledger.next_empty_sources(&set.empty_sources, stale.is_empty());
     retry(|| ledger.write(client)).await?;
     if let Some(releases) = &mut releases {
-        Box::pin(releases.prune(&desired, &uids, timeout, warnings)).await?;
+        Box::pin(releases.prune(desired, &uids, timeout, warnings)).await?;
     }
     charts::wait(client, &charts, timeout, warnings).await
 }
 
-/// Adds the objects to the ledger before they are created, so that a killed run loses none. Also returns
-/// those whose specification is about to change.
+/// Adds the objects to the ledger before they are created, so that a killed run loses none.
 async fn record<'a>(
     client: &Client,
     set: &'a ManifestSet,
-) -> Result<(Vec<Desired<'a>>, Ledger, BTreeSet<String>), ApiError> {
+) -> Result<(Vec<Desired<'a>>, Ledger), ApiError> {
     let (desired, recorded) = resolve(client, set).await?;
     let mut ledger = recorded.clone();
     ledger.empty_sources = ledger.next_empty_sources(&set.empty_sources, ledger.entries.is_empty());
@@ -132,7 +152,7 @@ async fn record<'a>(
         pending.extend(is_edited.then(|| object.name.qualified()));
     }
     rollouts::pending::record(client, &pending, &BTreeSet::new()).await?;
-    Ok((desired, ledger, pending))
+    Ok((desired, ledger))
 }
 
 /// Returns whether applying `desired` may change more than the metadata of `live`.
@@ -162,8 +182,6 @@ struct Applier<'a> {
     uids: BTreeSet<String>,
     charts: Vec<Installation>,
     shared: SharedObjects,
-    /// The workloads and Services whose specification this run changes.
-    edited: BTreeSet<String>,
 }
 
 impl Applier<'_> {
@@ -237,10 +255,6 @@ impl Applier<'_> {
             client.apply(&apply_path(&path), &desired.object).await?
         };
         self.warnings.extend(desired.all_warnings(&warnings));
-        if live.get("data").is_some_and(|old| applied.get("data") != Some(old)) {
-            let outdated = references::describe_outdated(client, &desired.name, &self.edited);
-            self.warnings.extend(Box::pin(outdated).await.unwrap_or_default());
-        }
         // Only now does k3sup-rs share the fields that kubectl had set to the same values.
         prepare(client, &path, &applied, desired).await?;
         self.uids.insert(uid(&applied));

@@ -16,6 +16,7 @@ mod ownership;
 mod parsing;
 mod planning;
 mod pruning;
+mod readers;
 pub(crate) mod references;
 mod releases;
 mod resolving;

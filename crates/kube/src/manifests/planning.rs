@@ -18,7 +18,8 @@ use super::resolving::resolve;
 use super::takeover::SharedObjects;
 use super::unchanged::is_applied;
 use super::{
-    Desired, apply_path, handover, is_immutable, is_invalid, ownership, services, text, uid,
+    Desired, apply_path, handover, is_immutable, is_invalid, ownership, readers, services, text,
+    uid,
 };
 use crate::discovery::Discovery;
 use crate::{Client, escape};
@@ -120,7 +121,21 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     }
     report.changes.extend(releases.changes);
     report.warnings.extend(releases.warnings);
+    report.warnings.extend(Box::pin(outdated_pods(client, &comparisons)).await);
     Ok(report)
+}
+
+/// Returns the warnings about the running pods that would miss an edit.
+async fn outdated_pods(client: &Client, comparisons: &[Comparison<'_>]) -> Vec<String> {
+    let mut edits = Vec::new();
+    for comparison in comparisons {
+        if let (Some(live), Ok((next, _))) = (&comparison.live, &comparison.result)
+            && live != next
+        {
+            edits.push((&comparison.desired.name, live, next));
+        }
+    }
+    readers::predict(client, &edits).await.unwrap_or_default()
 }
 
 /// Returns the records that `install_once` needs, and the warnings about entries that lack it.

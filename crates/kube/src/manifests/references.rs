@@ -1,4 +1,4 @@
-//! Finds the pods that need an object to start their containers again, or to see its new content.
+//! Finds the pods that need an object to start their containers again.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,6 @@ use serde_json::Value as Json;
 
 use super::{text, uid};
 use crate::discovery::ObjectName;
-use crate::json::items;
-use crate::workloads::CONTROLLERS;
 use crate::{Client, escape};
 
 /// Returns a pod that refers to `object`, unless it has ended or its UID is among the `leaving`.
@@ -29,56 +27,6 @@ pub(super) async fn pod_that_needs(
             && pod.get("spec").is_some_and(|spec| refers_to(spec, object))
     });
     Ok(pod.map(|pod| text(pod, "/metadata/name").to_owned()))
-}
-
-/// Returns the warning for the workloads whose running pods do not see an edit of the `ConfigMap` or
-/// Secret `object`. Those in `edited` get new pods anyway.
-pub(super) async fn describe_outdated(
-    client: &Client,
-    object: &ObjectName,
-    edited: &BTreeSet<String>,
-) -> Result<Option<String>, ApiError> {
-    let (namespace, mut names) = (object.effective_namespace(), Vec::new());
-    for kind in CONTROLLERS {
-        let path =
-            format!("/apis/apps/v1/namespaces/{}/{}s", escape(namespace), kind.to_lowercase());
-        for workload in client.list::<Json>(&path).await? {
-            let name = text(&workload, "/metadata/name");
-            if copies_at_start(&workload, object)
-                && !edited.contains(&format!("{kind} {namespace}/{name}"))
-            {
-                names.push(format!("{}/{name}", kind.to_lowercase()));
-            }
-        }
-    }
-    Ok((!names.is_empty()).then(|| {
-        format!(
-            "{} has changed, but running pods keep the values that they have read from it; to apply it, run `kubectl -n {namespace} rollout restart {}`",
-            object.qualified(),
-            names.join(" ")
-        )
-    }))
-}
-
-/// Returns whether the pods of `workload` get `object` through variables or a `subPath`, neither of which
-/// the kubelet updates. Stakater's Reloader restarts a workload that has its annotation.
-fn copies_at_start(workload: &Json, object: &ObjectName) -> bool {
-    let annotations = workload.pointer("/metadata/annotations").and_then(Json::as_object);
-    let is_reloaded = annotations
-        .into_iter()
-        .flat_map(|it| it.keys())
-        .any(|it| it.contains("reloader.stakater.com/"));
-    let is_copied = |mount: &Json| {
-        let is_source =
-            |volume: &Json| volume.get("name") == mount.get("name") && refers_to(volume, object);
-        mount.get("subPath").is_some()
-            && items(workload, "/spec/template/spec/volumes").iter().any(is_source)
-    };
-    let mut containers = items(workload, "/spec/template/spec/containers").iter();
-    !is_reloaded
-        && workload.pointer("/spec/replicas").is_none_or(|it| it != 0)
-        && containers
-            .any(|it| refers_to(it, object) || items(it, "/volumeMounts").iter().any(is_copied))
 }
 
 /// Returns the fields, at any depth of a pod's specification, that name an object of `kind`.
@@ -115,26 +63,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn only_variables_and_sub_paths_miss_an_edit() {
-        let object = ObjectName {
-            kind: "ConfigMap".to_owned(),
-            name: "c".to_owned(),
-            ..ObjectName::default()
-        };
-        for (container, expected) in [
-            (json!({ "envFrom": [{ "configMapRef": { "name": "c" } }] }), true),
-            (json!({ "envFrom": [{ "secretRef": { "name": "c" } }] }), false),
-            (json!({ "volumeMounts": [{ "name": "v", "subPath": "key" }] }), true),
-            (json!({ "volumeMounts": [{ "name": "v" }] }), false),
-        ] {
-            let volume = json!({ "name": "v", "configMap": { "name": "c" } });
-            let pod = json!({ "containers": [container], "volumes": [volume] });
-            let workload = json!({ "spec": { "template": { "spec": pod } } });
-            assert_eq!(copies_at_start(&workload, &object), expected, "{container}");
-        }
-    }
 
     #[test]
     fn references_are_found_by_kind_and_name() {

@@ -8,6 +8,7 @@ use super::normalizing::remove;
 use super::{Desired, find, items, sorted, text, uid};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
+use crate::rollouts::{failure_entry, pending};
 
 /// Returns the objects to apply, in order, and the ledger. In both, a cluster-scoped object has no
 /// namespace.
@@ -21,6 +22,7 @@ pub(super) async fn resolve<'a>(
     });
     let mut objects = sorted(parsed.collect());
     let mut ledger = Ledger::read(client, ledger::NAME).await?;
+    forget_failed_jobs(client, &mut ledger).await?;
     let mut discovery = Discovery::new(client);
     for entry in &mut ledger.entries {
         if is_cluster_scoped(&mut discovery, &entry.name).await? {
@@ -37,6 +39,20 @@ pub(super) async fn resolve<'a>(
     Box::pin(super::chart_settings::complete(client, &mut discovery, &mut objects)).await?;
     Box::pin(super::handover::decide(client, &mut discovery, &mut objects, &ledger)).await?;
     Ok((objects, ledger))
+}
+
+/// Lets a Job that has failed run again, although it has removed itself like one that is done.
+async fn forget_failed_jobs(client: &Client, ledger: &mut Ledger) -> Result<(), ApiError> {
+    if ledger.entries.iter().all(|entry| entry.digest.is_none()) {
+        return Ok(());
+    }
+    let pending = pending::read(client).await?;
+    for entry in &mut ledger.entries {
+        if failure_entry(&entry.name.qualified()).is_some_and(|it| pending.contains(&it)) {
+            entry.digest = None;
+        }
+    }
+    Ok(())
 }
 
 async fn is_cluster_scoped(

@@ -16,6 +16,9 @@ const UNREADY_TIME: Duration = Duration::from_secs(10);
 /// The time after a failed liveness probe in which the next failure would show. The default period is 10 s.
 const LIVENESS_TIME: Duration = Duration::from_secs(25);
 
+/// The time in which the nodes of a new cluster lose the taints with which they register.
+const SCHEDULING_TIME: Duration = Duration::from_secs(30);
+
 type Problem = (WorkloadCause, String);
 
 /// The objects of a cluster that bear on its rollouts.
@@ -30,7 +33,7 @@ pub(super) struct Situation<'a> {
     pub(super) policies: &'a [NetworkPolicy],
 }
 
-fn is_live(pod: &Pod) -> bool {
+pub(super) fn is_live(pod: &Pod) -> bool {
     !pod.has_finished() && pod.metadata.deletion_timestamp.is_none()
 }
 
@@ -67,6 +70,30 @@ impl Situation<'_> {
             .then(|| self.rollout(format!("{kind} {namespace}/{name}"), &[], state))
     }
 
+    /// Returns the rollout of a Deployment that K3s creates itself. It fails only if a pod cannot get its image,
+    /// or has started and does not serve: a later step may add a node for it, and its download may be slow.
+    pub(super) fn packaged(&self, namespace: &str, name: &str) -> Rollout {
+        let object = format!("Deployment {namespace}/{name}");
+        let Some(mut rollout) = self.object("Deployment", namespace, name) else {
+            let state = RolloutState::Degraded("has not been created by K3s".to_owned());
+            return self.rollout(object, &[], state);
+        };
+        let pods = self.pods_of(&object);
+        let lacks_node =
+            |pod: &&Pod| pod.scheduling_problem().is_some() && pod.metadata.age() > SCHEDULING_TIME;
+        if !pods.is_empty() && pods.iter().all(lacks_node) {
+            rollout.state = RolloutState::Complete;
+        }
+        rollout.is_optional =
+            !rollout.has_failure && pods.iter().all(|pod| pod.status.phase == "Pending");
+        rollout
+    }
+
+    fn pods_of(&self, workload: &str) -> Vec<&Pod> {
+        let is_own = |pod: &&Pod| is_live(pod) && name_of(pod).is_some_and(|it| it == workload);
+        self.pods.iter().filter(is_own).collect()
+    }
+
     /// Returns the rollouts of the workloads of a Helm release.
     pub(super) fn release(&self, namespace: &str, name: &str) -> Vec<Rollout> {
         let parts =
@@ -95,6 +122,7 @@ impl Situation<'_> {
     fn rollout(&self, object: String, pods: &[&Pod], state: RolloutState) -> Rollout {
         let mut rollout = Rollout::default();
         let has_failure = pods.iter().any(|pod| pod.failure().is_some());
+        rollout.has_failure = has_failure || matches!(state, RolloutState::Failed(_));
         rollout.state = match state {
             RolloutState::Complete => RolloutState::Complete,
             RolloutState::Failed(text) => RolloutState::Failed(format!("{object} {text}")),
@@ -112,8 +140,7 @@ impl Situation<'_> {
 
     fn controller(&self, kind: &str, controller: &Controller) -> Rollout {
         let object = format!("{kind} {}", controller.metadata.qualified_name());
-        let is_own = |pod: &&Pod| is_live(pod) && name_of(pod).is_some_and(|it| it == object);
-        let pods: Vec<&Pod> = self.pods.iter().filter(is_own).collect();
+        let pods = self.pods_of(&object);
         let rejection =
             controller.replica_failure().map(|it| (WorkloadCause::Cluster, it.to_owned()));
         let problem = self.problem(&pods).or(rejection);
@@ -168,6 +195,10 @@ impl Situation<'_> {
             RolloutState::Degraded(format!(
                 "selects no pod, not even those of {workload}; check its `selector`"
             ))
+        } else if serves && service.awaits_load_balancer() {
+            RolloutState::Degraded(
+                "has no external address yet; it needs a load balancer that has its ports or an address free, such as K3s's ServiceLB or MetalLB".to_owned(),
+            )
         } else if serves || pods.is_empty() || service.spec.publish_not_ready_addresses {
             RolloutState::Complete
         } else {

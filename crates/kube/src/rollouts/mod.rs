@@ -4,6 +4,7 @@
 //! loses it. The control node removes the entry once it has seen the object serve.
 
 mod assessment;
+pub(crate) mod outdated;
 pub(crate) mod pending;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,15 @@ pub fn stranded_entry(entry: &str) -> Option<String> {
     entry.strip_prefix("DaemonSet ").map(|name| format!("{STRANDED} {name}"))
 }
 
+/// The entry for the `CoreDNS` that K3s deploys itself.
+pub const PACKAGED_DNS: &str = "Packaged Deployment kube-system/coredns";
+
+/// Returns the entry by which later runs remember that `object` has failed, if it is a Job. One that removes
+/// itself would otherwise count as done.
+pub fn failure_entry(object: &str) -> Option<String> {
+    object.starts_with("Job ").then(|| format!("Failed {object}"))
+}
+
 /// Returns whether the objects of this kind have a rollout.
 pub(crate) fn is_followed(name: &ObjectName) -> bool {
     match name.group() {
@@ -58,16 +68,13 @@ fn path(entry: &str, api: &str) -> String {
 
 /// Reads the applications and their pending rollouts.
 pub(crate) async fn read(client: &Client) -> Result<Applications, ApiError> {
-    let ((nodes, pods, services), entries) =
-        futures::try_join!(workloads::read_objects(client), pending::read(client))?;
+    let ((nodes, pods, services), record) =
+        futures::try_join!(workloads::read_objects(client), pending::Record::read(client))?;
     let mut applications = Applications::default();
     applications.workloads = workloads::read_with(client, &nodes, &pods, &services).await?;
-    if !entries.is_empty() {
-        let mut controllers = Vec::new();
-        for kind in CONTROLLERS {
-            controllers
-                .extend(list_controllers(client, kind).await?.into_iter().map(|it| (kind, it)));
-        }
+    applications.outdated = outdated::read(client, &record.outdated, &pods).await?;
+    if !record.pending.is_empty() {
+        let controllers = read_controllers(client).await?;
         let situation = Situation {
             nodes: &nodes,
             pods: &pods,
@@ -76,7 +83,7 @@ pub(crate) async fn read(client: &Client) -> Result<Applications, ApiError> {
             events: &list(client, WARNINGS).await?,
             policies: &list(client, "/apis/networking.k8s.io/v1/networkpolicies").await?,
         };
-        for entry in entries {
+        for entry in record.pending {
             let mut rollouts = assess(client, &situation, &entry).await?;
             // An entry whose objects are gone has nothing left to wait for.
             rollouts.resize_with(rollouts.len().max(1), Rollout::default);
@@ -90,6 +97,15 @@ pub(crate) async fn read(client: &Client) -> Result<Applications, ApiError> {
     Ok(applications)
 }
 
+/// Returns each controller with its kind.
+async fn read_controllers(client: &Client) -> Result<Vec<(&'static str, Controller)>, ApiError> {
+    let mut controllers = Vec::new();
+    for kind in CONTROLLERS {
+        controllers.extend(list_controllers(client, kind).await?.into_iter().map(|it| (kind, it)));
+    }
+    Ok(controllers)
+}
+
 async fn assess(
     client: &Client,
     situation: &Situation<'_>,
@@ -97,6 +113,7 @@ async fn assess(
 ) -> Result<Vec<Rollout>, ApiError> {
     let (kind, namespace, name) = split(entry);
     Ok(match kind {
+        _ if entry == PACKAGED_DNS => vec![situation.packaged(namespace, name)],
         RELEASE => situation.release(namespace, name),
         STRANDED => situation.stranded(namespace, name).into_iter().collect(),
         "HelmChart" => {

@@ -12,8 +12,23 @@ use crate::manifests::apply_path;
 
 const PATH: &str = "/api/v1/namespaces/kube-system/configmaps/k3sup-rs-rollouts";
 
+/// The contents of the `ConfigMap`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Record {
+    /// The objects and releases that have not been seen to serve.
+    pub(crate) pending: BTreeSet<String>,
+    /// The containers that have missed an edit, each as an [`super::outdated::entry`].
+    pub(crate) outdated: BTreeSet<String>,
+}
+
+impl Record {
+    pub(crate) async fn read(client: &Client) -> Result<Self, ApiError> {
+        Ok(decode(&client.find(PATH).await?.unwrap_or_default()))
+    }
+}
+
 pub(crate) async fn read(client: &Client) -> Result<BTreeSet<String>, ApiError> {
-    Ok(decode(&client.find(PATH).await?.unwrap_or_default()))
+    Ok(Record::read(client).await?.pending)
 }
 
 /// Adds the entries `pending`, and removes those in `finished`.
@@ -22,29 +37,49 @@ pub(crate) async fn record(
     pending: &BTreeSet<String>,
     finished: &BTreeSet<String>,
 ) -> Result<(), ApiError> {
+    update(client, |record| record.pending = &(&record.pending | pending) - finished).await
+}
+
+/// Replaces the containers that have missed an edit.
+pub(crate) async fn set_outdated(
+    client: &Client,
+    entries: &BTreeSet<String>,
+) -> Result<(), ApiError> {
+    update(client, |record| record.outdated.clone_from(entries)).await
+}
+
+async fn update(client: &Client, edit: impl Fn(&mut Record) + Sync) -> Result<(), ApiError> {
     retry(|| async {
-        let recorded = read(client).await?;
-        match &(&recorded | pending) - finished {
-            entries if entries == recorded => Ok(()),
-            entries if entries.is_empty() => client.delete(PATH).await,
-            entries => {
-                client.write(ApiVerb::Apply, &apply_path(PATH), &encode(entries)).await.map(drop)
-            }
+        let recorded = Record::read(client).await?;
+        let mut record = recorded.clone();
+        edit(&mut record);
+        if record == recorded {
+            Ok(())
+        } else if record == Record::default() {
+            client.delete(PATH).await
+        } else {
+            client.write(ApiVerb::Apply, &apply_path(PATH), &encode(record)).await.map(drop)
         }
     })
     .await
 }
 
-fn decode(map: &Json) -> BTreeSet<String> {
-    text(map, "/data/pending").lines().map(str::to_owned).collect()
+fn decode(map: &Json) -> Record {
+    let lines = |pointer: &str| text(map, pointer).lines().map(str::to_owned).collect();
+    Record { pending: lines("/data/pending"), outdated: lines("/data/outdated") }
 }
 
-fn encode(entries: BTreeSet<String>) -> Json {
+fn encode(Record { pending, outdated }: Record) -> Json {
+    let lists = [("pending", pending), ("outdated", outdated)].into_iter();
+    let data: Json = lists
+        .filter(|(_, entries)| !entries.is_empty())
+        .map(|(key, entries)| (key, Vec::from_iter(entries).join("\n")))
+        .collect();
     json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
         "metadata": { "name": "k3sup-rs-rollouts", "namespace": "kube-system" },
-        "data": { "pending": Vec::from_iter(entries).join("\n") },
+        "data": data,
     })
 }
 
@@ -56,11 +91,21 @@ mod tests {
     fn format_1_is_read_and_written() {
         let stored: Json =
             serde_json::from_str(include_str!("fixtures/k3sup-rs-rollouts.json")).unwrap();
-        let entries = decode(&stored);
+        let record = decode(&stored);
         assert_eq!(
-            Vec::from_iter(&entries),
+            Vec::from_iter(&record.pending),
             ["Deployment shop/web", "Helm release shop/db", "Stranded DaemonSet shop/log"]
         );
-        assert_eq!(encode(entries), stored);
+        assert_eq!(encode(record), stored);
+    }
+
+    #[test]
+    fn outdated_containers_are_read_and_written() {
+        let stored: Json =
+            serde_json::from_str(include_str!("fixtures/k3sup-rs-rollouts-outdated.json")).unwrap();
+        let record = decode(&stored);
+        assert!(record.pending.contains(crate::rollouts::PACKAGED_DNS));
+        assert_eq!(Vec::from_iter(&record.outdated), ["Secret shop/db containerd://5f2c"]);
+        assert_eq!(encode(record), stored);
     }
 }

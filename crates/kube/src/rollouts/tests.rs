@@ -1,5 +1,7 @@
 //! Tests of the assessment of rollouts.
 
+use std::collections::BTreeSet;
+
 use serde_json::json;
 
 use super::assessment::stuck_pod;
@@ -157,4 +159,70 @@ fn a_service_needs_a_ready_pod_only_if_it_selects_any() {
     let situation = Situation { nodes, pods: &pods, services, ..Situation::default() };
     let state = situation.object("Service", "shop", "db").unwrap().state;
     assert!(matches!(state, RolloutState::Degraded(_)), "{state:?}");
+}
+
+#[test]
+fn a_load_balancer_without_an_address_is_mentioned() {
+    for (ingress, is_complete) in [(json!([]), false), (json!([{ "ip": "192.0.2.1" }]), true)] {
+        let services: &[Service] = &[parse(json!({
+            "metadata": { "name": "db", "namespace": "shop" },
+            "spec": { "type": "LoadBalancer", "selector": { "app": "db" } },
+            "status": { "loadBalancer": { "ingress": ingress } },
+        }))];
+        let (pods, nodes) = (&pods(&[("new", "ready")]), &[node("a").state()]);
+        let situation = Situation { nodes, pods, services, ..Situation::default() };
+        let state = situation.object("Service", "shop", "db").unwrap().state;
+        assert_eq!(state == RolloutState::Complete, is_complete, "{state:?}");
+    }
+}
+
+#[test]
+fn a_packaged_deployment_fails_a_run_only_if_no_later_step_would_make_it_serve() {
+    let ready = [node("a").state()];
+    // The last value says whether the run may succeed without it.
+    for (state, nodes, expected, is_optional) in [
+        ("ready", &ready[..], "Complete", false),
+        ("ImagePullBackOff", &ready[..], "has no ready pod (ImagePullBackOff)", false),
+        ("unready", &ready[..], "Pending", false),
+        ("ContainerCreating", &ready[..], "Pending", true),
+        ("Unschedulable", &ready[..], "Complete", true),
+        ("ContainerCreating", &[][..], "Complete", true),
+    ] {
+        let mut pods = pods(&[("new", state)]);
+        "Deployment".clone_into(&mut pods[0].metadata.owner_references[0].kind);
+        if pods[0].status.phase.is_empty() {
+            "Pending".clone_into(&mut pods[0].status.phase);
+        }
+        let controllers = &[("Deployment", set(json!({ "replicas": 1 }), &pods))];
+        let situation = Situation { nodes, pods: &pods, controllers, ..Situation::default() };
+        let rollout = situation.packaged("shop", "db");
+        assert!(format!("{:?}", rollout.state).contains(expected), "{state}: {rollout:?}");
+        assert_eq!(rollout.is_optional, is_optional, "{state}");
+    }
+    let missing = Situation { nodes: &ready, ..Situation::default() }.packaged("shop", "db");
+    assert!(matches!(missing.state, RolloutState::Degraded(_)), "{missing:?}");
+}
+
+#[test]
+fn a_missed_edit_is_reported_with_a_working_command_until_its_container_has_ended() {
+    let entries = BTreeSet::from([outdated::entry("ConfigMap shop/level", "containerd://1")]);
+    let manual = json!({ "updateStrategy": { "type": "OnDelete" } });
+    let restart = Some("`kubectl -n shop rollout restart statefulset/db`");
+    for (spec, id, revision, ready, expected) in [
+        (json!({ "replicas": 3 }), 1, "new", "True", restart),
+        (manual, 1, "old", "True", Some("`kubectl -n shop delete pod db-0`")),
+        (json!({}), 1, "old", "True", None),
+        (json!({}), 1, "old", "False", restart),
+        (json!({}), 2, "new", "True", None),
+    ] {
+        let mut pods = pods(&[(revision, "ready")]);
+        pods[0].status = parse(json!({
+            "conditions": [{ "type": "Ready", "status": ready }],
+            "initContainerStatuses": [{ "containerID": format!("containerd://{id}") }],
+        }));
+        let controllers = [("StatefulSet", set(spec, &pods))];
+        let warnings = outdated::describe(outdated::find(&entries, &pods), &controllers);
+        let warning = warnings.get("StatefulSet shop/db");
+        assert_eq!(warning.and_then(|it| it.get(it.find('`')?..)), expected, "{warning:?}");
+    }
 }

@@ -97,6 +97,12 @@ impl History {
         self.operations.iter().rev().take_while(is_attempt).count()
     }
 
+    /// Returns whether no operation has succeeded, and one before the run `id` is unfinished.
+    pub(super) fn has_only_failed(&self, id: &str) -> bool {
+        self.operations.iter().all(|it| it.exit != Some(0))
+            && self.operations.iter().any(|it| it.is_unfinished && it.id != id)
+    }
+
     /// Removes the entry of a run that has changed nothing.
     pub(super) fn forget(&mut self, id: &str) {
         self.operations.retain(|operation| operation.id != id);

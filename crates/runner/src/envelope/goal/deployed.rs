@@ -6,14 +6,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k3sup_rs_cluster::__private::{Applications, Rollout, RolloutState};
+use k3sup_rs_cluster::health::WorkloadState;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{ApiAction, ApiAnswer, ApiError};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
-use k3sup_rs_kube::__private::{replacement_note, rollout_entries, stranded_entry};
+use k3sup_rs_kube::__private::{
+    PACKAGED_DNS, failure_entry, replacement_note, rollout_entries, stranded_entry,
+};
 
 use super::course::{Course, problem};
-use super::{conclusion, count, describe_applications};
+use super::{advice, conclusion, count, describe_applications, dns};
 use crate::Run;
 use crate::envelope::Envelope;
 use crate::event::Event;
@@ -41,7 +44,7 @@ fn with_stranded(entries: impl IntoIterator<Item = String>) -> BTreeSet<String> 
     entries.into_iter().flat_map(|entry| [stranded_entry(&entry), Some(entry)]).flatten().collect()
 }
 
-fn setting(run: &Run<'_>, expression: &str) -> Option<String> {
+pub(super) fn setting(run: &Run<'_>, expression: &str) -> Option<String> {
     let server = run.hosts.iter().find(|host| host.is_server())?;
     eval_host_var(&run.context.engine, &server.fleet.vars, expression)
 }
@@ -56,10 +59,9 @@ impl Scope {
         };
         let mut agents = run.fleet.hosts.iter().filter(|host| host.role == Some(Role::Agent));
         let options = &run.context.options;
+        let entries = run.cluster.workloads.iter().flat_map(|it| rollout_entries(&it.objects));
         Self {
-            entries: with_stranded(
-                run.cluster.workloads.iter().flat_map(|it| rollout_entries(&it.objects)),
-            ),
+            entries: with_stranded(entries.chain([PACKAGED_DNS.to_owned()])),
             exemptions: patterns.split_whitespace().flat_map(glob::Pattern::new).collect(),
             is_binding: !options.check
                 && !envelope.keeps_changes
@@ -106,20 +108,23 @@ pub(in crate::envelope) async fn observe(
         _ if run.context.options.check => None,
         _ => api::applications(run).await.ok(),
     };
+    let awaits_dns = applications.as_ref().is_some_and(|it| dns::is_due(run, envelope, it));
+    if awaits_dns {
+        record(run, [PACKAGED_DNS.to_owned()].into(), BTreeSet::new()).await?;
+    }
     // What cannot be read may be pending.
-    let has_rollouts = applications
-        .as_ref()
-        .map_or(has_changed && run.cluster.has_kubernetes(), |it| !it.rollouts.is_empty());
+    let has_rollouts = awaits_dns
+        || applications
+            .as_ref()
+            .map_or(has_changed && run.cluster.has_kubernetes(), |it| !it.rollouts.is_empty());
     if has_rollouts || (has_changed && !before.is_empty()) {
         let hosts = run.hosts.iter().filter(|it| it.is_server() && !it.is_out).take(1);
         let hosts = hosts.map(|host| host.name().to_owned()).collect();
         run.context.emit(&Event::Play { name: "Check the applications".to_owned(), hosts });
         let mut scope = Scope::of(run, envelope);
         before.retain(|it| !scope.is_exempt(&it.name));
-        if has_rollouts && let Err(failure) = finish_rollouts(run, envelope, &scope).await {
-            before.retain(|it| !failure.message.contains(&format!("{} ", it.name)));
-            report_losses(run, &before).await;
-            return Err(failure);
+        if has_rollouts {
+            finish_rollouts(run, envelope, &scope, &before).await?;
         }
         let is_strict = run.hosts.iter().all(|host| !host.is_out);
         let mut comparison =
@@ -131,9 +136,12 @@ pub(in crate::envelope) async fn observe(
         if scope.is_binding && !comparison.closed.is_empty() {
             scope.entries.extend(comparison.closed.iter().cloned());
             record(run, comparison.closed, BTreeSet::new()).await?;
-            finish_rollouts(run, envelope, &scope).await?;
+            finish_rollouts(run, envelope, &scope, &[]).await?;
         }
         applications = api::applications(run).await.ok();
+    }
+    if let Some(applications) = &applications {
+        warn_of_missed_edits(run, applications);
     }
     let counts = applications.as_ref().and_then(describe_applications);
     let store_only =
@@ -142,6 +150,12 @@ pub(in crate::envelope) async fn observe(
     let line = run.context.masker.mask(&conclusion(parts));
     envelope.state.lock().conclusion = (!run.context.options.check).then_some(line);
     Ok(())
+}
+
+fn warn_of_missed_edits(run: &Run<'_>, applications: &Applications) {
+    for warning in applications.outdated.values() {
+        run.context.warn(warning.clone());
+    }
 }
 
 fn describe_hosts(run: &Run<'_>) -> String {
@@ -157,16 +171,19 @@ fn describe_hosts(run: &Run<'_>) -> String {
     format!("The cluster is up: {}", counts.collect::<Vec<_>>().join(", "))
 }
 
-/// Waits for the rollouts of `scope`, and removes the finished ones from the cluster's record.
+/// Waits for the rollouts of `scope`, and removes the finished ones from the cluster's record. If one
+/// fails, this also reports what else has served `before`, and no longer does.
 async fn finish_rollouts(
     run: &mut Run<'_>,
     envelope: &Envelope,
     scope: &Scope,
+    before: &[WorkloadState],
 ) -> Result<(), Failure> {
-    let (all, due) = match wait(run, scope).await? {
-        Ok((applications, due)) => (applications.rollouts, due),
+    let (applications, due) = match wait(run, scope).await? {
+        Ok(observation) => observation,
         Err(error) => return report_unknown(run, &error, scope.is_binding),
     };
+    let all = &applications.rollouts;
     let mut finished: BTreeSet<String> = all.iter().map(|it| it.entry.clone()).collect();
     // An entry that this inventory lacks stays while its object does not serve: the file may be missing by accident.
     let foreign = all.iter().filter(|it| !scope.entries.contains(&it.entry));
@@ -176,14 +193,23 @@ async fn finish_rollouts(
             finished.remove(&rollout.entry);
         }
     }
-    record(run, BTreeSet::new(), finished).await?;
+    let failures = due.iter().filter(|it| it.has_failure && problem(it).is_some());
+    let failures = failures.filter(|_| !envelope.keeps_changes);
+    let failures: BTreeSet<String> = failures.filter_map(|it| failure_entry(&it.object)).collect();
+    finished.retain(|entry| !failures.contains(entry));
+    record(run, failures, finished).await?;
     for rollout in &due {
         if let RolloutState::Degraded(text) = &rollout.state {
             run.context.warn(text.clone());
         }
     }
     let failed = without_symptoms(&due);
-    if scope.is_binding && !failed.is_empty() {
+    if scope.is_binding && failed.iter().any(|it| !it.is_optional) {
+        let mut others = before.to_vec();
+        others.retain(|workload| failed.iter().all(|it| it.object != workload.name));
+        report_losses(run, &others).await;
+        // The edit that they have missed may be the correction.
+        warn_of_missed_edits(run, &applications);
         return Err(failure(run, &failed));
     }
     let prefix = if envelope.keeps_changes {
@@ -272,26 +298,9 @@ fn failure(run: &Run<'_>, failed: &[&Rollout]) -> Failure {
     let lines: Vec<&str> = failed.iter().filter_map(|it| problem(it)).collect();
     let message =
         format!("everything was applied, but not everything serves\n{}", lines.join("\n"));
-    let names: BTreeSet<&str> = failed.iter().map(|it| qualified_name(&it.object)).collect();
-    let namespace = names.first().and_then(|it| it.split('/').next()).unwrap_or_default();
     let mask = |text: &str| run.context.masker.mask(text);
-    let mut correction = "correct the manifest or chart, and run the same command again".to_owned();
-    for job in failed.iter().filter_map(|it| it.object.strip_prefix("Job ")?.split_once('/')) {
-        correction = format!(
-            "{correction}. A Job cannot be edited, so first run `kubectl -n {} delete job {}`",
-            job.0, job.1
-        );
-    }
-    Failure::new(ExitCode::HostFailed, mask(&message))
-        .hint(mask(&format!(
-            "`kubectl -n {namespace} describe pods` has the details, once `k3sup-rs kubeconfig` has set up kubectl"
-        )))
-        .hint(mask(&correction))
-        .hint("if it is only slow, run the command again as it is, or raise `manifests_timeout`")
-        .hint(mask(&format!(
-            "to accept this state, add --keep-changes. If it is not meant to be ready, set `manifests_no_wait: [{}]`",
-            Vec::from_iter(names).join(", ")
-        )))
+    let hints = advice::hints(failed).iter().map(|hint| mask(hint)).collect();
+    Failure { code: ExitCode::HostFailed, message: mask(&message), hints }
 }
 
 /// Edits the cluster's record. If that fails, the next run only looks at more or fewer objects.

@@ -2,11 +2,14 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `deployed` | Waits for what `up` has created or edited. `course` decides for how long |
+//! | `deployed` | Waits for what `up` has created or edited. `course` decides for how long, and `advice` what to do after a failure |
+//! | `dns` | Decides whether `up` also waits for K3s's `CoreDNS` |
 //! | `nodes` | Waits for the goal of any other command. `outcome` decides whether it is reached |
 
+mod advice;
 mod course;
 pub(super) mod deployed;
+mod dns;
 pub(super) mod nodes;
 mod outcome;
 
@@ -76,7 +79,7 @@ fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Says how many applications have a ready pod, unless the cluster has none, or no Node.
+/// Says how many applications have a ready pod, and what else is amiss, unless the cluster has none, or no Node.
 fn describe_applications(applications: &Applications) -> Option<String> {
     let all = applications.workloads.iter().filter(|it| it.kind() != "Service" && it.desired > 0);
     let down = all.clone().filter(|it| it.ready_on.is_empty()).map(|it| it.name.as_str());
@@ -86,10 +89,38 @@ fn describe_applications(applications: &Applications) -> Option<String> {
     let verb = if total == 1 { "serves" } else { "serve" };
     let text =
         format!("{} of {} {verb}{exceptions}", total - down.len(), count(total, "application"));
-    (total > 0 && !applications.nodes.is_empty()).then_some(text)
+    let outdated: Vec<&String> = applications.outdated.keys().collect();
+    let outdated = (!outdated.is_empty())
+        .then(|| format!("new settings have not reached {}", list(&outdated)));
+    let parts = [Some(text), outdated, dns::describe(applications)].into_iter().flatten();
+    (total > 0 && !applications.nodes.is_empty()).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
 /// Joins the `parts` of a command's last line.
 fn conclusion(parts: impl IntoIterator<Item = Option<String>>) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ") + "."
+}
+
+#[cfg(test)]
+mod tests {
+    use k3sup_rs_cluster::health::{NodeState, WorkloadCause, WorkloadState};
+
+    use super::*;
+
+    #[test]
+    fn the_last_line_says_why_dns_does_not_serve_and_who_has_missed_an_edit() {
+        let (mut applications, mut dns) = (Applications::default(), WorkloadState::default());
+        (dns.name, dns.desired) = ("Deployment kube-system/coredns".to_owned(), 1);
+        dns.problem = Some((WorkloadCause::Cluster, "Unschedulable".to_owned()));
+        applications.workloads.push(dns);
+        applications.nodes.push(NodeState::default());
+        let line = describe_applications(&applications).unwrap();
+        assert!(line.ends_with("coredns); DNS does not serve (Unschedulable)"), "{line}");
+        applications.workloads[0].ready_on.push("s1".to_owned());
+        applications.outdated.insert("Deployment shop/web".to_owned(), String::new());
+        assert_eq!(
+            describe_applications(&applications).unwrap(),
+            "1 of 1 application serves; new settings have not reached Deployment shop/web"
+        );
+    }
 }

@@ -1,0 +1,94 @@
+//! Warns of the workloads whose containers have missed an edit of a `ConfigMap` or Secret.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k3sup_rs_cluster::protocol::ApiError;
+
+use super::{read_controllers, split};
+use crate::Client;
+use crate::objects::{Controller, Pod};
+use crate::workloads::name_of;
+
+/// A pod that has missed an edit, if possible an unready one, and the edited objects, by the name of each workload.
+type Findings<'a> = BTreeMap<String, (&'a Pod, BTreeSet<&'a str>)>;
+
+/// Returns the line of the cluster's record for a container that has missed an edit of `object`.
+pub(crate) fn entry(object: &str, container_id: &str) -> String {
+    format!("{object} {container_id}")
+}
+
+/// Returns a warning for each workload that still has one of the containers in `entries`.
+pub(crate) async fn read(
+    client: &Client,
+    entries: &BTreeSet<String>,
+    pods: &[Pod],
+) -> Result<BTreeMap<String, String>, ApiError> {
+    let findings = find(entries, pods);
+    if findings.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let controllers = read_controllers(client).await?;
+    Ok(describe(findings, &controllers))
+}
+
+pub(super) fn find<'a>(entries: &'a BTreeSet<String>, pods: &'a [Pod]) -> Findings<'a> {
+    let mut findings = Findings::new();
+    for (object, id) in entries.iter().filter_map(|entry| entry.rsplit_once(' ')) {
+        let mut live = pods.iter().filter(|pod| super::assessment::is_live(pod));
+        let Some(pod) = live.find(|pod| pod.containers().any(|it| it.id == id)) else { continue };
+        if let Some(workload) = name_of(pod) {
+            let (example, objects) = findings.entry(workload).or_insert((pod, BTreeSet::new()));
+            if !pod.is_ready() {
+                *example = pod;
+            }
+            objects.insert(object);
+        }
+    }
+    findings
+}
+
+pub(super) fn describe(
+    findings: Findings<'_>,
+    controllers: &[(&'static str, Controller)],
+) -> BTreeMap<String, String> {
+    let mut warnings = BTreeMap::new();
+    for (workload, (pod, objects)) in findings {
+        let (kind, namespace, name) = split(&workload);
+        let controller = controllers.iter().find(|(its_kind, it)| {
+            *its_kind == kind && it.metadata.namespace == namespace && it.metadata.name == name
+        });
+        let step = match controller {
+            Some((_, it)) if replaces(it, pod) => continue,
+            Some((_, it)) if follows_a_restart(it) => {
+                format!(
+                    "run `kubectl -n {namespace} rollout restart {}/{name}`",
+                    kind.to_lowercase()
+                )
+            }
+            _ => format!(
+                "replace them one at a time, beginning with `kubectl -n {namespace} delete pod {}`",
+                pod.metadata.name
+            ),
+        };
+        let warning = format!(
+            "the pods of {workload} keep the old values of {}, which they read only when they start; to apply the change, {step}",
+            Vec::from_iter(objects).join(" and ")
+        );
+        warnings.insert(workload, warning);
+    }
+    warnings
+}
+
+/// Returns whether `pod` gets replaced anyway. During a rollout, an unready one may be what holds that up.
+/// Stakater's Reloader restarts a workload that has its annotation.
+fn replaces(controller: &Controller, pod: &Pod) -> bool {
+    (!controller.spec.paused && controller.outdated() > 0 && pod.is_ready())
+        || controller.metadata.annotations.keys().any(|it| it.contains("reloader.stakater.com/"))
+}
+
+/// Returns whether `kubectl rollout restart` replaces all its pods.
+fn follows_a_restart(controller: &Controller) -> bool {
+    !controller.spec.paused
+        && !controller.is_updated_manually()
+        && controller.spec.update_strategy.rolling_update.partition == 0
+}
