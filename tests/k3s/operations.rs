@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value as Json;
 
-use crate::support::k3s::{Release, fake, lab, lab_for_refusals, state};
+use crate::support::k3s::{Release, fake, kubectl, lab, lab_for_refusals, state};
 use crate::support::{Lab, shown, wait_for};
 
 /// Writes a fake K3s of this version and returns its path.
@@ -162,8 +162,10 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
 
     lab.operate_ok(&["replace", "server2"]);
     versions(&lab, 3, 4);
+    kubectl(&lab, "server1", &["annotate", "node", "agent1", "owner=shop"]).unwrap();
     lab.operate_ok(&["replace", "agent1"]);
     versions(&lab, 3, 4);
+    assert_eq!(cluster(&lab)["nodes"]["agent1"]["metadata"]["annotations"]["owner"], "shop");
     assert_up_changes_nothing(&lab, 4);
     lab.operate_ok(&["remove", "agent1"]);
     versions(&lab, 3, 3);

@@ -3,6 +3,8 @@
 //! Two annotations list the labels and taints that the inventory has set. Only those are ever
 //! removed, so that other tools and people can set their own.
 
+pub(crate) mod successors;
+
 use std::fmt::Write as _;
 
 use k3sup_rs_cluster::protocol::{ApiError, NodeMetadata, ObjectChange, ObjectChangeKind};
@@ -18,20 +20,31 @@ pub(crate) fn node_path(name: &str) -> String {
     format!("/api/v1/nodes/{}", escape(name))
 }
 
+/// Returns the keys of the labels that the inventory has given `node`.
+pub(crate) fn owned_labels(node: &Node) -> impl Iterator<Item = &str> {
+    node.metadata.annotations.get(OWNED_LABELS).into_iter().flat_map(|it| it.split(','))
+}
+
 /// Returns the changes to the nodes that exist.
 pub(crate) async fn plan(
     client: &Client,
     desired: &[NodeMetadata],
 ) -> Result<Vec<ObjectChange>, ApiError> {
-    let nodes: Vec<Json> = client.list("/api/v1/nodes").await?;
+    let (nodes, records) =
+        futures::try_join!(client.list::<Json>("/api/v1/nodes"), successors::read(client))?;
+    let handovers = successors::due(records, &nodes, desired);
     let change = |node: &Json| {
         let name = node.pointer("/metadata/name")?.as_str()?;
-        let edited = edited(node, desired);
+        let (mut edited, mut is_successor) = (edited(node, desired), false);
+        for handover in handovers.iter().filter(|it| it.successor == name) {
+            handover.record.add_to(&mut edited);
+            is_successor = true;
+        }
         let (before, after) = (summary(node), summary(&edited));
         let kind =
             if before == after { ObjectChangeKind::Record } else { ObjectChangeKind::Update };
         let object = format!("Node {name}");
-        (edited != *node).then_some(ObjectChange {
+        (is_successor || edited != *node).then_some(ObjectChange {
             object,
             kind,
             before: Some(before),
@@ -45,7 +58,7 @@ pub(crate) async fn apply(client: &Client, desired: &[NodeMetadata]) -> Result<(
     for metadata in desired {
         client.update(&node_path(&metadata.name), |node| edit(node, metadata)).await?;
     }
-    Ok(())
+    Box::pin(successors::hand_over(client, desired)).await
 }
 
 /// Returns `node` with its entry of `desired`, if it has one.
@@ -71,13 +84,14 @@ pub(crate) fn reverting(old: &Node, new: &Node) -> NodeMetadata {
     NodeMetadata { name: old.metadata.name.clone(), labels, taints }
 }
 
+/// Returns the items that `annotation` lists.
+fn owned(node: &Json, annotation: &str) -> Vec<String> {
+    let text = node.pointer("/metadata/annotations").and_then(|all| all.get(annotation)?.as_str());
+    text.unwrap_or_default().split(',').map(str::to_owned).collect()
+}
+
 fn edit(node: &mut Json, desired: &NodeMetadata) {
-    let owned = |annotation: &str| -> Vec<String> {
-        let text =
-            node.pointer("/metadata/annotations").and_then(|all| all.get(annotation)?.as_str());
-        text.unwrap_or_default().split(',').map(str::to_owned).collect()
-    };
-    let (owned_labels, owned_taints) = (owned(OWNED_LABELS), owned(OWNED_TAINTS));
+    let (owned_labels, owned_taints) = (owned(node, OWNED_LABELS), owned(node, OWNED_TAINTS));
     let listed = |names: Vec<String>| Some(names.join(",")).filter(|text| !text.is_empty());
 
     edit_map(node, "labels", |labels| {

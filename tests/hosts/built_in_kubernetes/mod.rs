@@ -302,7 +302,12 @@ fn services_recover_from_a_power_cut(cluster: &mut Cluster) {
 fn replaces_the_server(cluster: &mut Cluster) {
     let node_uid = "get node server3 -o jsonpath={.metadata.uid}";
     let (before, process) = (cluster.kubectl(node_uid), node_process(cluster));
+    cluster.kubectl("label node server3 example.com/disk=ssd");
+    cluster.kubectl("taint node server3 spare:PreferNoSchedule");
     cluster.ok("replace", &["server3", "--yes", "--force"]);
+    let labelled = "get nodes -l example.com/disk=ssd -o jsonpath={..taints[*].key}";
+    assert!(cluster.kubectl(labelled).contains("spare"));
+    cluster.kubectl("taint node server3 spare-");
     assert_ne!(cluster.kubectl(node_uid), before);
     assert_eq!(cluster.kubectl("get nodes --no-headers").matches(" Ready ").count(), 4);
     assert_eq!(node_process(cluster), process);

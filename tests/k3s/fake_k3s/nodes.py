@@ -38,7 +38,7 @@ def node_object(config: Json, role: str) -> Json:
         key, _, value = pair.partition("=")
         taints.append({"key": key, "value": value, "effect": effect})
     return {
-        "metadata": {"name": name, "creationTimestamp": "2026-01-01T00:00:00Z", "labels": labels, "annotations": {}},
+        "metadata": {"name": name, "uid": os.urandom(8).hex(), "creationTimestamp": "2026-01-01T00:00:00Z", "labels": labels, "annotations": {}},
         "spec": {"taints": taints, "unschedulable": False, "podCIDR": "10.42.0.0/24"},
         "status": {
             "addresses": [{"type": "InternalIP", "address": config["node-ip"]}],
@@ -61,7 +61,7 @@ def keep_edits(old: Json, new: Json) -> None:
 
     Source: pkg/agent/run.go, `updateMutableLabels` (v1.21 to v1.36).
     """
-    new["spec"] = old["spec"]
+    new["spec"], new["metadata"]["uid"] = old["spec"], old["metadata"].get("uid", "")
     for field in ("labels", "annotations"):
         kept = {key: value for key, value in old["metadata"][field].items() if not key.startswith(ROLE_KEYS)}
         new["metadata"][field] = kept | new["metadata"][field]

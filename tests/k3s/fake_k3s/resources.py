@@ -12,6 +12,8 @@ from .stdlib import Any, unquote
 Response = tuple[int, Any]
 
 SECRETS = "/api/v1/namespaces/kube-system/secrets"
+CONFIG_MAPS = "/api/v1/namespaces/kube-system/configmaps"
+REPLACED_NODES = "k3sup-rs-replaced-nodes"
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/"
 MONITOR_OBJECTS = ("/apis/batch/v1/namespaces/kube-system/", "/apis/k3s.cattle.io/v1/namespaces/kube-system/addons/")
 
@@ -66,6 +68,14 @@ def respond_about_secret(state: Json, cluster: Json, method: str, name: str, bod
     return (200, secret) if secret else (404, ("NotFound", f'secrets "{name}" not found'))
 
 
+def respond_about_replaced_nodes(cluster: Json, method: str, body: Json) -> Response:
+    """Read, store or delete the ConfigMap in which `replace` keeps labels and taints."""
+    if method in ("POST", "PUT"):
+        cluster[REPLACED_NODES] = body
+    stored = cluster.pop(REPLACED_NODES, None) if method == "DELETE" else cluster.get(REPLACED_NODES)
+    return (200, stored) if stored else (404, ("NotFound", f'configmaps "{REPLACED_NODES}" not found'))
+
+
 def respond_about_monitor(cluster: Json, method: str, url: str) -> Response:
     """Pretend that the snapshot monitor's objects exist until they are deleted."""
     if url in cluster.get("deleted", []):
@@ -96,6 +106,8 @@ def respond(state: Json, cluster: Json, method: str, url: str, body: Json) -> Re
         from .stored_secrets import respond_about_stored_secrets
 
         return respond_about_stored_secrets(state, cluster, method, path)
+    if path == f"{CONFIG_MAPS}/{REPLACED_NODES}" or (path == CONFIG_MAPS and body.get("metadata", {}).get("name") == REPLACED_NODES):
+        return respond_about_replaced_nodes(cluster, method, body)
     if path.startswith(MONITOR_OBJECTS):
         return respond_about_monitor(cluster, method, unquote(url))
     if path in ("/api/v1/services", "/api/v1/persistentvolumes", "/api/v1/persistentvolumeclaims", "/apis/apiregistration.k8s.io/v1/apiservices"):

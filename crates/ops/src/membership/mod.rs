@@ -1,5 +1,6 @@
 //! Removes and replaces the nodes of a running cluster, without risking its quorum.
 
+mod node_metadata;
 mod remove;
 mod replace;
 
@@ -38,6 +39,8 @@ struct LeavingNode {
     impact: RemovalImpact,
     /// Whether the node's host is reachable.
     reachable: bool,
+    /// Whether the node is an agent that works.
+    is_ready_agent: bool,
     /// The directories of its volumes, which stay on the host.
     volume_paths: Vec<String>,
 }
@@ -94,6 +97,8 @@ async fn assess_all(
         if keeps_running && distribution::select(inventory.distribution).removed_servers_rejoin() {
             return Err(would_rejoin(inventory, name, &impact));
         }
+        let is_ready_agent = inventory.servers().all(|it| it.name != name)
+            && view.nodes.iter().any(|it| it.name == node && it.ready);
         let (name, inventory) = (name.to_owned(), inventory.clone());
         nodes.push(LeavingNode {
             name,
@@ -101,6 +106,7 @@ async fn assess_all(
             inventory,
             impact,
             reachable,
+            is_ready_agent,
             volume_paths: Vec::new(),
         });
     }
@@ -271,14 +277,16 @@ impl LeavingNode {
         Ok(())
     }
 
+    /// Returns the inventory, without the node's host if that cannot be reached.
+    fn reachable_inventory(&self) -> Inventory {
+        let inventory = self.inventory.clone();
+        if self.reachable { inventory } else { inventory.without(&self.name) }
+    }
+
     /// Removes the node by running `playbook`. Returns whether anything changed, or would change in
     /// check mode.
     async fn leave(&self, context: &Context, playbook: &str) -> Result<bool, Failure> {
-        let mut inventory = if self.reachable {
-            self.inventory.clone()
-        } else {
-            self.inventory.clone().without(&self.name)
-        };
+        let mut inventory = self.reachable_inventory();
         inventory.set_extra("leaving_node", self.node.as_str());
         let host = if self.reachable { self.name.as_str() } else { NO_HOSTS };
         inventory.set_extra("leaving_host", host);

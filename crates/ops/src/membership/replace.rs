@@ -8,7 +8,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::{
-    Fate, LeavingNode, assess, bad_input, converge, install_only_on, inventory_for,
+    Fate, LeavingNode, assess, bad_input, converge, install_only_on, inventory_for, node_metadata,
     report_pending_changes,
 };
 use crate::kubernetes::require_other_api_server;
@@ -90,13 +90,18 @@ async fn replace_node(
             .await?;
     }
     operation.begin(&question(&node, &replacement)).await?;
-    operation.expect(Expectation::Successor(other_host.unwrap_or(&request.node).to_owned()));
+    let successor = other_host.unwrap_or(&request.node);
+    operation.expect(Expectation::Successor(successor.to_owned()));
+    let is_same_host = replacement == Replacement::SameHost;
+    Box::pin(node_metadata::save(context, &node, &target, successor, is_same_host)).await;
     let mut changed = false;
     if let Replacement::Host(_) = replacement {
         let has_only_api = other_host.is_some_and(|new| {
             require_other_api_server(&target.clone().without(new), &[&request.node]).is_err()
         });
-        if has_only_api || should_add_before_removing(&node.impact) {
+        // The pods of an agent may need the room, or the labels, of its successor.
+        let has_pods = node.is_ready_agent && node.reachable;
+        if has_only_api || has_pods || should_add_before_removing(&node.impact) {
             changed |= converge(context, target.clone()).await?;
         }
         changed |= node.leave(context, "remove.yml").await?;

@@ -1,0 +1,62 @@
+//! Saves the labels, annotations and taints that the user has set on a node, before it is replaced.
+
+use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_ansible::template::Engine;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_kube::__private::{Successor, save_node_metadata};
+use k3sup_rs_runner::address::NodeLocation;
+
+use super::LeavingNode;
+use crate::server::ServerSession;
+use crate::{Context, kubernetes};
+
+/// Saves them for the node of the host `name` in `target`, which gets them together with the inventory's
+/// labels. The replacement may be what repairs the API, so a failure is a warning.
+pub(super) async fn save(
+    context: &Context,
+    node: &LeavingNode,
+    target: &Inventory,
+    name: &str,
+    is_same_host: bool,
+) {
+    let Some(host) = target.host(name).filter(|_| kubernetes::is_enabled(target)) else { return };
+    let mut names = vec![name.to_owned()];
+    if !context.options.check {
+        names.extend(node_name(context, target, host).await.filter(|it| it != name));
+    }
+    match store(context, node, &Successor { names, is_same_host }).await {
+        Ok(items) if items.is_empty() => {}
+        Ok(items) => context.warning(&format!(
+            "note: the new node also gets what was set on {} outside the inventory: {}",
+            node.name,
+            items.join(", ")
+        )),
+        Err(failure) => context.warning(&format!(
+            "warning: the labels and taints of {} cannot be saved, so set those again that are not in the inventory: {}",
+            node.name, failure.message
+        )),
+    }
+}
+
+/// Returns the name of the node of `host`, if that can differ from its name in the inventory.
+async fn node_name(context: &Context, inventory: &Inventory, host: &Host) -> Option<String> {
+    let connector = context.connector(inventory).ok()?;
+    let facts = ServerSession::open(inventory, &connector, host).await.ok()?.facts;
+    let (engine, role, distribution) = (Engine::new(), host.role()?, inventory.distribution);
+    let location =
+        NodeLocation::locate(&engine, &host.name, role, &host.vars, &facts, distribution);
+    Some(location.k3s?.name)
+}
+
+async fn store(
+    context: &Context,
+    node: &LeavingNode,
+    successor: &Successor,
+) -> Result<Vec<String>, Failure> {
+    let inventory = node.reachable_inventory();
+    let connector = context.connector(&inventory)?;
+    let client = kubernetes::connect(&inventory, &connector).await?;
+    save_node_metadata(&client, &node.node, successor, context.options.check)
+        .await
+        .map_err(|error| Failure::new(ExitCode::HostFailed, error.to_string()))
+}
