@@ -8,7 +8,7 @@
     leaves: true
     timeout: "{{ hostvars[leaving_host].drain_timeout | default(omit) }}"
     selector: "{{ hostvars[leaving_host].drain_selector | default(omit) }}"
-    force: "{{ hostvars[leaving_host].drain_force | default(true) }}"
+    force: "{{ hostvars[leaving_host].drain_force | default(omit) }}"
     grace_period: "{{ hostvars[leaving_host].drain_grace_period | default(omit) }}"
     ready_timeout: "{{ hostvars[leaving_host].drain_ready_timeout | default(omit) }}"
   when:

@@ -80,7 +80,9 @@ pub fn a_pod_stays_with_the_files_of_its_host_path(cluster: &mut Cluster) {
     deploy(cluster, "notes", 1, &json!({ "volumes": [volume] }));
     cluster.wait_for_replicas("notes", "1");
     expect(cluster, &format!("{REBOOT} --yes"), 6, "lacks the files of its hostPath /srv/notes");
-    expect(cluster, "remove agent1 --yes", 2, "lacks the files of its hostPath /srv/notes");
+    for command in ["remove agent1 --yes", "reset --limit agent1 --yes"] {
+        expect(cluster, command, 2, "lacks the files of its hostPath /srv/notes");
+    }
     let hook = r#"-e '{"hooks": {"before": "true"}}'"#;
     expect(
         cluster,
@@ -203,8 +205,10 @@ fn force_accepts_the_loss_of_a_job_and_a_lack_of_room(cluster: &mut Cluster) {
     deploy(cluster, "large", 2, &json!({ "affinity": { "podAntiAffinity": repulsion } }));
     cluster.wait_for_replicas("large", "2");
     let reboot = format!("{REBOOT} --yes --drain-timeout 15s");
-    expect(cluster, &reboot, 2, "from the other nodes, or pass `--drain-force`");
-    cluster.wait_for_replicas("large", "2");
+    for command in [reboot.as_str(), "remove agent1 --yes --drain-timeout 15s"] {
+        expect(cluster, command, 2, "from the other nodes, or pass `--drain-force`");
+        cluster.wait_for_replicas("large", "2");
+    }
 
     let container = json!({ "name": "work", "image": IMAGE, "command": ["sleep", "900"] });
     let pod = json!({ "restartPolicy": "Never", "nodeName": "agent1", "terminationGracePeriodSeconds": 0, "containers": [container] });
@@ -270,7 +274,7 @@ fn a_drop_in_that_has_never_run_is_undone_or_announced(cluster: &mut Cluster) {
     let (restart, warning) =
         ("restart --limit agent1 --yes", "mine.yaml has changed since its node started");
     write(cluster, "max-pods=50");
-    expect(cluster, restart, 0, if is_k3s { "" } else { warning });
+    assert!(!cluster.ok("restart", &["--limit", "agent1", "--yes"]).contains(warning));
     assert!(!cluster.run("restart", &["--limit", "agent1", "--check"]).1.contains(warning));
     if is_k3s {
         write(cluster, "max-pod=60");

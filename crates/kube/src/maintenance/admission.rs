@@ -10,6 +10,7 @@ use k3sup_rs_cluster::__private::DrainObstacle;
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use serde_json::{Value as Json, json};
 
+use super::planning::Surroundings;
 use super::recovery::Workload;
 use super::references;
 use crate::client::POLL_INTERVAL;
@@ -30,16 +31,18 @@ enum Outlook {
     Fails,
 }
 
-/// Describes those of `workloads` that remain unable to create a pod. The denial of a policy counts
+/// Describes the workloads that remain unable to create a pod. The denial of a policy counts
 /// only for the `strict` ones, by their UIDs.
 pub(super) async fn rejections(
     client: &Client,
-    workloads: &[Workload],
+    surroundings: &Surroundings,
     strict: &BTreeSet<String>,
 ) -> Vec<DrainObstacle> {
-    let deadline = Instant::now() + RECOVERY_TIME;
+    let (workloads, deadline) = (surroundings.workloads(), Instant::now() + RECOVERY_TIME);
     loop {
-        let rejections = workloads.iter().map(|it| rejection(client, it, strict.contains(&it.uid)));
+        let rejections = workloads
+            .iter()
+            .map(|it| rejection(client, surroundings, it, strict.contains(&it.uid)));
         let rejections: Vec<_> = join_all(rejections).await.into_iter().flatten().collect();
         let may_recover = rejections.iter().all(|(outlook, _)| *outlook == Outlook::Unanswered);
         if rejections.is_empty() || !may_recover || Instant::now() >= deadline {
@@ -51,10 +54,11 @@ pub(super) async fn rejections(
 
 async fn rejection(
     client: &Client,
+    surroundings: &Surroundings,
     workload: &Workload,
     is_strict: bool,
 ) -> Option<(Outlook, DrainObstacle)> {
-    let pod = new_pod(&client.get(&workload.template_path()?).await.ok()?)?;
+    let pod = new_pod(surroundings.controllers.get(&workload.uid)?)?;
     let path = format!("/api/v1/namespaces/{}/pods?dryRun=All", escape(&workload.namespace));
     let error = client.write(ApiVerb::Create, &path, &pod).await.err();
     let name = &workload.name;

@@ -1,29 +1,48 @@
 //! Names what depends on a node itself, and so cannot move with its pods.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use k3sup_rs_cluster::protocol::ApiError;
+use serde::Deserialize as _;
 use serde_json::Value as Json;
 
 use super::planning::Surroundings;
 use crate::Client;
 use crate::json::{items, text};
-use crate::node_metadata::node_path;
+use crate::node_metadata::{node_path, owned_labels};
+use crate::objects::{Labels, Node, Pod, Service};
 use crate::workloads::name_of;
+use crate::workloads::placement::selects;
 
 /// Describes the Services that clients reach at an address of `node`.
-pub(super) async fn services(client: &Client, node: &str) -> Result<Vec<String>, ApiError> {
+pub(super) async fn services(
+    client: &Client,
+    surroundings: &Surroundings,
+    node: &str,
+) -> Result<Vec<String>, ApiError> {
     let mut services: Vec<Json> = client.list("/api/v1/services").await?;
-    services.retain(|it| !items(it, "/spec/externalIPs").is_empty());
+    services.retain(|it| !items(it, "/spec/externalIPs").is_empty() || is_local(it));
     if services.is_empty() {
         return Ok(Vec::new());
     }
-    let node: Json = client.get(&node_path(node)).await?;
-    Ok(services.iter().filter_map(|service| describe_service(service, &node)).collect())
+    let object: Json = client.get(&node_path(node)).await?;
+    let pods = surroundings.moving_pods(node);
+    let external = services.iter().filter_map(|it| describe_service(it, &object));
+    let local = services.iter().filter_map(|it| describe_local_service(it, &object, &pods));
+    Ok(external.chain(local).collect())
+}
+
+fn is_local(service: &Json) -> bool {
+    text(service, "/spec/externalTrafficPolicy") == "Local"
+}
+
+fn addresses(node: &Json) -> impl Iterator<Item = &str> {
+    items(node, "/status/addresses").iter().map(|it| text(it, "/address"))
 }
 
 fn describe_service(service: &Json, node: &Json) -> Option<String> {
-    let mut addresses = items(node, "/status/addresses").iter().map(|it| text(it, "/address"));
-    let address =
-        addresses.find(|own| items(service, "/spec/externalIPs").iter().any(|it| it == own))?;
+    let address = addresses(node)
+        .find(|own| items(service, "/spec/externalIPs").iter().any(|it| it == own))?;
     Some(format!(
         "the Service {}/{} does not answer at {address} without {}; give it another address in `externalIPs`",
         text(service, "/metadata/namespace"),
@@ -32,26 +51,72 @@ fn describe_service(service: &Json, node: &Json) -> Option<String> {
     ))
 }
 
+/// Describes a Service that answers on `node` only through the `moving` pods. A load balancer's address that
+/// is not the node's own follows them.
+fn describe_local_service(service: &Json, node: &Json, moving: &[&Pod]) -> Option<String> {
+    let mut ingress = items(service, "/status/loadBalancer/ingress").iter();
+    let uses_node = text(service, "/spec/type") == "NodePort"
+        || ingress.any(|it| addresses(node).any(|own| own == text(it, "/ip")));
+    let service = Service::deserialize(service).ok().filter(|_| uses_node && is_local(service))?;
+    moving.iter().any(|pod| service.selects(pod)).then(|| {
+        format!(
+            "the Service {} has `externalTrafficPolicy: Local`, so it stops answering at the address of {} when its pods move away",
+            service.metadata.qualified_name(),
+            text(node, "/metadata/name"),
+        )
+    })
+}
+
 impl Surroundings {
-    /// Describes the user's labels that a successor of `node` needs for the workloads that fit nowhere else.
-    pub(super) fn needed_labels(&self, node: &str) -> Vec<String> {
-        let pinned = self.pinned(node);
-        let describe = |workload: super::recovery::Workload| {
-            let pod = self
-                .pods
-                .iter()
-                .find(|pod| workload.owns(pod) && pinned.contains(&workload.uid))?;
-            let own =
-                pod.spec.node_selector.iter().filter(|(key, _)| !key.starts_with("kubernetes.io/"));
-            let labels: Vec<String> = own.map(|(key, value)| format!("{key}={value}")).collect();
-            let name = name_of(pod).filter(|_| !labels.is_empty())?;
+    /// Returns the ready pods that a drain of `node` may send to another node for good.
+    fn moving_pods(&self, node: &str) -> Vec<&Pod> {
+        let mut workloads = self.workloads();
+        workloads.retain(|it| self.obstacle(node).is_none() && !self.places(node, it).is_empty());
+        let moves = |pod: &&Pod| pod.is_ready() && workloads.iter().any(|it| it.owns(pod));
+        self.pods.iter().filter(moves).collect()
+    }
+
+    /// Describes the ports of `node` that close when their pods move away.
+    pub(super) fn moving_host_ports(&self, node: &str) -> BTreeSet<String> {
+        let describe = |pod: &Pod| {
+            let ports = pod.spec.containers.iter().flat_map(|it| &it.ports);
+            let port = ports.map(|it| it.host_port).find(|it| *it != 0)?;
             Some(format!(
-                "{name} needs a node with {}, and a new node gets only the labels in the inventory's `node_labels`",
-                labels.join(", ")
+                "{} stops answering on port {port} of {node} when its pod moves away",
+                name_of(pod)?
             ))
         };
-        self.workloads().into_iter().filter_map(describe).collect()
+        self.moving_pods(node).into_iter().filter_map(describe).collect()
     }
+
+    /// Returns the labels of the node `name` without which a workload selects no node, by the workload.
+    /// Those from the inventory are left out, because a new node gets them again.
+    pub(super) fn needed_labels(&self, name: &str) -> BTreeMap<String, Labels> {
+        let own = self.nodes.iter().find(|it| it.metadata.name == name);
+        let describe = |pod: &Pod| {
+            let mut selected = self.nodes.iter().filter(|it| selects(pod, it));
+            let is_confined = selected.all(|it| it.metadata.name == name);
+            let labels = selected_labels(pod, own.filter(|it| is_confined && selects(pod, it))?);
+            Some((name_of(pod).filter(|_| !labels.is_empty())?, labels))
+        };
+        self.pods.iter().filter_map(describe).collect()
+    }
+}
+
+/// Returns the labels that `pod` cannot do without on `node`, apart from the kubelet's and the inventory's.
+fn selected_labels(pod: &Pod, node: &Node) -> Labels {
+    let (mut reduced, mut needed) = (node.clone(), Labels::new());
+    for (key, value) in &node.metadata.labels {
+        if key.starts_with("kubernetes.io/") || owned_labels(node).any(|it| it == key) {
+            continue;
+        }
+        reduced.metadata.labels.remove(key);
+        if !selects(pod, &reduced) {
+            reduced.metadata.labels.insert(key.clone(), value.clone());
+            needed.insert(key.clone(), value.clone());
+        }
+    }
+    needed
 }
 
 #[cfg(test)]
@@ -60,6 +125,15 @@ mod tests {
 
     use super::*;
     use crate::objects::samples::{node, parse, pod};
+
+    fn around(pod: Pod, nodes: Vec<Node>) -> Surroundings {
+        Surroundings {
+            nodes,
+            pods: vec![pod.clone()],
+            neighbours: vec![pod],
+            ..Surroundings::default()
+        }
+    }
 
     #[test]
     fn a_service_depends_only_on_the_node_whose_address_it_has() {
@@ -70,24 +144,57 @@ mod tests {
     }
 
     #[test]
-    fn a_label_is_needed_only_if_no_other_node_has_it() {
-        for (labelled, expected) in [(1, 1), (2, 0)] {
+    fn a_local_service_depends_on_the_node_unless_its_address_follows_the_pods() {
+        let node = json!({ "status": { "addresses": [{ "address": "192.0.2.2" }] } });
+        let web = pod("web-1", "a", Some("ReplicaSet"));
+        for (kind, policy, app, address, expected) in [
+            ("NodePort", "Local", "web", "", true),
+            ("NodePort", "Cluster", "web", "", false),
+            ("NodePort", "Local", "db", "", false),
+            ("LoadBalancer", "Local", "web", "192.0.2.2", true),
+            ("LoadBalancer", "Local", "web", "192.0.2.200", false),
+        ] {
+            let service = json!({
+                "metadata": { "namespace": "shop" },
+                "spec": { "type": kind, "externalTrafficPolicy": policy, "selector": { "app": app } },
+                "status": { "loadBalancer": { "ingress": [{ "ip": address }] } },
+            });
+            let warning = describe_local_service(&service, &node, &[&web]);
+            assert_eq!(warning.is_some(), expected, "{service}");
+        }
+    }
+
+    #[test]
+    fn a_host_port_is_lost_only_if_its_pod_can_move() {
+        for (selector, expected) in [(json!({}), 1), (json!({ "kubernetes.io/hostname": "a" }), 0)]
+        {
+            let mut web = pod("web-1", "a", Some("ReplicaSet"));
+            web.spec.containers = parse(json!([{ "ports": [{ "hostPort": 8080 }] }]));
+            web.spec.node_selector = parse(selector);
+            let all = around(web, vec![node("a"), node("b")]);
+            assert_eq!(all.moving_host_ports("a").len(), expected);
+        }
+    }
+
+    #[test]
+    fn a_label_is_needed_only_if_neither_another_node_nor_the_inventory_has_it() {
+        let term = json!({ "matchExpressions": [{ "key": "disk", "operator": "Exists" }] });
+        let affinity = json!({ "nodeAffinity": { "required": { "nodeSelectorTerms": [term] } } });
+        let needed = json!({ "StatefulSet shop/db": { "disk": "ssd" } });
+        for (spec, labelled, owned, expected) in [
+            (json!({ "nodeSelector": { "disk": "ssd" } }), 1, "", needed.clone()),
+            (json!({ "affinity": affinity }), 1, "rack", needed),
+            (json!({ "affinity": affinity }), 1, "disk,rack", json!({})),
+            (json!({ "affinity": affinity }), 2, "", json!({})),
+        ] {
             let (mut db, mut nodes) =
                 (pod("db-0", "a", Some("StatefulSet")), vec![node("a"), node("b")]);
-            db.spec.node_selector = parse(json!({ "disk": "ssd" }));
+            db.spec = parse(spec);
             for node in nodes.iter_mut().take(labelled) {
-                node.metadata.labels.extend(db.spec.node_selector.clone());
+                node.metadata.labels = parse(json!({ "disk": "ssd", "rack": "1" }));
+                node.metadata.annotations = parse(json!({ "k3sup-rs/labels": owned }));
             }
-            let all = Surroundings {
-                nodes,
-                pods: vec![db.clone()],
-                neighbours: vec![db],
-                ..Surroundings::default()
-            };
-            assert_eq!(
-                all.needed_labels("a").iter().filter(|it| it.contains("disk=ssd")).count(),
-                expected
-            );
+            assert_eq!(json!(around(db, nodes).needed_labels("a")), expected, "{owned}");
         }
     }
 }

@@ -40,6 +40,16 @@ impl<'a> Protection<'a> {
             && workload.scheduling_problem(neighbours).is_some()
     }
 
+    /// Returns the workloads that must serve without the node, each with the one ready pod that this takes.
+    pub(super) fn essential(self) -> Vec<Workload> {
+        let mut workloads = self.workloads.to_vec();
+        workloads.retain(|it| !self.is_forced && !self.pinned.contains(&it.uid));
+        for workload in &mut workloads {
+            workload.ready = 1;
+        }
+        workloads
+    }
+
     /// Returns the workloads whose last ready pod is one of `pods`.
     fn held(self, pods: &[Pod], neighbours: &[Pod]) -> impl Iterator<Item = &'a Workload> {
         self.workloads.iter().filter(move |it| {
@@ -64,8 +74,7 @@ pub(super) async fn evict_all(
     options: &DrainOptions,
     protection: Protection<'_>,
 ) -> Result<(), ApiError> {
-    let workloads = protection.workloads;
-    if !workloads.is_empty() {
+    if !protection.workloads.is_empty() {
         wait_for_controllers(client, node).await?;
     }
     let timeout = Duration::from_millis(options.timeout_ms);
@@ -75,7 +84,7 @@ pub(super) async fn evict_all(
     let mut pods = Watch::start(client, PODS).await;
     loop {
         let remaining = match evict_once(client, node, options, protection, &mut targets).await {
-            Ok(remaining) if remaining.pods.is_empty() => break,
+            Ok(remaining) if remaining.pods.is_empty() => return Ok(()),
             Err(error) if !is_transient(&error) => return Err(error),
             other => other,
         };
@@ -90,14 +99,37 @@ pub(super) async fn evict_all(
         }
         pods.changed().await;
     }
-    if !options.is_final || options.ready_timeout_ms == 0 {
+}
+
+/// Waits until the `workloads` of a node that leaves are ready on other nodes. They may lack the pods for
+/// which no node has room, but the `essential` ones not all of them.
+pub(super) async fn await_replacements(
+    client: &Client,
+    options: &DrainOptions,
+    workloads: &[Workload],
+    essential: &[Workload],
+) -> Result<(), ApiError> {
+    let timeout = Duration::from_millis(options.ready_timeout_ms);
+    if timeout.is_zero() {
         return Ok(());
     }
-    let timeout = Duration::from_millis(options.ready_timeout_ms);
+    // The next wait skips a pod that is still waiting for preempted ones to end.
+    let all_serve =
+        recovery::wait(client, essential, timeout.min(SCHEDULING_TIME), false).await.is_ok();
     recovery::wait(client, workloads, timeout, true).await.map_err(|missing| {
         ApiError::other(format!(
-            "the evicted pods are not ready after {} s: {missing}",
+            "the evicted pods are not ready after {} s: {missing}. Repair them, or continue without them \
+             with `-e drain_ready_timeout=0`",
             timeout.as_secs()
+        ))
+    })?;
+    if all_serve {
+        return Ok(());
+    }
+    recovery::wait(client, essential, Duration::ZERO, false).await.map_err(|missing| {
+        ApiError::other(format!(
+            "these workloads would stay down without it: {missing}. Make room for them on another node, \
+             or pass `--drain-force` to leave them down"
         ))
     })
 }
@@ -116,8 +148,10 @@ async fn evict_once(
     pods.retain(|pod| targets.contains(&pod.metadata.uid));
     let running: Vec<&Pod> =
         pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).collect();
+    // The pods of a node that leaves end in any case.
+    let spares_unmanaged = !options.force && !options.is_final;
     if let Some(pod) =
-        running.iter().find(|pod| !options.force && pod.metadata.controller().is_none())
+        running.iter().find(|pod| spares_unmanaged && pod.metadata.controller().is_none())
     {
         let name = pod.metadata.qualified_name();
         return Err(ApiError {
@@ -317,6 +351,17 @@ mod tests {
             let protection = Protection { workloads: &workloads, pinned: &pinned, is_forced };
             assert_eq!(next_evictions(&[&pods[0]], protection, &pods).len(), expected);
             assert_eq!(protection.held(&pods[..1], &pods).count(), 1 - expected);
+        }
+    }
+
+    #[test]
+    fn a_node_leaves_a_workload_down_only_if_that_was_announced_or_forced() {
+        let pods = ["web-1", "web-2"].map(|name| pod(name, "a", Some("ReplicaSet")));
+        let workloads = [Workload::of(&pods[0], &pods).unwrap()];
+        for (pinned, is_forced, expected) in [("", false, 1), ("web", false, 0), ("", true, 0)] {
+            let pinned = BTreeSet::from([pinned.to_owned()]);
+            let protection = Protection { workloads: &workloads, pinned: &pinned, is_forced };
+            assert_eq!(protection.essential().iter().map(|it| it.ready).sum::<usize>(), expected);
         }
     }
 

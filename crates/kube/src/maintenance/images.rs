@@ -36,14 +36,14 @@ fn pulling_node<'a>(pod: &PodSpec, places: &[&'a Node]) -> Option<&'a Node> {
     })
 }
 
-/// Returns one of `places` that does not get the images of `workload`, and the reason. A probe that cannot
-/// run shows no problem.
+/// Returns one of `places` that does not get the images in the `controller` of `workload`, and the reason.
+/// A probe that cannot run shows no problem.
 pub(super) async fn problem<'a>(
     client: &Client,
     workload: &Workload,
+    controller: &Json,
     places: &[&'a Node],
 ) -> Option<(&'a str, String)> {
-    let controller: Json = client.get(&workload.template_path()?).await.ok()?;
     let template = controller.pointer("/spec/template")?;
     let pods = format!("/api/v1/namespaces/{}/pods", escape(&workload.namespace));
     let name = format!("k3sup-rs-probe-{}", workload.uid);

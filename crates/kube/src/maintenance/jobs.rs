@@ -27,7 +27,9 @@ fn is_on_last_attempt(job: &Json) -> bool {
                 .any(|it| it.get("type").is_some_and(|it| it == "DisruptionTarget"))
     });
     let limit = number("/spec/backoffLimit").unwrap_or(BACKOFF_LIMIT);
-    !ignores_evictions && number("/status/failed").unwrap_or(0) >= limit
+    let has_no_retry = number("/status/failed").unwrap_or(0) >= limit
+        || number("/spec/backoffLimitPerIndex") == Some(0);
+    !ignores_evictions && has_no_retry
 }
 
 /// Returns the Jobs, as `namespace/name`, that the drain would fail. `--drain-force` accepts that.
@@ -92,6 +94,7 @@ mod tests {
             json!({ "action": "Ignore", "onPodConditions": [{ "type": "DisruptionTarget" }] });
         for (spec, failed, expected) in [
             (json!({ "backoffLimit": 0 }), 0, true),
+            (json!({ "backoffLimitPerIndex": 0 }), 0, true),
             (json!({ "backoffLimit": 2 }), 1, false),
             (json!({ "backoffLimit": 2 }), 2, true),
             (json!({ "backoffLimit": 0, "podFailurePolicy": { "rules": [rule] } }), 0, false),

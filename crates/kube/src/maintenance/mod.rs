@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k3sup_rs_cluster::__private::DrainObstacles;
-use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
+use k3sup_rs_cluster::protocol::{ApiError, DrainOptions, Maintenance, MaintenancePlan};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
@@ -33,7 +33,7 @@ pub use self::planning::lasting_budgets;
 use self::recovery::Workload;
 pub use self::shutdown::{resume_applications, stop_applications};
 use crate::client::retry;
-use crate::node_metadata::{node_path, set_annotation};
+use crate::node_metadata::{node_path, set_annotation, successors};
 use crate::objects::Node;
 use crate::workloads::name_of;
 use crate::{Client, controller_probe};
@@ -105,11 +105,9 @@ pub(crate) async fn plan(
         }
     };
     let mut plan = surroundings.plan(request);
-    if let Some(drain) = &request.drain {
-        plan.warnings.extend(dependents::services(client, &request.node).await.unwrap_or_default());
-        if drain.is_final {
-            plan.warnings.extend(surroundings.needed_labels(&request.node));
-        }
+    if request.drain.is_some() {
+        let services = dependents::services(client, &surroundings, &request.node).await;
+        plan.warnings.extend(services.unwrap_or_default());
     }
     if let Some(drain) = request.drain.as_ref().filter(|_| !plan.evictions.is_empty()) {
         let jobs = jobs::endangered(client, &request.node, drain).await.unwrap_or_default();
@@ -134,6 +132,7 @@ pub(crate) async fn obstacles(
             crate::conditions::longhorn::drain_obstacles(client, node, &surroundings.pods);
         obstacles.lasting.extend(Box::pin(volumes).await.unwrap_or_default());
         obstacles.lasting.extend(replacement::refusals(client, &surroundings, node, drain).await);
+        obstacles.needed_labels = surroundings.needed_labels(node);
         if !drain.force {
             obstacles.host_paths = surroundings.moving_host_paths(node);
         }
@@ -174,8 +173,14 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
         let problems = replacement::problems(client, &surroundings, &request.node, drain).await;
         if !problems.is_empty() {
             let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
+            // A pod that stays on a node that leaves has the same problem afterwards.
+            let alternative = if drain.is_final {
+                ""
+            } else {
+                ". You can also set `drain_selector` to a label selector that leaves that workload out, which restarts its pod in place if the host reboots"
+            };
             return Err(ApiError::other(format!(
-                "cannot drain {}: {}. No pod was evicted. You can also leave that workload out with `--drain-selector`, which restarts its pod in place if the host reboots",
+                "cannot drain {}: {}. No pod was evicted{alternative}",
                 request.node,
                 problems.join(". Also, ")
             )));
@@ -194,14 +199,14 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
     };
     client.update(&path, record).await?;
     let Some(options) = drain else { return Ok(()) };
+    if options.is_final {
+        // The nodes that were drained just before are leaving too.
+        surroundings.nodes.retain(|it| !it.spec.unschedulable);
+    }
     let pinned = surroundings.pinned(&request.node);
     let protection =
         Protection { workloads: &workloads, pinned: &pinned, is_forced: options.force };
-    let Err(error) = drain::evict_all(client, &request.node, options, protection).await else {
-        if options.is_final {
-            // The node leaves in any case.
-            drop(withdrawal::withdraw_running(client, std::slice::from_ref(&request.node)).await);
-        }
+    let Err(error) = Box::pin(vacate(client, &request.node, options, protection)).await else {
         return Ok(());
     };
     let outcome = match finish(client, &request.node, false, None).await {
@@ -209,6 +214,26 @@ pub(crate) async fn start(client: &Client, request: &Maintenance) -> Result<(), 
         Err(error) => format!("its cordon could not be undone: {error}"),
     };
     Err(ApiError::other(format!("cannot drain {}: {error}; {outcome}", request.node)))
+}
+
+/// Evicts the pods of the cordoned `node`. If it leaves, also waits until the cluster can do without it.
+async fn vacate(
+    client: &Client,
+    node: &str,
+    options: &DrainOptions,
+    protection: Protection<'_>,
+) -> Result<(), ApiError> {
+    drain::evict_all(client, node, options, protection).await?;
+    if !options.is_final {
+        return Ok(());
+    }
+    // A successor that has yet to join brings the room back.
+    let is_replaced = retry(|| successors::is_expected(client, node)).await?;
+    let essential = if is_replaced { Vec::new() } else { protection.essential() };
+    drain::await_replacements(client, options, protection.workloads, &essential).await?;
+    // The node leaves in any case.
+    drop(withdrawal::withdraw_running(client, &[node.to_owned()]).await);
+    Ok(())
 }
 
 /// Cordons the node, and evicts one ready pod of each of the `workloads` from it.

@@ -10,9 +10,11 @@ use super::recovery::Workload;
 use crate::objects::{Node, Pod};
 use crate::workloads::name_of;
 
-/// The host paths that every node has for itself.
-const SYSTEM_DIRECTORIES: [&str; 11] = [
-    "/dev",
+/// The host paths that every node has for itself. A device may be on one node only.
+const SYSTEM_DIRECTORIES: [&str; 13] = [
+    "/dev/hugepages",
+    "/dev/mqueue",
+    "/dev/shm",
     "/etc",
     "/lib",
     "/proc",
@@ -25,7 +27,7 @@ const SYSTEM_DIRECTORIES: [&str; 11] = [
     "/var/run",
 ];
 
-/// A workload that has no ready pod on another node, and whose next pod is known.
+/// A workload that a drain evicts, and whose next pod is known.
 pub(super) struct Move<'a> {
     pub(super) workload: Workload,
     /// One of its ready pods.
@@ -41,10 +43,10 @@ impl Surroundings {
         workloads.filter(|it| self.places(node, it).is_empty()).map(|it| it.uid).collect()
     }
 
-    /// Returns the workloads that only `node` keeps ready. An operator may place its own pods.
-    fn moves(&self, node: &str) -> impl Iterator<Item = Move<'_>> {
-        self.confined().into_iter().filter_map(move |workload| {
-            self.templates.get(&workload.uid)?;
+    /// Returns where `workloads` may go from `node`. An operator may place its own pods.
+    fn moves(&self, node: &str, workloads: Vec<Workload>) -> impl Iterator<Item = Move<'_>> {
+        workloads.into_iter().filter_map(move |workload| {
+            self.controllers.get(&workload.uid)?;
             Some(Move {
                 pod: self.pods.iter().find(|pod| workload.owns(pod) && pod.is_ready())?,
                 places: self.places(node, &workload),
@@ -55,7 +57,8 @@ impl Surroundings {
 
     /// Returns the workloads whose last ready pod ends before its replacement starts.
     pub(super) fn interruptions(&self, node: &str) -> Vec<Move<'_>> {
-        self.moves(node).filter(|it| it.workload.ready == 1 || it.places.is_empty()).collect()
+        let moves = self.moves(node, self.confined());
+        moves.filter(|it| it.workload.ready == 1 || it.places.is_empty()).collect()
     }
 
     /// Returns the directories that workloads leave behind, because nothing ties their pods to `node`.
@@ -63,8 +66,15 @@ impl Surroundings {
         let is_data = |path: &&String| {
             *path != "/" && !SYSTEM_DIRECTORIES.iter().any(|it| Path::new(path).starts_with(it))
         };
+        // Each pod of a StatefulSet has its own data, whatever other replicas there are.
+        let mut workloads = self.workloads();
+        workloads.retain(|it| {
+            it.name.starts_with("StatefulSet ") || it.count_ready(&self.pods) >= it.ready
+        });
         let mut all = Vec::new();
-        for Move { pod, places, .. } in self.moves(node).filter(|it| !it.places.is_empty()) {
+        for Move { pod, places, .. } in
+            self.moves(node, workloads).filter(|it| !it.places.is_empty())
+        {
             let paths = pod.spec.volumes.iter().filter_map(|it| Some(&it.host_path.as_ref()?.path));
             all.extend(paths.filter(is_data).map(|path| MovingHostPath {
                 workload: name_of(pod).unwrap_or_default(),
@@ -88,6 +98,7 @@ mod tests {
         for (path, node_count, template, expected) in [
             ("/srv/db", 2, Some(json!({})), 1),
             ("/etc/localtime", 2, Some(json!({})), 0),
+            ("/dev/ttyUSB0", 2, Some(json!({})), 1),
             ("/srv/db", 1, Some(json!({})), 0),
             ("/srv/db", 2, Some(json!({ "nodeName": "a" })), 0),
             ("/srv/db", 2, None, 0),
@@ -98,10 +109,29 @@ mod tests {
                 nodes: ["a", "b"].into_iter().take(node_count).map(node).collect(),
                 pods: vec![db.clone()],
                 neighbours: vec![db],
-                templates: template.iter().map(|it| ("db".to_owned(), parse(it.clone()))).collect(),
+                controllers: template
+                    .iter()
+                    .map(|it| ("db".to_owned(), json!({ "spec": { "template": { "spec": it } } })))
+                    .collect(),
                 ..Surroundings::default()
             };
             assert_eq!(all.moving_host_paths("a").len(), expected, "{path} {template:?}");
+        }
+    }
+
+    #[test]
+    fn a_replica_elsewhere_stands_in_only_for_the_files_of_a_stateless_pod() {
+        for (kind, expected) in [("StatefulSet", 1), ("ReplicaSet", 0)] {
+            let mut db = pod("db-0", "a", Some(kind));
+            db.spec.volumes = parse(json!([{ "hostPath": { "path": "/srv/db" } }]));
+            let all = Surroundings {
+                nodes: ["a", "b", "c"].map(node).into(),
+                pods: vec![db.clone()],
+                neighbours: vec![db, pod("db-1", "b", Some(kind))],
+                controllers: [("db".to_owned(), json!({}))].into(),
+                ..Surroundings::default()
+            };
+            assert_eq!(all.moving_host_paths("a").len(), expected, "{kind}");
         }
     }
 }

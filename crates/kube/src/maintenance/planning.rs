@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::join_all;
 use k3sup_rs_cluster::__private::DrainObstacle;
 use k3sup_rs_cluster::protocol::{ApiError, Maintenance, MaintenancePlan};
+use serde_json::Value as Json;
 
 use super::Record;
 use super::recovery::Workload;
 use crate::health::heartbeats::silent_nodes;
-use crate::objects::{Claim, Controller, DisruptionBudget, Node, PersistentVolume, Pod, PodSpec};
+use crate::json::text;
+use crate::objects::{Claim, DisruptionBudget, Node, PersistentVolume, Pod};
 use crate::workloads::name_of;
 use crate::workloads::placement::{fits_without_cordon, is_repelled, selects};
 use crate::workloads::problems::has_crashed;
@@ -29,8 +31,8 @@ pub(super) struct Surroundings {
     pub(super) deleted_claims: BTreeSet<String>,
     /// The Nodes that are not Ready, or whose kubelets have gone silent.
     pub(super) lost_nodes: BTreeSet<String>,
-    /// The next pod of each confined workload whose template shows it, by the workload's UID.
-    pub(super) templates: BTreeMap<String, PodSpec>,
+    /// The controller of each workload whose template shows its next pod, by its UID.
+    pub(super) controllers: BTreeMap<String, Json>,
 }
 
 /// Returns the pods on `node` that match `selector` and can run elsewhere.
@@ -95,12 +97,12 @@ impl Surroundings {
             all.lost_nodes = unready.map(|it| it.metadata.name.clone()).collect();
             all.lost_nodes.extend(silent_nodes(client).await.unwrap_or_default());
         }
-        let confined = all.confined().into_iter().filter(|_| request.drain.is_some());
-        let templates = confined.map(|workload| async move {
-            let controller: Controller = client.get(&workload.template_path()?).await.ok()?;
-            Some((workload.uid, controller.spec.template.spec))
+        let workloads = all.workloads().into_iter().filter(|_| request.drain.is_some());
+        let controllers = workloads.map(|workload| async move {
+            let controller: Json = client.get(&workload.template_path()?).await.ok()?;
+            Some((workload.uid, controller))
         });
-        all.templates.extend(join_all(templates).await.into_iter().flatten());
+        all.controllers.extend(join_all(controllers).await.into_iter().flatten());
         Ok(all)
     }
 
@@ -130,7 +132,9 @@ impl Surroundings {
 
     /// Returns the other nodes that may run `workload` once they are not cordoned.
     pub(super) fn places(&self, node: &str, workload: &Workload) -> Vec<&Node> {
-        let is_bound = self.templates.get(&workload.uid).is_some_and(|it| !it.node_name.is_empty());
+        let controller = self.controllers.get(&workload.uid);
+        let is_bound =
+            controller.is_some_and(|it| !text(it, "/spec/template/spec/nodeName").is_empty());
         let pod = self.pods.iter().find(|pod| workload.owns(pod) && !is_bound);
         let fits =
             |other: &&Node| pod.is_some_and(|pod| fits_without_cordon(pod, other, &self.volumes));
@@ -332,25 +336,28 @@ impl Surroundings {
         plan.warnings.extend(self.cordon_problem(node).map(|it| it.to_string()));
         plan.warnings.extend(self.moving_host_paths(node).iter().map(|it| {
             format!(
-                "{} moves to another node, and gets that node's hostPath {}",
+                "{} may move to another node, and then gets that node's hostPath {}",
                 it.workload, it.path
             )
         }));
+        plan.warnings.extend(self.moving_host_ports(node));
         let pinned = self.pinned(node);
         let describe = |workload: Workload| {
             let pod = self.pods.iter().find(|pod| workload.owns(pod))?;
             let is_pinned = pinned.contains(&workload.uid);
             let has_scratch = pod.spec.volumes.iter().any(|it| it.empty_dir.is_some());
+            let may_return = !is_pinned && tolerates_cordon(pod);
             let notes = [
                 (
                     is_pinned,
                     " (which fits on no other node, so it is down until this node returns or you give it another)",
                 ),
+                (may_return, " (which tolerates the cordon, so its pods may return to this node)"),
                 (has_scratch, " (which loses the files in its emptyDir)"),
             ];
             let notes: String =
                 notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
-            (is_pinned || workload.ready == 1).then(|| workload.name + &notes)
+            (is_pinned || may_return || workload.ready == 1).then(|| workload.name + &notes)
         };
         let interrupted: Vec<String> = self.confined().into_iter().filter_map(describe).collect();
         if !interrupted.is_empty() {
@@ -361,6 +368,14 @@ impl Surroundings {
         }
         plan
     }
+}
+
+/// Returns whether the scheduler may put a copy of `pod` on a cordoned node.
+fn tolerates_cordon(pod: &Pod) -> bool {
+    pod.spec.tolerations.iter().any(|it| {
+        ["", "node.kubernetes.io/unschedulable"].contains(&it.key.as_str())
+            && ["", "NoSchedule"].contains(&it.effect.as_str())
+    })
 }
 
 pub(super) async fn disruption_budgets(client: &Client) -> Result<Vec<DisruptionBudget>, ApiError> {
@@ -452,6 +467,24 @@ mod tests {
             ]
         );
         assert!(plan.warnings[0].ends_with("no other ready pod: StatefulSet shop/db"), "{plan:?}");
+    }
+
+    #[test]
+    fn replicas_that_may_return_to_the_cordoned_node_are_announced() {
+        for (toleration, expected) in [
+            (json!({ "operator": "Exists" }), 1),
+            (json!({ "operator": "Exists", "effect": "NoExecute" }), 0),
+            (json!({ "operator": "Exists", "key": "CriticalAddonsOnly" }), 0),
+        ] {
+            let mut web = pod("web-1", "a", Some("ReplicaSet"));
+            web.spec.tolerations = parse(json!([toleration]));
+            let (nodes, pods) = (vec![node("a"), node("b")], vec![web.clone(), web]);
+            let all =
+                Surroundings { nodes, neighbours: pods.clone(), pods, ..Surroundings::default() };
+            let request =
+                Maintenance { node: "a".to_owned(), drain: Some(DrainOptions::default()) };
+            assert_eq!(all.plan(&request).warnings.len(), expected, "{toleration}");
+        }
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(super) async fn refusals(
     let strict =
         interruptions.into_iter().map(|it| it.workload.uid).filter(|_| !drain.force).collect();
     let mut refusals = webhooks::deadlocks(client, &last_pods).await.unwrap_or_default();
-    refusals.extend(admission::rejections(client, &surroundings.workloads(), &strict).await);
+    refusals.extend(admission::rejections(client, surroundings, &strict).await);
     refusals
 }
 
@@ -53,7 +53,7 @@ pub(super) async fn problems(
             places.retain(|it| it.problem().is_none() && !it.spec.unschedulable);
         }
         let own = surroundings.nodes.iter().find(|it| it.metadata.name == node);
-        let pulls = join_all(moves.iter().map(|it| failing_pull(client, it, own)));
+        let pulls = join_all(moves.iter().map(|it| failing_pull(client, surroundings, it, own)));
         let (broken, pulls) = futures::join!(broken_places(client, &moves), pulls);
         problems = broken.into_iter().chain(pulls.into_iter().flatten()).collect();
     }
@@ -84,13 +84,15 @@ async fn broken_places(client: &Client, moves: &[Move<'_>]) -> Vec<DrainObstacle
 /// A pod that fits nowhere else starts again on its `own` node.
 async fn failing_pull(
     client: &Client,
+    surroundings: &Surroundings,
     pending: &Move<'_>,
     own: Option<&Node>,
 ) -> Option<DrainObstacle> {
     let Move { workload, pod, places } = pending;
     let own = Vec::from_iter(own);
-    let (place, reason) =
-        images::problem(client, workload, if places.is_empty() { &own } else { places }).await?;
+    let places = if places.is_empty() { &own } else { places };
+    let controller = surroundings.controllers.get(&workload.uid)?;
+    let (place, reason) = images::problem(client, workload, controller, places).await?;
     Some(DrainObstacle::new(
         format!(
             "{} could not replace its only pod: {place} does not get its image ({reason})",

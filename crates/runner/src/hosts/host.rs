@@ -12,6 +12,7 @@ use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_cluster::protocol::{
     Change, ChangeResult, Facts, HostError, HostQuery, Read, ReadResult,
 };
+use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_ssh::{RemoteError, Session};
 use serde_json::{Map, Value as Json};
 
@@ -201,6 +202,12 @@ impl HostRun {
 
     pub(crate) fn is_server(&self) -> bool {
         self.fleet.role == Some(Role::Server)
+    }
+
+    /// Returns whether the expression `condition` is true for the host's inventory variables.
+    pub(crate) fn satisfies(&self, context: &RunContext<'_>, condition: &str) -> bool {
+        let expression = format!("1 if ({condition}) else 0");
+        eval_host_var(&context.engine, &self.fleet.vars, &expression).is_some_and(|it| it == "1")
     }
 
     /// Shows `warning`, unless it has been shown for this host.

@@ -86,18 +86,13 @@ pub(super) fn unmet_prerequisites(
     if !is_suse && facts.os_id != "alpine" {
         return Vec::new();
     }
-    let holds = |condition: &str| {
-        let expression = format!("1 if {condition} else 0");
-        eval_host_var(&run.context.engine, &host.fleet.vars, &expression)
-            .is_some_and(|it| it == "1")
-    };
     let has_selinux = !facts.selinux.is_empty();
     let needs = Needs {
-        virtual_ip: host.is_server() && holds("api_vip is defined"),
+        virtual_ip: host.is_server() && host.satisfies(&run.context, "api_vip is defined"),
         policy: is_suse
             && has_selinux
             && location.k3s.is_some()
-            && holds("(k3sup_setting('k3s_selinux') | bool)"),
+            && host.satisfies(&run.context, "k3sup_setting('k3s_selinux') | bool"),
         has_selinux,
     };
     if !needs.virtual_ip && !needs.policy {

@@ -18,7 +18,7 @@ use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::json;
 
 use super::node::{Kind, Node};
-use super::{api, applies};
+use super::{api, applies, drains};
 use crate::Run;
 use crate::waiter::Waiter;
 
@@ -111,8 +111,16 @@ pub(super) async fn before_first_change(run: &mut Run<'_>, index: usize) -> Resu
     if has_begun || is_repaired { Ok(()) } else { wait(run, index, false).await }
 }
 
-/// Waits before the playbook with which `remove` or `replace` takes a node out of the cluster.
+/// Waits before the playbook with which `remove`, `replace` or `reset` takes nodes out of the cluster.
 pub(crate) async fn before_removal(run: &mut Run<'_>) -> Result<(), Failure> {
+    if drains::resets_some_nodes(run) {
+        for index in 0..run.hosts.len() {
+            if run.hosts.get(index).is_some_and(|it| !it.observe_only && !it.is_out) {
+                wait(run, index, true).await?;
+            }
+        }
+        return Ok(());
+    }
     let Some(Var::Plain(name)) = run.fleet.extra.get("leaving_host") else { return Ok(()) };
     let index = run.hosts.iter().position(|host| name.as_str() == Some(host.name()));
     match index {

@@ -3,6 +3,8 @@
 //! A command learns which nodes it drains from its plan or from a run in check mode, so the refusal
 //! precedes its first change.
 
+use std::collections::BTreeMap;
+
 use k3sup_rs_cluster::__private::{DrainObstacle, DrainObstacles, MovingHostPath};
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiAnswer, ApiQuery, Change, DrainOptions, Maintenance, PathKind, Read, ReadResult,
@@ -13,17 +15,26 @@ use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::api;
 use crate::Run;
+use crate::envelope::OperationSpec;
 use crate::execution::job::{ItemOutcome, ItemStage, Job};
 
 /// A `before` hook may remove an obstacle, for example by scaling an application up.
 const HAS_HOOK: &str = "hooks is defined and hooks is mapping and hooks.before is defined";
 
-fn value(run: &Run<'_>, index: usize, expression: &str) -> Option<String> {
-    eval_host_var(&run.context.engine, &run.hosts.get(index)?.fleet.vars, expression)
+fn has_hook(run: &Run<'_>, index: usize) -> bool {
+    run.hosts.get(index).is_some_and(|host| host.satisfies(&run.context, HAS_HOOK))
 }
 
-fn is_true(run: &Run<'_>, index: usize, condition: &str) -> bool {
-    value(run, index, &format!("'yes' if {condition} else 'no'")).is_some_and(|it| it == "yes")
+fn is_part_of(run: &Run<'_>, spec: &OperationSpec) -> bool {
+    run.context.participation.is_some_and(|it| it.envelope().spec.command == spec.command)
+}
+
+/// Returns whether the run resets some nodes of a cluster whose applications are to keep serving. It
+/// ignores fences, so [`super::applies`] does not cover it.
+pub(crate) fn resets_some_nodes(run: &Run<'_>) -> bool {
+    is_part_of(run, OperationSpec::RESET)
+        && run.cluster.has_kubernetes()
+        && !run.context.options.ends_cluster
 }
 
 fn index_of(run: &Run<'_>, node: &str) -> Option<usize> {
@@ -34,12 +45,13 @@ fn index_of(run: &Run<'_>, node: &str) -> Option<usize> {
 /// an API that does not respond.
 async fn ask(run: &mut Run<'_>, index: usize) -> Option<(String, DrainObstacles)> {
     let host = run.hosts.get(index).filter(|host| run.cluster.has_kubelet(host.name()))?;
-    if !is_true(run, index, "k3sup_setting('drain') | bool") {
+    if !host.satisfies(&run.context, "k3sup_setting('drain') | bool") {
         return None;
     }
     let drain = DrainOptions {
-        selector: value(run, index, "drain_selector").unwrap_or_default(),
-        force: is_true(run, index, "drain_force | default(false) | bool"),
+        selector: eval_host_var(&run.context.engine, &host.fleet.vars, "drain_selector")
+            .unwrap_or_default(),
+        force: host.satisfies(&run.context, "drain_force | default(false) | bool"),
         ..DrainOptions::default()
     };
     let node = run.cluster.node_name(host.name()).to_owned();
@@ -53,11 +65,12 @@ async fn ask(run: &mut Run<'_>, index: usize) -> Option<(String, DrainObstacles)
 /// Notes the obstacles on the hosts at `indices`. With a hook, a check only warns of them.
 pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) {
     for &index in indices {
-        let has_hook = is_true(run, index, HAS_HOOK);
+        let has_hook = has_hook(run, index);
         if has_hook && !run.context.options.check {
             continue;
         }
-        let Some((node, DrainObstacles { mut lasting, host_paths })) = ask(run, index).await else {
+        let Some((node, DrainObstacles { mut lasting, host_paths, .. })) = ask(run, index).await
+        else {
             continue;
         };
         lasting.extend(files_left_behind(run, &node, &host_paths).await);
@@ -74,8 +87,9 @@ pub(crate) async fn find_obstacles(run: &mut Run<'_>, indices: &[usize]) {
 }
 
 /// Fails those of `jobs` that would leave files behind, and for which [`find_obstacles`] could not decide:
-/// the drains that follow a hook, and those of nodes that leave the cluster.
-pub(super) async fn check_host_paths(run: &mut Run<'_>, jobs: &mut [Job]) {
+/// the drains that follow a hook, and those of nodes that leave the cluster. Also names the labels that
+/// leave with such a node.
+pub(crate) async fn check_host_paths(run: &mut Run<'_>, jobs: &mut [Job]) {
     for item in jobs.iter_mut().filter_map(|job| job.items.first_mut()) {
         let ItemStage::Planned(_, planned) = &item.stage else { continue };
         let Some(Change::Kubernetes {
@@ -85,13 +99,37 @@ pub(super) async fn check_host_paths(run: &mut Run<'_>, jobs: &mut [Job]) {
         else {
             continue;
         };
-        let follows_hook = |index| !run.context.options.check && is_true(run, index, HAS_HOOK);
+        let follows_hook = |index| !run.context.options.check && has_hook(run, index);
         let index = index_of(run, node).filter(|index| drain.is_final || follows_hook(*index));
         let Some(index) = index else { continue };
         let Some((node, obstacles)) = ask(run, index).await else { continue };
+        if drain.is_final && !is_part_of(run, OperationSpec::REPLACE) {
+            warn_of_lost_labels(run, index, obstacles.needed_labels);
+        }
         if let Some(obstacle) = files_left_behind(run, &node, &obstacles.host_paths).await.first() {
             let message = format!("cannot drain {node}: {obstacle}. No pod was evicted");
             item.stage = ItemStage::Ended(Box::new(ItemOutcome::failed(message)));
+        }
+    }
+}
+
+/// Names the `needed` labels of each workload that the inventory gives to no node.
+fn warn_of_lost_labels(
+    run: &mut Run<'_>,
+    index: usize,
+    needed: BTreeMap<String, BTreeMap<String, String>>,
+) {
+    let nodes = run.cluster.workloads.as_ref().map(|it| it.nodes.as_slice()).unwrap_or_default();
+    let Some(host) = run.hosts.get_mut(index) else { return };
+    for (workload, mut labels) in needed {
+        labels.retain(|key, value| nodes.iter().all(|it| it.labels.get(key) != Some(&*value)));
+        let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        if !labels.is_empty() {
+            let warning = format!(
+                "{workload} needs a node with {}, which is lost with this one; add that to `node_labels` of the host that is to run it",
+                labels.join(", ")
+            );
+            host.warn_once(&run.context, &warning);
         }
     }
 }
@@ -125,8 +163,8 @@ async fn files_left_behind(
     obstacles
 }
 
-/// Returns the names in the directory at `path` on `node`, or `path` if that is a file with content.
-/// Returns `None` if they are unknown.
+/// Returns the names in the directory at `path` on `node`, or `path` if that is a device or a file with
+/// content. Returns `None` if they are unknown.
 async fn files(run: &mut Run<'_>, node: &str, path: &str) -> Option<Vec<String>> {
     let index = index_of(run, node)?;
     let host = run.hosts.get_mut(index)?;
@@ -136,6 +174,7 @@ async fn files(run: &mut Run<'_>, node: &str, path: &str) -> Option<Vec<String>>
         ReadResult::Path(Some(facts)) if facts.kind == PathKind::File => {
             return Some(Vec::from_iter((facts.size > 0).then_some(path)));
         }
+        ReadResult::Path(Some(facts)) if facts.kind == PathKind::Other => return Some(vec![path]),
         ReadResult::Path(None) => return Some(Vec::new()),
         _ => {}
     }

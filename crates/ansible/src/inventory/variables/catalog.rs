@@ -324,7 +324,7 @@ const OPERATIONS: &[Variable] = &[
     variable("drain_selector", LINE, "A label selector for the pods to evict")
         .default("All pods").on(ALL_ROLES),
     variable("drain_force", Boolean, "Also evict the pods that would be lost, lose files or find no room on another node")
-        .default("`false`; `true` for `remove`, `replace` and `reset`").on(ALL_ROLES),
+        .default("`false`, except that `remove`, `replace` and `reset` evict pods without a controller").on(ALL_ROLES),
     variable("drain_grace_period", Seconds, "How long an evicted pod may take to stop")
         .default("The pod's own").on(ALL_ROLES),
     variable("drain_ready_timeout", Seconds,

@@ -119,7 +119,8 @@ fn start(api: &Api<'_>, args: &Args, is_check: bool) -> Result<ModulePlan, PlanE
             format!("no controller would recreate these pods of {node}: {}", unmanaged.join(", "));
         let refusal =
             format!("{problem}. Move them yourself, or pass `--drain-force` to delete them");
-        match args.force {
+        // The pods of a node that leaves end in any case.
+        match args.force.or(args.leaves) {
             Some(true) => plan.warn(format!("{problem}. The drain deletes them")),
             // A check goes on, so that it names the obstacles on all nodes.
             _ if is_check => plan.warn(format!("the drain would be refused: {refusal}")),
