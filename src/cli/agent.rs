@@ -1,6 +1,7 @@
 //! `k3sup-rs agent`: runs an agent node.
 
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_node::__private::NodeArguments;
 use k3sup_rs_node::node::agent::{Agent, is_registered};
 use k3sup_rs_node::node::config::{AgentConfig, ConfigValues, NodeCommand};
 use k3sup_rs_node::node::host;
@@ -39,14 +40,14 @@ pub struct Args {
 
 impl Args {
     /// Builds the configuration from the command line, the configuration file and the environment.
-    pub(crate) fn config(&self) -> Result<AgentConfig, Failure> {
+    fn config(&self) -> Result<(AgentConfig, NodeArguments), Failure> {
         let mut flags = self.node.flag_values();
         flags.push(single_flag("lb-server-port", self.lb_server_port.as_deref()));
         flags.extend(self.kubernetes.flag_values());
         let command_line = ConfigValues::from_command_line(flags);
         let (values, _) = gather(NodeCommand::Agent, command_line, self.node.config.as_deref())?;
         let registered = is_registered(&AgentConfig::data_dir(&values));
-        Ok(AgentConfig::from_values(&values, registered)?)
+        Ok((AgentConfig::from_values(&values, registered)?, NodeArguments::of(&values)))
     }
 }
 
@@ -54,13 +55,15 @@ impl Args {
 pub async fn run(args: Args) -> Result<(), Failure> {
     host::harden();
     host::reduce_memory_usage();
-    let config = args.config()?;
+    let (config, arguments) = args.config()?;
+    let data_dir = config.node.data_dir.clone();
     host::init_logging(config.node.debug, config.node.log.as_deref())?;
     let mut signals = host::StopSignals::new()?;
     let agent = tokio::select! {
         started = Agent::start(config) => started?,
         () = signals.wait() => return Ok(()),
     };
+    arguments.record(&data_dir);
     tracing::info!("k3sup-rs agent is up and running");
     host::notify(&[NotifyState::Ready]);
     host::start_watchdog();

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
+use k3sup_rs_node::__private::NodeArguments;
 use k3sup_rs_node::node::config::{ConfigValues, NodeCommand, ServerConfig};
 use k3sup_rs_node::node::server::Server;
 use k3sup_rs_node::node::{config, host, reset};
@@ -199,11 +200,11 @@ impl Args {
     }
 
     /// Builds the configuration from the command line, the configuration file and the environment.
-    pub(crate) fn config(&self) -> Result<ServerConfig, Failure> {
+    fn config(&self) -> Result<(ServerConfig, NodeArguments), Failure> {
         let command_line = ConfigValues::from_command_line(self.flag_values());
         let (values, file) =
             gather(NodeCommand::Server, command_line, self.node.config.as_deref())?;
-        Ok(ServerConfig::from_values(&values, &file)?)
+        Ok((ServerConfig::from_values(&values, &file)?, NodeArguments::of(&values)))
     }
 }
 
@@ -220,7 +221,8 @@ pub(crate) fn gather(
 pub async fn run(args: Args) -> Result<(), Failure> {
     host::harden();
     host::reduce_memory_usage();
-    let config = args.config()?;
+    let (config, arguments) = args.config()?;
+    let data_dir = config.node.data_dir.clone();
     host::init_logging(config.node.debug, config.node.log.as_deref())?;
     if config.cluster_reset {
         let reset = tokio::task::spawn_blocking(move || reset::run(&config)).await;
@@ -232,6 +234,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         // Progress so far is on disk, and the next start resumes from it.
         () = signals.wait() => return Ok(()),
     };
+    arguments.record(&data_dir);
     let outcome = tokio::select! {
         outcome = serve(&server) => outcome,
         () = signals.wait() => Ok(()),

@@ -2,6 +2,7 @@
 //! and a continuously writing client. No acknowledged write is lost, and the servers remain one
 //! cluster.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::time::Instant;
 
 use serde_json::Value as Json;
@@ -93,6 +94,32 @@ fn a_restart_is_one_server_at_a_time_and_the_leader_last() {
     assert_ne!(pid(&lab, "agent1", "k3sup-agent"), agent_before);
     assert_no_writes_lost(&lab, writer, &[1, 2, 3]);
     assert_up_changes_nothing(&lab, 5);
+    a_linked_drop_in_is_undone_without_a_loss(&lab);
+}
+
+fn a_linked_drop_in_is_undone_without_a_loss(lab: &Lab) {
+    let directory = lab.host_dir("agent1").join("etc/k3sup/config.yaml.d");
+    std::fs::create_dir_all(&directory).unwrap();
+    let [link, earlier, rejected] =
+        ["", ".rejected", ".rejected.2"].map(|suffix| directory.join(format!("mine.yaml{suffix}")));
+    let (target, edit) = (lab.dir.path().join("mine.yaml"), "debug: false\nlog: /dev/null/log\n");
+    std::fs::write(&target, "debug: true\n").unwrap();
+    std::os::unix::fs::symlink(&target, &link).unwrap();
+    std::fs::write(&earlier, "earlier").unwrap();
+    lab.operate_ok(&["restart", "--limit", "agent1"]);
+
+    std::fs::write(&target, edit).unwrap();
+    // An edit in the first second of a node does not count as one.
+    let later = std::time::SystemTime::now() + std::time::Duration::from_secs(5);
+    std::fs::File::open(&target).unwrap().set_modified(later).unwrap();
+    let text = lab.refused("restart", &["--limit", "agent1", "--yes"], 2);
+    assert!(text.contains("It is ready again") && text.contains("mine.yaml.rejected.2"), "{text}");
+    assert_eq!(std::fs::read_link(rejected).unwrap(), target);
+    let [restored, kept, earlier] =
+        [&link, &target, &earlier].map(|it| std::fs::read_to_string(it).unwrap());
+    assert_eq!(serde_json::from_str::<Json>(&restored).unwrap().to_string(), r#"{"debug":"true"}"#);
+    assert_eq!((kept.as_str(), earlier.as_str()), (edit, "earlier"));
+    assert_eq!(link.symlink_metadata().unwrap().mode() & 0o777, 0o600);
 }
 
 #[test]

@@ -7,3 +7,9 @@ mod compat;
 pub mod etcd;
 pub mod node;
 mod standing;
+
+/// Items for the other crates of k3sup-rs. They may change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::node::config::record::NodeArguments;
+}

@@ -30,6 +30,8 @@ pub(super) fn is_foreign(path: &str) -> bool {
 /// One of the user's own drop-ins, with which the running node has not started.
 pub(crate) struct UntriedDropIn {
     pub(crate) path: String,
+    /// A free path beside it, which no node reads.
+    pub(crate) rejected_path: String,
     /// Its settings, unless it belongs to the unit or cannot be parsed.
     pub(crate) settings: Option<Json>,
     /// The settings of the main configuration file.
@@ -42,14 +44,26 @@ pub(super) fn untried(layout: &Layout, reader: &mut Reader<'_>) -> Vec<UntriedDr
     paths.extend(reader.files_in(&format!("{}/agent/etc/containerd", layout.data_dir), &[".tmpl"]));
     paths.retain(|path| is_foreign(path));
     let paths = changed_since_start(&paths, &layout.service, reader).unwrap_or_default();
+    let siblings = reader.files_in(&format!("{}.d", layout.config_file), &[""]);
     let mut parse =
         |path: &str| Some(yaml::parse(path, &reader.text(path)?).ok()?.root().to_json());
     let describe = |path: String| UntriedDropIn {
         settings: parse(&path).filter(|_| path.starts_with(&layout.config_file)),
         base: parse(&layout.config_file).unwrap_or_default(),
+        rejected_path: rejected_path(&path, &siblings),
         path,
     };
     paths.into_iter().map(describe).collect()
+}
+
+/// Returns the first of `PATH.rejected`, `PATH.rejected.2` and so on that is not `taken`.
+fn rejected_path(path: &str, taken: &[String]) -> String {
+    let (mut candidate, mut number) = (format!("{path}.rejected"), 1);
+    while taken.contains(&candidate) {
+        number += 1;
+        candidate = format!("{path}.rejected.{number}");
+    }
+    candidate
 }
 
 /// Returns those of `paths` that were written after the start of the running `service`.
@@ -130,6 +144,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_earlier_rejected_file_is_kept() {
+        let taken = ["a.yaml", "a.yaml.rejected", "a.yaml.rejected.2"].map(str::to_owned);
+        assert_eq!(rejected_path("a.yaml", &taken[..1]), "a.yaml.rejected");
+        assert_eq!(rejected_path("a.yaml", &taken), "a.yaml.rejected.3");
+    }
 
     #[test]
     fn the_last_kill_mode_decides() {

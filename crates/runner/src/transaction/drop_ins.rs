@@ -1,8 +1,11 @@
 //! Undoes the drop-ins that the user has edited on a host, if its node fails with them.
 //!
 //! Nobody has saved their earlier content. K3s, however, publishes the settings with which it runs in an
-//! annotation of its Node (`pkg/nodeconfig/nodeconfig.go`), from which equivalent files can be made.
+//! annotation of its Node (`pkg/nodeconfig/nodeconfig.go`), and the built-in node keeps the same in a file.
+//! Equivalent drop-ins can be made from those.
 
+use k3sup_rs_cluster::__private::{NODE_ARGUMENTS_FILE, OMITTED_ARGUMENT};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use serde_json::{Map, Value as Json, json};
 
 use super::api;
@@ -12,13 +15,13 @@ use crate::survey::inspection::find_untried_drop_ins;
 
 const ARGUMENTS_POINTER: &str = "/metadata/annotations/k3s.io~1node-args";
 
-/// The value that the annotation has for a secret.
-const OMITTED: &str = "********";
+const ARGUMENTS_BYTES_MAX: u64 = 1 << 20;
 
 /// A drop-in that has changed since its node started.
 #[derive(Debug)]
 pub(super) struct EditedDropIn {
     pub(super) path: String,
+    rejected_path: String,
     /// Its keys, with the values that the running node has.
     running: Map<String, Json>,
 }
@@ -27,12 +30,12 @@ pub(super) struct EditedDropIn {
 pub(super) async fn find(run: &mut Run<'_>, index: usize) -> Vec<EditedDropIn> {
     let name = run.host_names(&[index]).concat();
     let files = find_untried_drop_ins(run, &name).await;
-    let running = if files.is_empty() { None } else { running_arguments(run, &name).await };
+    let running = if files.is_empty() { None } else { running_arguments(run, index).await };
     let mut edited = Vec::new();
-    for UntriedDropIn { path, settings, base } in files {
+    for UntriedDropIn { path, rejected_path, settings, base } in files {
         let known = running.as_deref().zip(settings);
         match known.and_then(|(running, settings)| running_values(&settings, &base, running)) {
-            Some(running) => edited.push(EditedDropIn { path, running }),
+            Some(running) => edited.push(EditedDropIn { path, rejected_path, running }),
             None => run.context.warn(format!(
                 "{name}: {path} has changed since its node started, and a mistake in it would keep the node down until you correct it; settings in the inventory are verified and rolled back"
             )),
@@ -41,9 +44,19 @@ pub(super) async fn find(run: &mut Run<'_>, index: usize) -> Vec<EditedDropIn> {
     edited
 }
 
-async fn running_arguments(run: &mut Run<'_>, host: &str) -> Option<Vec<String>> {
-    let node = api::get(run, &format!("/api/v1/nodes/{}", run.cluster.node_name(host))).await?;
-    serde_json::from_str(node.pointer(ARGUMENTS_POINTER)?.as_str()?).ok()
+async fn running_arguments(run: &mut Run<'_>, index: usize) -> Option<Vec<String>> {
+    let host = run.hosts.get_mut(index)?;
+    let location = run.cluster.locations.get(host.name())?;
+    if let Some(path) = location.k3s.as_ref().map(|it| format!("/api/v1/nodes/{}", it.name)) {
+        let node = api::get(run, &path).await?;
+        return serde_json::from_str(node.pointer(ARGUMENTS_POINTER)?.as_str()?).ok();
+    }
+    let path = format!("{}/{NODE_ARGUMENTS_FILE}", location.layout.data_dir);
+    let (user, read) = (host.observing_user(), Read::File { path, bytes_max: ARGUMENTS_BYTES_MAX });
+    match host.read_uncached(&run.context, user.as_deref(), read).await {
+        Ok(Ok(ReadResult::File(Some(bytes)))) => serde_json::from_slice(&bytes).ok(),
+        _ => None,
+    }
 }
 
 /// Returns what a drop-in with the keys of `settings` must add to `base` to give the `running` arguments,
@@ -56,7 +69,7 @@ fn running_values(settings: &Json, base: &Json, running: &[String]) -> Option<Ma
         let pairs = running.iter().zip(running.iter().skip(1));
         let values: Vec<String> =
             pairs.filter(|(flag, _)| is_key(flag)).map(|(_, it)| it.clone()).collect();
-        if values.iter().any(|it| it == OMITTED) {
+        if values.iter().any(|it| it == OMITTED_ARGUMENT) {
             return None;
         }
         let inherited = base.get(key).map(arguments).unwrap_or_default();
@@ -73,15 +86,15 @@ fn running_values(settings: &Json, base: &Json, running: &[String]) -> Option<Ma
 }
 
 impl EditedDropIn {
-    /// Returns the place of the user's version after a rollback. No node reads a file with this suffix.
+    /// Returns the place of the user's version after a rollback.
     pub(super) fn rejected_path(&self) -> String {
-        format!("{}.rejected", self.path)
+        self.rejected_path.clone()
     }
 
     /// Returns the argument of the tasks that undo the edit.
     pub(super) fn to_json(&self) -> Json {
         let content = format!("{:#}\n", json!(self.running));
-        json!({ "path": self.path, "rejected": self.rejected_path(), "content": content, "is_new": self.running.is_empty() })
+        json!({ "path": self.path, "rejected": self.rejected_path, "content": content, "is_new": self.running.is_empty() })
     }
 }
 

@@ -9,6 +9,7 @@ pub mod etcd;
 pub mod file;
 mod kubernetes;
 mod parse;
+pub(crate) mod record;
 mod registries;
 pub mod schema;
 mod snapshots;
