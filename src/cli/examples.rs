@@ -136,6 +136,50 @@ fn commands_in_advice_parse() {
     assert!(count > 200, "only {count} found");
 }
 
+/// A drain does not know its command, so it may advise only the options that all of them have.
+#[test]
+fn options_in_the_advice_of_drains_exist_in_every_command_that_drains() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates");
+    let mut paths = Vec::from(
+        [
+            "ansible/src/modules/cluster/kube_maintenance.rs",
+            "cluster/src/protocol/kubernetes.rs",
+            "kube/src/conditions",
+            "kube/src/maintenance",
+            "runner/src/transaction/conditions.rs",
+            "runner/src/transaction/drains.rs",
+        ]
+        .map(|name| root.join(name)),
+    );
+    let pattern = regex::Regex::new("`(--?[a-z][-a-z]*)[ =`]").unwrap();
+    let mut advised = std::collections::BTreeSet::new();
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let text = fs::read_to_string(&path).unwrap();
+        for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            advised.extend(pattern.captures_iter(line).map(|found| found[1].to_owned()));
+        }
+    }
+    assert!(advised.contains("--drain-force") && advised.contains("-e"), "{advised:?}");
+    let program = Cli::command();
+    for name in
+        ["install", "join", "os upgrade", "reboot", "remove", "replace", "reset", "up", "upgrade"]
+    {
+        let command =
+            name.split(' ').fold(&program, |parent, word| parent.find_subcommand(word).unwrap());
+        for option in &advised {
+            let is_known = command.get_arguments().any(|it| {
+                it.get_long().is_some_and(|long| *option == format!("--{long}"))
+                    || it.get_short().is_some_and(|short| *option == format!("-{short}"))
+            });
+            assert!(is_known, "a drain advises {option}, which `{name}` does not accept");
+        }
+    }
+}
+
 /// clap wraps longer lines, which breaks the columns of examples and leaves single words on a line.
 #[test]
 fn the_text_after_the_options_fits_the_width_of_the_help() {

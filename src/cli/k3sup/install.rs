@@ -57,7 +57,7 @@ pub struct Args {
 /// the connector does not start stopped lab hosts (`false`).
 pub async fn run(args: Args) -> Result<(), Failure> {
     let login_options = args.passwords.ask()?;
-    let single_host = args.login.single_server_inventory()?.inventory(&args.k3s.extra_vars)?;
+    let single_host = args.login.single_server_inventory()?.inventory(&args.k3s.extra_vars())?;
     let login = &args.login;
     let ssh_options = [
         ("--user", login.user != "root"),
@@ -109,7 +109,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         ));
     }
     args.apply_to(&mut draft, &address);
-    let mut inventory = draft.inventory(&args.k3s.extra_vars)?;
+    let mut inventory = draft.inventory(&args.k3s.extra_vars())?;
     inventory.token = token.or_else(|| args.token.as_deref().map(Secret::new));
     if inventory.host(&host).is_none() {
         return Err(Failure::new(ExitCode::Error, format!("{host} is not a node of the cluster")));

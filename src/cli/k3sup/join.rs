@@ -82,7 +82,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let mut draft = InventoryDraft { tree: with_templates_disabled(cluster.inventory) };
     let host = existing_host(&draft.tree, &address).unwrap_or_else(|| host_name(&address));
     args.add_to(&mut draft, &host)?;
-    let mut inventory = draft.inventory(&args.k3s.extra_vars)?;
+    let mut inventory = draft.inventory(&args.k3s.extra_vars())?;
     inventory.token = Some(args.token()?.unwrap_or(cluster.token));
     up(&args.k3s.run_args(&args.login, &host)?, inventory, login_options).await?;
     let kind = if args.server { "a server" } else { "an agent" };

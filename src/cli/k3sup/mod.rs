@@ -45,6 +45,9 @@ pub struct K3sArgs {
     /// Extra inventory variables: name=value, a mapping, or @file
     #[arg(long, short, value_name = "VARS")]
     extra_vars: Vec<String>,
+    /// In a drain for a new version, also evict the pods that would be lost, lose files or find no room
+    #[arg(long)]
+    drain_force: bool,
     /// Show every task that is run
     #[arg(long)]
     print_command: bool,
@@ -56,6 +59,12 @@ impl K3sArgs {
         let values = [("k3s_version", &self.k3s_version), ("k3s_channel", &self.k3s_channel)];
         let values = values.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
         values.map(|(name, value)| (name.to_owned(), value.into())).collect()
+    }
+
+    /// Returns the variables that override the generated inventory.
+    fn extra_vars(&self) -> Vec<String> {
+        let force = self.drain_force.then(|| json!({ "drain_force": true }).to_string());
+        self.extra_vars.iter().cloned().chain(force).collect()
     }
 
     /// Returns the options that only an installation uses, and whether each is given.
