@@ -97,6 +97,7 @@ config_path = {registry_dir}
             environment: http_proxy::for_containerd(network),
             check: HealthCheck::Runtime(SOCKET.into()),
             needs: &[],
+            early_start: None,
         }
     }
 }

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use k3sup_rs_core::limits::{API_SERVER_PORT, CLIENT_PORT};
 use k3sup_rs_core::pki::tree::ADMIN_GROUP;
 use k3sup_rs_core::pki::{Authority, KeyPairPem, LeafSpec, tls};
@@ -30,6 +29,11 @@ const STORE: &str = "the store";
 const FRONT_PROXY: &str = "system:auth-proxy";
 
 const AUTHORIZATION_MODE: &str = "Node,RBAC";
+
+/// The first request of a controller, which exits if it fails. A starting API server answers it about
+/// a second before it is ready.
+const AUTHENTICATION_SETTINGS: &str =
+    "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
 
 /// The interval at which a starting server checks whether its store is ready.
 const STORE_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -65,8 +69,9 @@ pub(super) async fn run(
     kubernetes.loaded_keys_id.lock().clone_from(&keys.id);
 
     let plane = ControlPlane::prepare(&kubernetes.config, server, context, &keys)?;
-    let components = [plane.api_server()?, plane.controller_manager()?, plane.scheduler()?];
-    health.expect(components.iter().map(|component| component.name));
+    let api_server = plane.api_server()?;
+    let controllers = [plane.controller_manager()?, plane.scheduler()?];
+    health.expect([API_SERVER].into_iter().chain(controllers.iter().map(|it| it.name)));
     let upstream = Upstream::new(&plane.server_cas, &plane.front_proxy)?;
     let route = async {
         loop {
@@ -86,7 +91,8 @@ pub(super) async fn run(
     };
     let (admin, kubelet_cas) = (plane.files.path("admin.kubeconfig"), keys.kubelet_ca.bundle());
     tokio::select! {
-        _ = join_all(components.iter().map(|component| component.supervise(health, stop))) => Ok(()),
+        // The leading scheduler releases its Lease when it stops, and tries that for five seconds.
+        () = api_server.supervise_with(&controllers, health, stop) => Ok(()),
         () = kubelet_ca::maintain(&admin, &kubelet_cas, health) => Ok(()),
         result = route => result,
         result = watch_store => result,
@@ -266,6 +272,7 @@ impl<'a> ControlPlane<'a> {
             environment: http_proxy::for_kubernetes(&self.config.network),
             check: self.check(self.own_endpoint(), "/readyz"),
             needs: &[STORE],
+            early_start: None,
         })
     }
 
@@ -317,6 +324,8 @@ impl<'a> ControlPlane<'a> {
         )?;
         let kubeconfig =
             self.files.write_kubeconfig(name, &self.own_endpoint(), &self.server_cas, &pair)?;
+        let own_tls =
+            tls::client(&self.server_cas, Some(&pair), &[]).map_err(|error| error.to_string())?;
         let bind = self.server.bind_address;
         let arguments = arguments
             .with_path("kubeconfig", &kubeconfig)
@@ -340,6 +349,11 @@ impl<'a> ControlPlane<'a> {
             check: endpoint
                 .map_or(HealthCheck::Running, |endpoint| self.check(endpoint, "/healthz")),
             needs: &[STORE, API_SERVER],
+            early_start: Some(HealthCheck::Http {
+                connector: Connector::tls(own_tls, CHECK_TIMEOUT),
+                authority: self.own_endpoint(),
+                path: AUTHENTICATION_SETTINGS,
+            }),
         })
     }
 }

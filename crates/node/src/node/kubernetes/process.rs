@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -34,6 +35,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// The time that a component gets to exit by itself.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The time for which a server outlasts the request to stop, if its clients are still running.
+const CLIENTS_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The time to wait for the last lines of a component that has exited.
 const LOG_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -52,6 +56,8 @@ pub(super) struct Component {
     pub(super) check: HealthCheck,
     /// The components and conditions without which this one neither starts nor is at fault.
     pub(super) needs: &'static [&'static str],
+    /// A check whose success lets the first run start although the `needs` are not healthy yet.
+    pub(super) early_start: Option<HealthCheck>,
 }
 
 /// A failed health check.
@@ -124,18 +130,58 @@ impl HealthCheck {
 impl Component {
     /// Keeps the component running until `stop` is cancelled.
     pub(super) async fn supervise(&self, health: &Health, stop: &CancellationToken) {
-        let mut last_exit = None;
+        let mut last_exit: Option<String> = None;
         while !stop.is_cancelled() {
-            for need in self.needs {
-                if stop.run_until_cancelled(health.wait_until(need, true)).await.is_none() {
-                    return;
-                }
+            let early_start = self.early_start.as_ref().filter(|_| last_exit.is_none());
+            let startable = Box::pin(self.wait_until_startable(health, early_start));
+            if stop.run_until_cancelled(startable).await.is_none() {
+                return;
             }
             let Err(reason) = self.run_once(health, stop, last_exit).await else { return };
             tracing::warn!("{}: {reason}", self.name);
             health.set(self.name, Err(reason.clone()));
             last_exit = Some(reason);
             stop.run_until_cancelled(sleep(RESTART_DELAY)).await;
+        }
+    }
+
+    /// Like [`Self::supervise`], together with `clients`, which need this component until they have
+    /// stopped.
+    pub(super) async fn supervise_with(
+        &self,
+        clients: &[Self],
+        health: &Health,
+        stop: &CancellationToken,
+    ) {
+        let stop_server = CancellationToken::new();
+        let run_clients = async {
+            join_all(clients.iter().map(|client| client.supervise(health, stop))).await;
+            stop_server.cancel();
+        };
+        let give_up = async {
+            stop.cancelled().await;
+            let _ = timeout(CLIENTS_TIMEOUT, stop_server.cancelled()).await;
+            stop_server.cancel();
+        };
+        futures::join!(Box::pin(self.supervise(health, &stop_server)), run_clients, give_up);
+    }
+
+    async fn wait_until_startable(&self, health: &Health, early_start: Option<&HealthCheck>) {
+        let needs = async {
+            for need in self.needs {
+                health.wait_until(need, true).await;
+            }
+        };
+        let Some(check) = early_start else { return needs.await };
+        let passed = async {
+            let mut connection = None;
+            while check.run(&mut connection).await.is_err() {
+                sleep(CHECK_INTERVALS.0).await;
+            }
+        };
+        tokio::select! {
+            () = needs => {}
+            () = passed => {}
         }
     }
 
@@ -313,7 +359,55 @@ mod tests {
             environment: Environment::new(),
             check: HealthCheck::Running,
             needs: &[],
+            early_start: None,
         }
+    }
+
+    async fn wait_for_file(path: &Path) {
+        while !path.exists() {
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_stops_after_its_client() {
+        let directory = tempfile::tempdir().unwrap();
+        let daemon = |name: &str, delay: &str| {
+            shell(&format!(
+                "cd {}; trap 'sleep {delay}; echo {name} >>order; exit' TERM; touch {name}
+                while :; do sleep 0.05; done",
+                directory.path().display()
+            ))
+        };
+        let (server, clients) = (daemon("server", "0"), [daemon("client", "0.2")]);
+        let (health, stop) = (Health::default(), CancellationToken::new());
+        let request_stop = async {
+            wait_for_file(&directory.path().join("server")).await;
+            wait_for_file(&directory.path().join("client")).await;
+            stop.cancel();
+        };
+        futures::join!(server.supervise_with(&clients, &health, &stop), request_stop);
+        let order = std::fs::read_to_string(directory.path().join("order")).unwrap();
+        assert_eq!(order, "client\nserver\n");
+    }
+
+    #[tokio::test]
+    async fn only_the_first_run_starts_early() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("runs");
+        let component = Component {
+            needs: &["store"],
+            early_start: Some(HealthCheck::Running),
+            ..shell(&format!("echo run >>{}", file.display()))
+        };
+        let (health, stop) = (Health::default(), CancellationToken::new());
+        let request_stop = async {
+            wait_for_file(&file).await;
+            sleep(RESTART_DELAY + 3 * LOG_TIMEOUT).await;
+            stop.cancel();
+        };
+        futures::join!(component.supervise(&health, &stop), request_stop);
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), "run\n");
     }
 
     #[tokio::test]

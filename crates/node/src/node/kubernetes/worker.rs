@@ -242,6 +242,7 @@ fn kubelet(
         } else {
             &[]
         },
+        early_start: None,
     })
 }
 
@@ -269,6 +270,7 @@ fn kube_proxy(
         check: plain_check(address.map(local_endpoint), "/livez"),
         // It reads its Node, which exists by then.
         needs: &[pod_network::REGISTERED],
+        early_start: None,
     }
 }
 
