@@ -31,8 +31,7 @@ pub(super) async fn decide(
             installing.clear();
         }
     }
-    let has_charts = objects.iter().any(|it| it.manifest.origin == CHARTS_ORIGIN);
-    let takeovers = if has_charts { Takeovers::read(client).await? } else { Takeovers::default() };
+    let takeovers = read_takeovers(client, discovery, objects).await?;
     for desired in objects {
         desired.is_installing = installing.iter().any(|entry| entry.name.is_same(&desired.name));
         if desired.manifest.origin == CHARTS_ORIGIN {
@@ -50,6 +49,26 @@ pub(super) async fn decide(
         }
     }
     Ok(())
+}
+
+/// Reads the takeovers that matter to the charts among `objects`.
+async fn read_takeovers(
+    client: &Client,
+    discovery: &mut Discovery<'_>,
+    objects: &[Desired<'_>],
+) -> Result<Takeovers, ApiError> {
+    let entries: Vec<_> = objects.iter().filter(|it| it.manifest.origin == CHARTS_ORIGIN).collect();
+    if entries.is_empty() {
+        return Ok(Takeovers::default());
+    }
+    let mut is_due = entries.iter().any(|chart| chart.install_once);
+    for chart in entries {
+        if !is_due {
+            let live = find(client, discovery, &chart.name).await?.unwrap_or_default().1;
+            is_due = is_changed(&chart.object, &live) || charts::is_unmanaged(&live);
+        }
+    }
+    Takeovers::read_if_relevant(client, is_due).await
 }
 
 /// Decides about the `HelmChart` of an entry of `charts`. What is handed over is its release.

@@ -27,6 +27,10 @@ const MARKS: [(&str, &str); 3] = [
 /// Argo CD's field managers. Before version 3, it tracked objects by a label that charts also set.
 const ARGO_CD_MANAGERS: [&str; 2] = ["argocd-controller", "argocd-application-controller"];
 
+/// The API groups that show that one of the tools runs in the cluster.
+const TOOL_GROUPS: [&str; 3] =
+    ["helm.toolkit.fluxcd.io", "kustomize.toolkit.fluxcd.io", "argoproj.io"];
+
 /// The collections in which nearly every chart has an object.
 const COLLECTIONS: [&str; 5] = [
     "/apis/apps/v1/deployments",
@@ -53,6 +57,16 @@ pub(super) struct Takeovers {
 }
 
 impl Takeovers {
+    /// Like [`Self::read`], but spares a cluster without a tool the lists. A tool may also work from
+    /// another cluster, so that is only safe if no decision about a release `is_due`.
+    pub(super) async fn read_if_relevant(client: &Client, is_due: bool) -> Result<Self, ApiError> {
+        if is_due || has_tool(client).await? {
+            Self::read(client).await
+        } else {
+            Ok(Self::default())
+        }
+    }
+
     pub(super) async fn read(client: &Client) -> Result<Self, ApiError> {
         let paths = COLLECTIONS
             .map(|path| format!("{path}?labelSelector=app.kubernetes.io%2Fmanaged-by%3DHelm"));
@@ -85,6 +99,11 @@ impl Takeovers {
         };
         self.objects.iter().find(is_part).and_then(tool_of)
     }
+}
+
+async fn has_tool(client: &Client) -> Result<bool, ApiError> {
+    let served = client.find::<Json>("/apis").await?.unwrap_or_default();
+    Ok(items(&served, "/groups").iter().any(|group| TOOL_GROUPS.contains(&text(group, "/name"))))
 }
 
 /// Returns whether Flux's `HelmRelease` stands for this release (fluxcd/helm-controller,
@@ -143,9 +162,41 @@ impl SharedObjects {
 
 #[cfg(test)]
 mod tests {
+    use futures::future::BoxFuture;
+    use k3sup_rs_cluster::protocol::{ApiBody, ApiRequest};
     use serde_json::json;
 
     use super::*;
+    use crate::Transport;
+
+    /// An API server with this group, in whose collections Argo CD manages the release `shop/web`.
+    struct ServerWithGroup(&'static str);
+
+    impl Transport for ServerWithGroup {
+        fn send(&self, _: ApiRequest) -> BoxFuture<'_, Result<ApiBody, ApiError>> {
+            let metadata = json!({
+                "namespace": "shop",
+                "labels": { "app.kubernetes.io/instance": "web" },
+                "managedFields": [{ "manager": "argocd-controller" }],
+            });
+            let body =
+                json!({ "groups": [{ "name": self.0 }], "items": [{ "metadata": metadata }] });
+            Box::pin(async move { Ok(ApiBody(body.to_string())) })
+        }
+    }
+
+    #[tokio::test]
+    async fn objects_are_listed_only_for_a_decision_or_a_tool_in_the_cluster() {
+        for (group, is_due, expected) in [
+            ("apps", false, None),
+            ("apps", true, Some(ARGO_CD)),
+            ("argoproj.io", false, Some(ARGO_CD)),
+        ] {
+            let client = Client::new(ServerWithGroup(group));
+            let takeovers = Takeovers::read_if_relevant(&client, is_due).await.unwrap();
+            assert_eq!(takeovers.of("shop", "web"), expected, "{group} {is_due}");
+        }
+    }
 
     #[test]
     fn a_helm_release_of_flux_names_its_release_as_flux_does() {

@@ -3,6 +3,7 @@
 
 use k3sup_rs_cluster::protocol::ApiError;
 
+use super::history::State;
 use super::{Releases, name_of};
 use crate::client::retry;
 use crate::manifests::ledger::Ledger;
@@ -10,17 +11,24 @@ use crate::manifests::takeover::{Takeovers, release_warning};
 use crate::rollouts::pending;
 
 impl Releases<'_> {
-    /// Fills `managed` and `takeovers`.
+    /// Fills `current`, `managed` and `takeovers`.
     pub(super) async fn select_managed(&mut self) -> Result<(), ApiError> {
         let (client, set) = (self.client, self.set);
         if set.releases.is_empty() {
             return Ok(());
         }
-        let takeovers = retry(|| Takeovers::read(client)).await?;
+        let (mut histories, mut is_due) = (Vec::new(), false);
         for release in &set.releases {
+            let history = self.history(&name_of(release)).await?;
+            let is_current = history.state(release) == State::Current;
+            self.current.extend(is_current.then(|| name_of(release)));
+            is_due |= release.install_once || !is_current;
+            histories.push((release, history));
+        }
+        let takeovers = retry(|| Takeovers::read_if_relevant(client, is_due)).await?;
+        for (release, history) in histories {
             let (name, tool) = (name_of(release), takeovers.of(&release.namespace, &release.name));
             let is_managed = if release.install_once {
-                let history = self.history(&name).await?;
                 if !history.exists() {
                     takeovers.of_objects(&release.namespace, &release.name).is_none()
                 } else if history.is_ours() && tool.is_none() {
@@ -32,7 +40,6 @@ impl Releases<'_> {
                 }
             } else if let Some(tool) = tool {
                 self.takeovers.push(release_warning(&name.to_string(), tool));
-                let history = self.history(&name).await?;
                 !history.exists() || history.is_ours() || !history.has_entry(release)
             } else {
                 true

@@ -47,6 +47,8 @@ pub(super) struct Releases<'a> {
     client: &'a Client,
     set: &'a HelmReleaseSet,
     ledger: Ledger,
+    /// Those of the inventory's releases that were deployed as it says when this was read.
+    current: Vec<ObjectName>,
     /// Those of the inventory's releases that this run may install or upgrade.
     pub(super) managed: Vec<&'a HelmRelease>,
     /// The warnings about releases that a tool has taken over.
@@ -59,7 +61,14 @@ impl<'a> Releases<'a> {
         set: &'a HelmReleaseSet,
     ) -> Result<Self, ApiError> {
         let ledger = retry(|| Ledger::read(client, LEDGER)).await?;
-        let mut releases = Self { client, set, ledger, managed: Vec::new(), takeovers: Vec::new() };
+        let mut releases = Self {
+            client,
+            set,
+            ledger,
+            current: Vec::new(),
+            managed: Vec::new(),
+            takeovers: Vec::new(),
+        };
         releases.select_managed().await?;
         Ok(releases)
     }

@@ -31,14 +31,13 @@ impl Releases<'_> {
         report.warnings.clone_from(&self.takeovers);
         for &release in &self.managed {
             let name = name_of(release);
-            let history = self.history(&name).await?;
-            let state = history.state(release);
-            if state == State::Current {
+            if self.current.contains(&name) {
                 if !self.was_ready(release) {
                     report.changes.push(without_diff(name.to_string(), ObjectChangeKind::Record));
                 }
                 continue;
             }
+            let history = self.history(&name).await?;
             report.changes.push(summary(release, &history));
             let preview = match check_state(release, &history) {
                 Ok(warning) => {
