@@ -9,14 +9,25 @@
     - name: Record the disks of the node
       when: ansible_facts.service_mgr == 'systemd' and not ansible_facts.lab_root and not k3s_adopted | default(false)
       block:
+        # This read spares most hosts the next task, which needs the lock and a request of its own.
+        - name: List the disks of /etc/fstab
+          k3sup_query:
+            argv:
+              - sh
+              - -c
+              - |
+                [ ! -r /etc/fstab ] ||
+                awk '$1 !~ /^#/ && $2 ~ /^\/./ && $2 !~ /^\/(boot|efi|dev|proc|run|sys|tmp|usr)(\/|$)/ && $3 != "tmpfs" { print $2 }' /etc/fstab
+          register: k3sup_disks
         - name: Find the mounts that the node and its pods use
           command:
-            argv: [sh, -s, "{{ guard }}.sh"]
+            argv: [sh, -s, "{{ guard }}.sh", "{{ k3sup_disks.stdout_lines | join(' ') }}"]
             stdin: "{% include 'find-mounts.sh.j2' %}"
             expand_argument_vars: false
           register: k3sup_mounts
           changed_when: false
           check_mode: false
+          when: k3sup_disks.stdout_lines | default([]) | length > 0
         - name: Require the mounts at boot
           when: k3sup_mounts.stdout | default('') | length > 0
           block:
