@@ -68,7 +68,7 @@ impl Outcome<'_> {
         let staying = self
             .targets
             .iter()
-            .filter(|(host, _)| self.leaving.iter().all(|it| it.0 != host.as_str()));
+            .filter(|(host, _)| self.leaving.iter().all(|(leaving, _)| *leaving != host.as_str()));
         staying.map(|(host, node)| (host.as_str(), self.before.get(node), self.after.get(node)))
     }
 
@@ -138,7 +138,7 @@ impl Outcome<'_> {
 
     /// Says what the command has achieved, and which nodes are not in service.
     pub(super) fn describe(&self) -> [Option<String>; 2] {
-        let leaving = list(&self.leaving.iter().map(|it| it.0).collect::<Vec<_>>());
+        let leaving = list(&self.leaving.iter().map(|(host, _)| *host).collect::<Vec<_>>());
         let disrupted = |action: &str| {
             (self.disrupted > 0).then(|| format!("{action} {}", count(self.disrupted, "host")))
         };
@@ -195,13 +195,13 @@ impl Outcome<'_> {
             let changed: Vec<_> =
                 pairs.filter(|(old, new)| old != new && !old.is_empty()).collect();
             if !changed.is_empty() {
-                let old = versions(&mut changed.iter().map(|it| it.0));
-                let new = versions(&mut changed.iter().map(|it| it.1));
+                let old = versions(&mut changed.iter().map(|(old, _)| *old));
+                let new = versions(&mut changed.iter().map(|(_, new)| *new));
                 return format!("Upgraded {} from {old} to {new}", count(changed.len(), "node"));
             }
         }
         let [kubernetes, program] =
-            fields.map(|field| versions(&mut pairs.iter().map(|it| field(it.1))));
+            fields.map(|field| versions(&mut pairs.iter().map(|(_, after)| field(after))));
         match self.disrupted {
             0 if kubernetes.is_empty() => format!("Nothing to upgrade: the nodes run {program}"),
             0 => format!("Nothing to upgrade: the nodes run {kubernetes}"),
