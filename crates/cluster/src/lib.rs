@@ -41,11 +41,13 @@ pub mod __private {
     pub use crate::checks::link::{LINK_SCRIPT, LinkInspection};
     pub use crate::checks::secrets::check_secrets;
     pub use crate::health::rollouts::{Applications, Rollout, RolloutState};
+    pub use crate::k3s::components::ComponentSettings;
     pub use crate::k3s::flags::table::{AgentSetting, Hazard};
     pub use crate::protocol::kubernetes::{DrainObstacle, DrainObstacles, MovingHostPath};
     pub use crate::protocol::maintenance::{
         ConditionProblem, ConditionRequest, ConditionState, ObjectCondition,
     };
+    pub use crate::protocol::pods::{KubeletRestart, PodRejection};
     pub use crate::protocol::store::StoredSecrets;
     pub use crate::rolling::server_order::ServerCondition;
 

@@ -19,7 +19,7 @@ pub(crate) mod maintenance;
 mod mark;
 mod measure;
 mod parts;
-mod pods;
+pub(crate) mod pods;
 pub(crate) mod store;
 
 pub use answers::{

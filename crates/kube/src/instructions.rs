@@ -62,6 +62,9 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
         ApiQuery::NodeEffects(nodes) => {
             ApiAnswer::NodeEffects(retry(|| workloads::placement::effects(client, &nodes)).await?)
         }
+        ApiQuery::Readmission(restarts) => ApiAnswer::PodRejections(
+            Box::pin(workloads::readmission::rejections(client, &restarts)).await?,
+        ),
         ApiQuery::SandboxFailures => {
             return Ok(ReadResult::Names(pod_probe::sandbox_failures(client).await));
         }
@@ -84,6 +87,10 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
         ApiAction::ProbeControllers { timeout_ms } => {
             let fault = controller_probe::fault(client, None, Duration::from_millis(timeout_ms));
             fault.await?.map(ApiError::other).map_or(Ok(()), Err)?;
+        }
+        ApiAction::ProbeReplacements(earlier) => {
+            let admitted = Box::pin(workloads::replacements::probe(client, &earlier)).await?;
+            return Ok(ApiAnswer::Replacements(admitted));
         }
         ApiAction::StartMaintenance(request) => maintenance::start(client, &request).await?,
         ApiAction::FinishMaintenance { node, uncordon, timeout_ms } => {

@@ -33,6 +33,10 @@ pub struct WorkloadState {
     /// The Node and the address of each pod that has its own, by the pod's UID.
     #[serde(default)]
     pub addresses: BTreeMap<String, (String, String)>,
+    /// The reason for each of its pods that a kubelet has rejected or evicted, by the pod's UID.
+    #[serde(default)]
+    #[doc(hidden)]
+    pub rejected: BTreeMap<String, String>,
     /// The TCP ports of a Service, with their target ports. Node ports have the address 0.0.0.0.
     #[serde(default)]
     pub ports: BTreeMap<std::net::SocketAddr, String>,

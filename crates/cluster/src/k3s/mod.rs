@@ -3,6 +3,7 @@
 //!
 //! Performs no I/O. Facts about K3s come from its sources and documentation as of 2026.
 
+pub(crate) mod components;
 pub mod diagnose;
 pub mod flags;
 pub mod installed;

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::maintenance::{ConditionRequest, ConditionState};
+use super::pods::{KubeletRestart, PodRejection};
 use super::{HelmReleaseSet, HostAction, HostAnswer, HostQuery, PodProbe};
 use crate::health::rollouts::Applications;
 use crate::health::{ClusterObjects, HealthProbe, HealthProbeResult, WorkloadState};
@@ -136,6 +137,9 @@ pub enum ApiQuery {
     /// The conditions that must hold before a node is disrupted: [`ApiAnswer::Conditions`].
     #[doc(hidden)]
     Conditions(ConditionRequest),
+    /// The running pods that these kubelets would end when they start: [`ApiAnswer::PodRejections`].
+    #[doc(hidden)]
+    Readmission(Vec<KubeletRestart>),
 }
 
 /// A change to the cluster's objects.
@@ -229,6 +233,10 @@ pub enum ApiAction {
         /// The timeout, in milliseconds.
         timeout_ms: u64,
     },
+    /// Asks the API server to admit a copy of a pod of each workload: [`ApiAnswer::Replacements`]. Given an
+    /// earlier answer, it fails with those of its workloads whose next pod would no longer start.
+    #[doc(hidden)]
+    ProbeReplacements(BTreeMap<String, bool>),
 }
 
 impl ApiAction {
@@ -302,6 +310,12 @@ pub enum ApiAnswer {
     /// The state of each condition, or `None` if the node is out of service already.
     #[doc(hidden)]
     Conditions(Option<Vec<ConditionState>>),
+    /// The reasons for which restarted kubelets would end running pods.
+    #[doc(hidden)]
+    PodRejections(Vec<PodRejection>),
+    /// The workloads whose next pod is admitted, and whether it pulls all its images at every start.
+    #[doc(hidden)]
+    Replacements(BTreeMap<String, bool>),
 }
 
 /// What keeps a drain from completing, or would make it harmful.

@@ -135,5 +135,7 @@ pub(crate) struct Event {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct InvolvedObject {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
     pub(crate) uid: String,
 }

@@ -142,6 +142,7 @@ pub struct NodeStatus {
     #[serde(rename = "nodeInfo")]
     node_info: NodeInfo,
     images: Vec<NodeImage>,
+    capacity: BTreeMap<String, serde_json::Value>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -202,6 +203,11 @@ impl Node {
         state.pressures = adverse.into_iter().filter(holds).map(str::to_owned).collect();
         self.internal_ip().unwrap_or_default().clone_into(&mut state.address);
         state
+    }
+
+    /// Returns the node's amount of `resource`, in CPUs or bytes.
+    pub(crate) fn capacity(&self, resource: &str) -> Option<f64> {
+        Some(crate::quantity::parse(self.status.capacity.get(resource)?)? / 1000.0)
     }
 
     /// Returns whether the node reports `image`. It lists only its largest images.
@@ -294,6 +300,9 @@ pub(crate) struct ClaimReference {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct PodStatus {
     pub(crate) phase: String,
+    /// The cause for which a kubelet has failed the pod, such as `Evicted`.
+    pub(crate) reason: String,
+    pub(crate) message: String,
     #[serde(rename = "podIP")]
     pub(crate) pod_ip: String,
     #[serde(rename = "podIPs")]

@@ -2,9 +2,12 @@
 
 pub(crate) mod placement;
 pub(crate) mod problems;
+pub(crate) mod readmission;
+pub(crate) mod replacements;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use k3sup_rs_cluster::health::{NodeState, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::ApiError;
@@ -18,6 +21,9 @@ use crate::objects::{Controller, Event, Metadata, Node, Pod, Service};
 pub(crate) const CONTROLLERS: [&str; 3] = ["Deployment", "StatefulSet", "DaemonSet"];
 
 pub(crate) const WARNINGS: &str = "/api/v1/events?fieldSelector=type%3DWarning";
+
+/// The age up to which a rejected pod shows that the next one would be rejected too.
+const REJECTION_MEMORY: Duration = Duration::from_secs(20);
 
 /// Returns the workload of `pod` as `Kind namespace/name`, if a controller keeps it running.
 pub(crate) fn name_of(pod: &Pod) -> Option<String> {
@@ -118,7 +124,34 @@ fn with_pods(
             state.problem = state.problem.take().max(Some(problems::explain(pod, nodes, events)));
         }
     }
+    add_rejections(&mut all, pods, events);
     all.into_values().collect()
+}
+
+/// Adds the pods that kubelets have rejected or evicted.
+fn add_rejections(all: &mut BTreeMap<String, WorkloadState>, pods: &[Pod], events: &[Event]) {
+    for pod in pods.iter().filter(|pod| pod.status.phase == "Failed") {
+        let Some(reason) = problems::rejection(&pod.status.reason, &pod.status.message) else {
+            continue;
+        };
+        let Some(state) = name_of(pod).and_then(|name| all.get_mut(&name)) else { continue };
+        if pod.metadata.age() < REJECTION_MEMORY && state.ready_on.len() < state.desired {
+            let problem = (WorkloadCause::Cluster, reason.clone());
+            state.problem = state.problem.take().max(Some(problem));
+        }
+        state.rejected.insert(pod.metadata.uid.clone(), reason);
+    }
+    // These controllers delete a failed pod at once, so that only its event remains.
+    for event in events {
+        let Some(reason) = problems::rejection(&event.reason, &event.message) else { continue };
+        let pod = &event.involved_object;
+        let Some((owner, _)) = pod.name.rsplit_once('-') else { continue };
+        for kind in ["StatefulSet", "DaemonSet"] {
+            if let Some(state) = all.get_mut(&format!("{kind} {}/{owner}", pod.namespace)) {
+                state.rejected.insert(pod.uid.clone(), reason.clone());
+            }
+        }
+    }
 }
 
 fn service_state(service: &Service, pods: &[Pod]) -> Option<WorkloadState> {
@@ -172,6 +205,31 @@ mod tests {
         assert_eq!(
             all.iter().map(ToString::to_string).collect::<Vec<_>>(),
             ["Cluster shop/db has 1 of 1 pods ready", "Deployment shop/web has 2 of 3 pods ready"]
+        );
+    }
+
+    #[test]
+    fn a_rejected_pod_is_known_from_its_status_or_its_event() {
+        let failed = |name: &str, reason: &str| {
+            let mut pod = pod(name, "a", Some("StatefulSet"));
+            pod.status = parse(json!({ "phase": "Failed", "reason": reason, "message": "why" }));
+            pod
+        };
+        let pods = [failed("db-0", "SysctlForbidden"), failed("db-1", "")];
+        let events: [Event; 2] =
+            [("db-2", "OutOfcpu"), ("db-3", "Unhealthy")].map(|(name, reason)| {
+                let pod = json!({ "namespace": "shop", "name": name, "uid": name });
+                parse(json!({ "involvedObject": pod, "reason": reason }))
+            });
+        let db = json!({
+            "metadata": { "namespace": "shop", "name": "db", "generation": 1 },
+            "spec": { "replicas": 1 },
+        });
+        let all = with_pods(vec![without_pods("StatefulSet", &parse(db))], &pods, &[], &events);
+        assert_eq!(all[0].rejected.keys().collect::<Vec<_>>(), ["db-0", "db-2"]);
+        assert_eq!(
+            all[0].to_string(),
+            "StatefulSet shop/db has no ready pod (SysctlForbidden: why)"
         );
     }
 }

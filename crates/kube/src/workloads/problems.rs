@@ -21,6 +21,21 @@ const SETUP_FAILURES: [&str; 5] = [
     "FailedCreatePodContainer",
 ];
 
+/// The reasons for which a kubelet fails a pod because of its own settings, besides `OutOfcpu` and the like.
+const REJECTIONS: [&str; 6] = [
+    "Evicted",
+    "Preempting",
+    "SMTAlignmentError",
+    "SysctlForbidden",
+    "TopologyAffinityError",
+    "UnexpectedAdmissionError",
+];
+
+/// Describes the `reason` of a pod's status or event, if a kubelet has rejected or evicted the pod.
+pub(crate) fn rejection(reason: &str, message: &str) -> Option<String> {
+    (REJECTIONS.contains(&reason) || reason.starts_with("OutOf")).then(|| describe(reason, message))
+}
+
 /// Returns whether a container has ended recently, other than through a reboot.
 pub(crate) fn has_crashed(pod: &Pod) -> bool {
     let mut exits = pod.containers().filter_map(|container| container.last_state.stopped());
