@@ -3,15 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use k3sup_rs_distribution::settings::eval_host_var;
-
 use crate::Run;
 use crate::context::RunContext;
 use crate::hosts::host::HostRun;
+use crate::survey::components::kubelet_settings;
 use crate::survey::inspection::{cluster_networks, config_value};
-
-const KUBELET_FIELD: &str =
-    "[(kubelet_config | default({})).get('clusterDNS', [])] | flatten | join(',')";
 
 /// Only warns, because a resolver on the nodes may have any address.
 pub(super) fn warn_about_cluster_dns(run: &Run<'_>) {
@@ -38,13 +34,9 @@ pub(super) fn warn_about_cluster_dns(run: &Run<'_>) {
 }
 
 fn dns_addresses(context: &RunContext<'_>, host: &HostRun) -> Vec<IpAddr> {
-    let arguments = config_value(context, host, "kubelet-arg").unwrap_or_default();
-    let settings = [
-        config_value(context, host, "cluster-dns"),
-        eval_host_var(&context.engine, &host.fleet.vars, KUBELET_FIELD),
-    ];
-    let lists = settings.iter().flatten().map(String::as_str);
-    lists.chain(arguments.split("cluster-dns=").skip(1)).flat_map(leading_addresses).collect()
+    let of_kubelet = kubelet_settings(context, host).items("cluster-dns").unwrap_or_default();
+    let lists = config_value(context, host, "cluster-dns").into_iter().chain(of_kubelet);
+    lists.flat_map(|list| leading_addresses(&list)).collect()
 }
 
 /// Parses a comma-separated list, up to the first item that is not an address.

@@ -1,16 +1,16 @@
-//! Refuses a `kubelet_config` with which a kubelet would evict all pods as soon as it starts.
+//! Refuses a threshold of memory with which a kubelet would evict all pods as soon as it starts.
 //!
 //! A rollback would come too late for the images that such a kubelet deletes.
 
 use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
 use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_kube::quantity;
 
 use crate::Run;
+use crate::survey::components::kubelet_settings;
 
-const FIELDS: [&str; 2] = ["evictionHard", "evictionSoft"];
+const SETTINGS: [&str; 2] = ["eviction-hard", "eviction-soft"];
 
 /// A pod may use up the memory at any time, so only a threshold above half of it is suspect.
 pub(super) async fn check_eviction_thresholds(run: &mut Run<'_>) -> Result<(), Failure> {
@@ -26,9 +26,9 @@ pub(super) async fn check_eviction_thresholds(run: &mut Run<'_>) -> Result<(), F
         if !has_kubelet || host.observe_only || host.is_out || total == 0 {
             continue;
         }
-        for field in FIELDS {
-            let expression = format!("kubelet_config.{field}['memory.available']");
-            let threshold = eval_host_var(&context.engine, &host.fleet.vars, &expression);
+        let kubelet = kubelet_settings(context, host);
+        for setting in SETTINGS {
+            let threshold = kubelet.entry(setting, "memory.available");
             let Some(threshold) = threshold.filter(|it| exceeds(it, total / 2, total)) else {
                 continue;
             };
@@ -38,7 +38,7 @@ pub(super) async fn check_eviction_thresholds(run: &mut Run<'_>) -> Result<(), F
                 && exceeds(&threshold, vitals.memory_available_bytes, total)
             {
                 lines.push(format!(
-                    "{}: `kubelet_config` sets `memory.available` in `{field}` to {threshold}, \
+                    "{}: the kubelet's `{setting}` sets `memory.available` to {threshold}, \
                      but only {} of {} MiB are available",
                     host.name(),
                     vitals.memory_available_bytes >> 20,
@@ -58,13 +58,7 @@ pub(super) async fn check_eviction_thresholds(run: &mut Run<'_>) -> Result<(), F
 /// Returns whether `threshold`, a quantity or a percentage of `total`, is more than `bytes`.
 #[expect(clippy::cast_precision_loss, reason = "the last bytes do not matter")]
 fn exceeds(threshold: &str, bytes: u64, total: u64) -> bool {
-    let threshold = match threshold.strip_suffix('%') {
-        // The kubelet reads 100% as a disabled threshold.
-        Some("100") => None,
-        Some(percent) => percent.parse().ok().map(|percent: f64| percent / 100.0 * total as f64),
-        None => quantity::parse(&threshold.into()).map(|thousandths| thousandths / 1000.0),
-    };
-    threshold.is_some_and(|threshold| threshold > bytes as f64)
+    quantity::part_of(threshold, total as f64).is_some_and(|threshold| threshold > bytes as f64)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 
 mod balancer;
 mod boot_disks;
+pub(crate) mod components;
 pub(crate) mod drop_ins;
 pub(crate) mod inspection;
 mod network;

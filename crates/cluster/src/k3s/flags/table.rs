@@ -99,16 +99,8 @@ pub enum Hazard {
     ServerPort,
     /// Running pods keep the old DNS domain.
     PodDomain,
-    /// kube-proxy deletes the rules of its former mode before it finds that it cannot run in the new one.
-    ProxyMode,
-    /// Running pods keep their volumes in the kubelet's former `root-dir`, which it no longer updates.
-    KubeletDirectory,
     /// Services keep their node ports outside the new range, but cannot be created again with them.
     NodePorts,
-    /// With the admission plugin `AlwaysPullImages`, no new pod can use an image that was imported.
-    PullPolicy,
-    /// With a grace period that ends before the next heartbeat, every node keeps becoming not Ready.
-    NodeGracePeriod,
     /// The value lists packaged components, which are removed.
     DisablesListed,
     /// The switch removes the packaged component of this name.
@@ -225,8 +217,8 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     node("flannel-iface", Text),
     node("flannel-conf", Text),
     node("flannel-cni-conf", Text),
-    node("kubelet-arg", List).hazard(Hazard::KubeletDirectory),
-    node("kube-proxy-arg", List).hazard(Hazard::ProxyMode),
+    node("kubelet-arg", List),
+    node("kube-proxy-arg", List),
     node("protect-kernel-defaults", Switch),
     node("selinux", Switch).env("K3S_SELINUX"),
     node("lb-server-port", Port).env("K3S_LB_SERVER_PORT"),
@@ -272,11 +264,9 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     server("write-kubeconfig-mode", Text).env("K3S_KUBECONFIG_MODE"),
     server("write-kubeconfig-group", Text).env("K3S_KUBECONFIG_GROUP"),
     server("helm-job-image", Text),
-    server("kube-apiserver-arg", List).hazard(Hazard::PullPolicy),
+    server("kube-apiserver-arg", List),
     server("etcd-arg", List),
-    server("kube-controller-manager-arg", List)
-        .hazard(Hazard::NodeGracePeriod)
-        .alias("kube-controller-arg"),
+    server("kube-controller-manager-arg", List).alias("kube-controller-arg"),
     server("kube-controller-arg", List),
     server("kube-scheduler-arg", List),
     server("kube-cloud-controller-manager-arg", List).alias("kube-cloud-controller-arg"),

@@ -1,18 +1,23 @@
 //! Refuses to stop a working node that could not start again from its files, or would take its pods with it.
 
+use std::path::Path;
+
 use futures::future::LocalBoxFuture;
+use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::__private::is_shared_credential;
 use k3sup_rs_cluster::checks::{FileFault, FileKind, HostInspection, Inspections};
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
+use k3sup_rs_distribution::RunState as _;
+use serde_json::Value as Json;
 
 use super::{is_agent, is_silent, service_of, service_read};
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
 use crate::phases::no_plays;
-use crate::survey::SurveyDepth;
 use crate::survey::inspection::inspect_hosts;
+use crate::survey::{SurveyDepth, drop_ins};
 use crate::transaction::keeps_changes;
 use crate::{Job, Run};
 
@@ -155,6 +160,25 @@ pub(crate) async fn refuse_missing_files(
     Err(Refusal::new(message, remedy).unchanged("no node was stopped").into())
 }
 
+/// Names the drop-in of the unit among the inventory's `files` for `host`, if it would kill the pods.
+fn killing_file(run: &Run<'_>, host: &str) -> Option<String> {
+    let directory = format!("{}.d/", run.cluster.locations.get(host)?.layout.unit_file);
+    let (Var::Plain(files) | Var::Template(files) | Var::Sensitive { value: files, .. }) =
+        run.prepared_var(host, "k3sup_files")?
+    else {
+        return None;
+    };
+    let read = |file: &Json| {
+        let field = |name: &str| file.get(name)?.as_str().map(str::to_owned);
+        let path = field("dest").filter(|it| it.starts_with(&directory))?;
+        let is_read = Path::new(&path).extension().is_some_and(|it| it == "conf");
+        let text = field("content").or_else(|| std::fs::read_to_string(field("src")?).ok())?;
+        is_read.then_some((path, text))
+    };
+    let path = drop_ins::killing_pods(files.as_array()?.iter().filter_map(read).collect())?;
+    Some(format!("{path} (from `files`)"))
+}
+
 /// Refuses a restart without a drain if it would end the pods that are meant to keep running.
 fn refuse_killing_pods(
     run: &Run<'_>,
@@ -163,9 +187,11 @@ fn refuse_killing_pods(
 ) -> Result<(), Failure> {
     let is_drained = kind == RestartKind::Reboot
         || (kind == RestartKind::NewBinary && run.fleet.distribution == Distribution::K3s);
-    let files = inspections
-        .iter()
-        .filter_map(|(host, it)| Some(format!("{} on {host}", it.pod_killing_drop_in.as_ref()?)));
+    let files = inspections.iter().filter_map(|(host, it)| {
+        let is_written = kind == RestartKind::NewSettings && run.cluster.has_kubelet(host);
+        let written = || is_written.then(|| killing_file(run, host)).flatten();
+        Some(format!("{} on {host}", it.pod_killing_drop_in.clone().or_else(written)?))
+    });
     let files = files.collect::<Vec<_>>().join(", ");
     // A restore stops the pods in any case.
     if files.is_empty() || is_drained || keeps_changes(run) || run.context.options.past_fence {

@@ -1,0 +1,173 @@
+//! Refuses the restart of a kubelet that would end its running pods, for its new limits or its Node's labels.
+
+use std::collections::BTreeSet;
+
+use k3sup_rs_cluster::__private::{ComponentSettings, KubeletRestart, PodRejection};
+use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery};
+use k3sup_rs_core::__private::{Refusal, Remedy};
+use k3sup_rs_core::error::Failure;
+
+use crate::Run;
+use crate::transaction::api;
+
+const MAX_PODS: &str = "max-pods";
+const SYSCTLS: &str = "allowed-unsafe-sysctls";
+const HARD_THRESHOLDS: &str = "eviction-hard";
+const MEMORY_SIGNAL: &str = "memory.available";
+
+const DEFAULT_MAX_PODS: u32 = 110;
+
+/// The unsafe sysctls that K3s allows for its load balancer, unless the user gives a list (k3s
+/// `pkg/daemons/agent/agent_linux.go`).
+const K3S_SYSCTLS: [&str; 2] = ["net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding"];
+
+/// What applies to a kubelet in place of a setting that the inventory lacks.
+#[derive(Clone, Copy)]
+pub(super) struct Defaults {
+    pub(super) is_k3s: bool,
+    /// Whether the inventory gives it no further file, which might have the setting.
+    pub(super) are_certain: bool,
+}
+
+/// Returns the limits that the kubelet of `node` gets with the settings `after`, as far as they are new.
+pub(super) fn restart(
+    node: &str,
+    before: &ComponentSettings,
+    after: &ComponentSettings,
+    defaults: Defaults,
+) -> KubeletRestart {
+    let is_new = |name: &str| before.items(name) != after.items(name);
+    let number = |name: &str| after.value(name)?.parse::<u32>().ok();
+    let mut restart = KubeletRestart { node: node.to_owned(), ..KubeletRestart::default() };
+    if is_new(MAX_PODS) || is_new("pods-per-core") {
+        let default = (is_new(MAX_PODS) && defaults.are_certain).then_some(DEFAULT_MAX_PODS);
+        restart.max_pods = after.value(MAX_PODS).map_or(default, |it| it.parse().ok());
+        restart.pods_per_core = number("pods-per-core");
+    }
+    for resource in ["cpu", "memory"] {
+        let [old, new] = [before, after].map(|it| reservations(it, resource));
+        if old != new {
+            restart.reserved.insert(resource.to_owned(), new);
+        }
+    }
+    for name in [HARD_THRESHOLDS, "eviction-soft"] {
+        for signal in [MEMORY_SIGNAL, "nodefs.available", "imagefs.available"] {
+            let [old, new] = [before, after].map(|it| it.entry(name, signal));
+            let new = new.filter(|it| old.as_ref() != Some(it));
+            restart.thresholds.extend(new.map(|it| (signal.to_owned(), it)));
+        }
+    }
+    if is_new(SYSCTLS) && (defaults.are_certain || after.items(SYSCTLS).is_some()) {
+        restart.former_sysctls = sysctls(before, defaults);
+        restart.sysctls = sysctls(after, defaults);
+    }
+    restart
+}
+
+/// Returns the amounts of `resource` that pods cannot request.
+fn reservations(kubelet: &ComponentSettings, resource: &str) -> Vec<String> {
+    let reserved = ["system-reserved", "kube-reserved"].map(|it| kubelet.entry(it, resource));
+    let threshold = kubelet.entry(HARD_THRESHOLDS, MEMORY_SIGNAL).filter(|_| resource == "memory");
+    reserved.into_iter().chain([threshold]).flatten().collect()
+}
+
+fn sysctls(kubelet: &ComponentSettings, defaults: Defaults) -> Vec<String> {
+    let given = kubelet.items(SYSCTLS);
+    let has_own = defaults.is_k3s && (given.is_none() || kubelet.is_addition(SYSCTLS));
+    let own = K3S_SYSCTLS.into_iter().filter(|_| has_own).map(str::to_owned);
+    own.chain(given.into_iter().flatten()).collect()
+}
+
+/// Returns the pods that the `restarts` would end. Without an answer, the verification of each node decides.
+async fn rejections(run: &mut Run<'_>, restarts: Vec<KubeletRestart>) -> Vec<PodRejection> {
+    // The restart may be the repair of the API.
+    let mut servers = run.hosts.iter().filter(|host| host.is_server());
+    let has_api = servers.any(|host| run.cluster.view(host).is_some_and(|view| view.ready));
+    if restarts.is_empty() || !has_api {
+        return Vec::new();
+    }
+    match api::ask(run, ApiQuery::Readmission(restarts)).await {
+        Ok(ApiAnswer::PodRejections(rejections)) => rejections,
+        _ => Vec::new(),
+    }
+}
+
+fn warn(run: &Run<'_>, rejections: &[PodRejection]) {
+    for PodRejection { node, problem, step, .. } in rejections {
+        run.context.warn(format!("when {node} restarts, {problem}; to avoid that, {step}"));
+    }
+}
+
+/// Names the pods that the `restarts` would end.
+pub(in crate::envelope) async fn warn_of_rejections(
+    run: &mut Run<'_>,
+    restarts: Vec<KubeletRestart>,
+) {
+    let rejections = rejections(run, restarts).await;
+    warn(run, &rejections);
+}
+
+/// Fails if the `restarts` would end pods. It only warns of a replica that moves to another node.
+pub(in crate::envelope) async fn refuse_rejections(
+    run: &mut Run<'_>,
+    restarts: Vec<KubeletRestart>,
+) -> Result<(), Failure> {
+    let (survivable, outages): (Vec<_>, Vec<_>) =
+        rejections(run, restarts).await.into_iter().partition(|it| it.is_survivable);
+    if outages.is_empty() {
+        warn(run, &survivable);
+        return Ok(());
+    }
+    let lines: Vec<_> = outages.iter().map(|it| format!("{}: {}", it.node, it.problem)).collect();
+    let message = format!("these kubelets would not keep their running pods\n{}", lines.join("\n"));
+    let steps: BTreeSet<String> = outages.into_iter().map(|it| it.step).collect();
+    let remedy = steps.into_iter().map(Remedy::manual).fold(Remedy::default(), Remedy::then);
+    Err(Refusal::new(run.context.masker.mask(&message), remedy.then_again())
+        .or(Remedy::again_with("--keep-changes").to("end those pods"))
+        .nothing_changed()
+        .into())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value as Json, json};
+
+    use super::*;
+
+    const K3S: Defaults = Defaults { is_k3s: true, are_certain: true };
+
+    fn of(arguments: &[&str], file: Json) -> ComponentSettings {
+        ComponentSettings::new(&json!({ "kubelet-arg": arguments }), "kubelet-arg").with_file(file)
+    }
+
+    #[test]
+    fn a_setting_that_only_moves_to_the_file_is_no_new_limit() {
+        let flags = ["max-pods=50", "system-reserved=cpu=1", "allowed-unsafe-sysctls=net.*"];
+        let file = json!({ "maxPods": 50, "systemReserved": { "cpu": "1" }, "allowedUnsafeSysctls": ["net.*"] });
+        let found = restart("", &of(&flags, Json::Null), &of(&["v=2"], file), K3S);
+        assert_eq!(found, KubeletRestart::default());
+    }
+
+    #[test]
+    fn a_removed_setting_returns_to_its_default_unless_another_file_may_have_it() {
+        let before = of(&["max-pods=250", "allowed-unsafe-sysctls=net.*"], Json::Null);
+        let after = ComponentSettings::default();
+        let found = restart("", &before, &after, K3S);
+        assert_eq!(found.max_pods, Some(110));
+        assert_eq!(found.former_sysctls, ["net.*"]);
+        assert_eq!(found.sysctls, K3S_SYSCTLS);
+        let uncertain = Defaults { are_certain: false, ..K3S };
+        assert_eq!(restart("", &before, &after, uncertain), KubeletRestart::default());
+    }
+
+    #[test]
+    fn new_limits_are_collected_and_a_list_of_sysctls_replaces_that_of_k3s() {
+        let flags = ["eviction-hard=memory.available<5%", "allowed-unsafe-sysctls=kernel.sem"];
+        let after = of(&flags, json!({ "kubeReserved": { "memory": "1Gi" } }));
+        let found = restart("", &ComponentSettings::default(), &after, K3S);
+        assert_eq!(json!(found.reserved), json!({ "memory": ["1Gi", "5%"] }));
+        assert_eq!(json!(found.thresholds), json!([["memory.available", "5%"]]));
+        assert_eq!(found.former_sysctls, K3S_SYSCTLS);
+        assert_eq!(found.sysctls, ["kernel.sem"]);
+    }
+}

@@ -1,0 +1,30 @@
+//! Reads the settings that the inventory gives the Kubernetes components of a host.
+
+use k3sup_rs_cluster::__private::ComponentSettings;
+use k3sup_rs_distribution::settings::eval_host_var;
+use serde_json::{Map, Value as Json};
+
+use crate::context::RunContext;
+use crate::hosts::host::HostRun;
+
+/// The key of the kubelet's arguments in `config`.
+pub(crate) const KUBELET: &str = "kubelet-arg";
+
+/// Returns the host's `config` and `kubelet_config`, unless they cannot be evaluated.
+pub(crate) fn inventory_settings(
+    context: &RunContext<'_>,
+    host: &HostRun,
+) -> Option<(Map<String, Json>, Json)> {
+    let both = "[config | default({}, true), kubelet_config | default({}, true)] | to_json";
+    serde_json::from_str(&eval_host_var(&context.engine, &host.fleet.vars, both)?).ok()
+}
+
+/// Returns the settings of the host's kubelet. It has none if they cannot be evaluated.
+pub(crate) fn kubelet_settings(context: &RunContext<'_>, host: &HostRun) -> ComponentSettings {
+    // Most hosts of a large inventory have neither variable.
+    let is_set =
+        ["config", "kubelet_config"].into_iter().any(|it| host.fleet.vars.get(it).is_some());
+    let settings = is_set.then(|| inventory_settings(context, host)).flatten();
+    let (config, file) = settings.unwrap_or_default();
+    ComponentSettings::new(&Json::Object(config), KUBELET).with_file(file)
+}
