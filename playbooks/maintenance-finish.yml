@@ -1,5 +1,6 @@
 # Returns the host's node to service after maintenance-start.yml, in this run or in one that was killed. An operator's
-# cordon stays. If `maintenance_failed` is true, this does not wait for the workloads.
+# cordon stays. If `maintenance_failed` is true, this does not wait for the workloads. Neither does it if
+# `maintenance_awaited` is true, because the runner then waits for them itself.
 
 - name: Return the node to service
   when: k3sup_node.has_kubelet and k3sup_api_servers | length > 0
@@ -16,7 +17,7 @@
         state: finished
         uncordon: "{{ old_cordon.stat.exists }}"
         wait: "{{ not maintenance_failed | default(false) }}"
-        ready_timeout: "{{ 0 if run.keeps_changes else drain_ready_timeout | default(omit) }}"
+        ready_timeout: "{{ 0 if run.keeps_changes or maintenance_awaited | default(false) else drain_ready_timeout | default(omit) }}"
       delegate_to: "{{ k3sup_api_host }}"
       # The verification that follows rolls new files back.
       ignore_errors: "{{ k3sup_previous_files | default([]) | length > 0 }}"

@@ -45,6 +45,9 @@ const HARMLESS: [&str; 13] = [
     "service_environment: {GOGC: '90'}",
 ];
 
+const HIDDEN_POD_LIMIT: &str = "files: [{dest: /var/lib/k3sup/agent/etc/kubelet.conf.d/60-pods.conf, \
+    content: \"apiVersion: kubelet.config.k8s.io/v1beta1\\nkind: KubeletConfiguration\\nmaxPods: 1\"}]";
+
 /// Runs `up` with `edit` for all hosts. The inventory does not keep it.
 pub fn up_with(cluster: &mut Cluster, edit: &str, options: &[&str]) -> (Option<i32>, String) {
     let original = cluster.fleet.common.clone();
@@ -85,6 +88,13 @@ pub fn taints_are_refused_or_undone(cluster: &mut Cluster) {
 }
 
 pub fn a_setting_that_breaks_dns_is_undone(cluster: &mut Cluster) {
+    for (edit, reason) in [
+        (HARMFUL[2], "would allow 1"),
+        ("{kubelet-arg: [eviction-hard=nodefs.available<99.9%]}", "it would evict pods"),
+    ] {
+        let (code, output) = up_with(cluster, edit, &["--check"]);
+        assert!(code == Some(6) && output.contains(reason), "{output}");
+    }
     let (code, output) = up_with(cluster, "{cluster-domain: prod.local}", &[]);
     assert!(code == Some(6) && output.contains("they have the domain cluster.local"), "{output}");
     let (code, output) = up_with(cluster, HARMFUL[3], &[]);
@@ -126,9 +136,10 @@ fn soak_a_pinned_application_is_judged_and_repaired() {
     assert!(code == Some(2) && output.contains("web accepts no connection"), "{output}");
     let (code, output) = up_with(&mut cluster, HARMLESS[3], &[]);
     assert!(code == Some(0) && output.contains("no node for a replacement"), "{output}");
-    // This ends the pod. Its replacement needs the same run's removal of the taint.
-    let (code, output) = up_with(&mut cluster, HARMFUL[2], &[]);
+    // No plan reads this file, so it ends the pod. The replacement needs the same run's removal of the taint.
+    let (code, output) = up_with(&mut cluster, HIDDEN_POD_LIMIT, &[]);
     assert!(code == Some(2) && !output.contains("has not repaired"), "{output}");
+    assert!(output.contains("has ended a pod of"), "{output}");
     cluster.wait_for_replicas("web", "1");
 }
 

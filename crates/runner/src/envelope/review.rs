@@ -25,7 +25,7 @@ use crate::hosts::host::HostRun;
 use crate::operator::owner;
 use crate::phases::repair::gets_release;
 use crate::survey::inspection::find_overrides;
-use crate::transaction::drains;
+use crate::transaction::{canary, drains};
 use crate::workloads::prepare_workloads;
 use crate::{Phase, Run};
 
@@ -88,6 +88,7 @@ pub(super) async fn review(
     if !nodes.is_empty() {
         crate::transaction::check_metadata(run, !others.is_empty()).await?;
     }
+    run.transactions.edits_objects = !others.is_empty();
     agent_restarts?;
     if playbook.is_some() && !envelope.keeps_changes {
         hazards::check(run, &plan, applications.as_ref()).await?;
@@ -101,6 +102,8 @@ pub(super) async fn review(
     if let Some(restarting) = plan.nodes.get("restart") {
         restarts::check(run, envelope.spec.restarts, restarting).await?;
         warn_about_overrides(run, restarting).await;
+        let workloads = applications.as_ref().map_or(&[][..], |it| &it.workloads);
+        canary::rank_agents(run, restarting, workloads);
     }
     crate::phases::shared_settings::plan(run, &shared_setting_hosts)?;
     warn_about_old_checkout(run, envelope, &previous, &current, &plan)?;

@@ -118,6 +118,8 @@ impl Run<'_> {
         self.sort_hosts(keywords.order, &mut hosts);
         if repair::follows_plan(play) {
             self.sort_as_listed(&pattern, &mut hosts);
+        } else if keywords.order == HostOrder::Inventory && !keywords.serial.is_empty() {
+            transaction::canary::sort_agents(self, &mut hosts);
         }
         let end = self.run_waves(play_state, &keywords, &gathering, hosts).await;
         if !self.context.is_interrupted() {

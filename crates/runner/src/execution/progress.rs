@@ -70,7 +70,14 @@ pub(crate) async fn change_with_progress(
     let is_drain = matches!(action, Some(ApiAction::StartMaintenance(it)) if it.drain.is_some());
     if awaited.is_none()
         && !is_drain
-        && !matches!(action, Some(ApiAction::ProbePods { .. } | ApiAction::ProbeControllers { .. }))
+        && !matches!(
+            action,
+            Some(
+                ApiAction::ProbePods { .. }
+                    | ApiAction::ProbeControllers { .. }
+                    | ApiAction::ProbeReplacements(_)
+            )
+        )
     {
         return host.change(context, user, changes).await;
     }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use k3sup_rs_cluster::__private::{
-    Applications, ConditionProblem, ConditionState, DrainObstacle, DrainObstacles,
+    Applications, ConditionProblem, ConditionState, DrainObstacle, DrainObstacles, KubeletRestart,
+    PodRejection,
 };
 use k3sup_rs_cluster::health::{ClusterObjects, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::{
@@ -41,6 +42,14 @@ pub(crate) struct FakeApplication {
     /// Whether it has replicated storage, which is degraded once a node has started.
     pub(crate) has_storage: bool,
     pub(crate) is_degraded: bool,
+    /// The unsafe sysctl that its pods set.
+    pub(crate) sysctl: Option<String>,
+    /// Whether its nodes have lost the label that it selects.
+    pub(crate) is_unselected: bool,
+    /// Whether every node has a record of its maintenance, as it does between its hooks.
+    pub(crate) is_recorded: bool,
+    /// The number of times that a server was asked to wait for it.
+    pub(crate) waits: usize,
 }
 
 impl FakeApplication {
@@ -71,7 +80,10 @@ impl FakeApplication {
                 self.cordoned.insert(request.node.clone());
                 self.drained.push(request.node.clone());
             }
-            ApiAction::FinishMaintenance { node, .. } => drop(self.cordoned.remove(node)),
+            ApiAction::FinishMaintenance { node, timeout_ms, .. } => {
+                self.cordoned.remove(node);
+                self.waits += usize::from(timeout_ms.is_some_and(|it| it > 0));
+            }
             ApiAction::SetNodeMetadata(nodes) => {
                 self.taints.extend(nodes.iter().map(|it| (it.name.clone(), it.taints.clone())));
                 self.taints.retain(|_, taints| !taints.is_empty());
@@ -117,7 +129,12 @@ impl FakeApplication {
                     problems: Vec::from_iter(self.is_degraded.then_some(problem)),
                 }]))
             }
-            ApiQuery::InMaintenance(node) => ApiAnswer::Flag(self.cordoned.contains(node)),
+            ApiQuery::InMaintenance(node) => {
+                ApiAnswer::Flag(self.is_recorded || self.cordoned.contains(node))
+            }
+            ApiQuery::Readmission(restarts) => ApiAnswer::PodRejections(
+                restarts.iter().filter_map(|it| self.rejection(it)).collect(),
+            ),
             ApiQuery::NodeEffects(nodes) => ApiAnswer::NodeEffects(self.effects(nodes)),
             ApiQuery::NodeMetadata(nodes) => {
                 let change = |effect: NodeEffect| ObjectChange {
@@ -129,6 +146,28 @@ impl FakeApplication {
                 ApiAnswer::Changes(self.effects(nodes).into_iter().map(change).collect())
             }
             _ => return None,
+        })
+    }
+
+    /// Says whether it has all its pods, and counts that as a look.
+    pub(super) fn recovery(&self) -> Result<(), String> {
+        self.looks.fetch_add(1, Ordering::Relaxed);
+        if self.ready_on.len() < self.replicas {
+            Err(format!("{NAME} lacks a pod"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn rejection(&self, restart: &KubeletRestart) -> Option<PodRejection> {
+        let is_lost =
+            |it: &String| restart.former_sysctls.contains(it) && !restart.sysctls.contains(it);
+        let is_rejected = self.is_unselected || self.sysctl.as_ref().is_some_and(is_lost);
+        (is_rejected && self.ready_on.contains(&restart.node)).then(|| PodRejection {
+            node: restart.node.clone(),
+            problem: format!("it would end a pod of {NAME}"),
+            step: "admit it".to_owned(),
+            is_survivable: false,
         })
     }
 

@@ -38,6 +38,11 @@ impl super::FakeWorld {
         if self.lists_volumes && matches!(query, ApiQuery::Get(path) if path.contains("volume")) {
             return ReadResult::Kubernetes(ApiAnswer::Response(Ok(ApiBody("{}".to_owned()))));
         }
+        if let (ApiQuery::WorkloadsRecovered(_), Some(application)) = (query, &self.application)
+            && application.is_recorded
+        {
+            return ReadResult::Ready(application.recovery());
+        }
         let of_application = self.application.as_ref().and_then(|it| it.answer(query));
         of_application.map_or_else(|| answer(query), ReadResult::Kubernetes)
     }

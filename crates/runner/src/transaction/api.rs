@@ -41,18 +41,33 @@ pub(super) fn servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
     servers
 }
 
-pub(crate) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer, ApiError> {
+async fn read(run: &mut Run<'_>, query: ApiQuery) -> Result<ReadResult, ApiError> {
     let mut reason = NO_SERVER.to_owned();
     for (index, api) in servers(run) {
         let Some(host) = run.hosts.get_mut(index) else { continue };
         let (user, read) = (host.observing_user(), Read::Kubernetes { api, query: query.clone() });
         match host.read_uncached(&run.context, user.as_deref(), read).await {
-            Ok(Ok(ReadResult::Kubernetes(answer))) => return Ok(answer),
+            Ok(Ok(result)) => return Ok(result),
             Ok(Err(error)) => reason = error.message,
-            _ => {}
+            Err(_) => {}
         }
     }
     Err(ApiError::other(reason))
+}
+
+pub(crate) async fn ask(run: &mut Run<'_>, query: ApiQuery) -> Result<ApiAnswer, ApiError> {
+    match read(run, query).await? {
+        ReadResult::Kubernetes(answer) => Ok(answer),
+        _ => Err(unexpected_reply()),
+    }
+}
+
+/// Describes the workloads that the maintenance of `node` has recorded, and that are known to lack pods.
+pub(super) async fn unrecovered(run: &mut Run<'_>, node: &str) -> Option<String> {
+    match read(run, ApiQuery::WorkloadsRecovered(node.to_owned())).await {
+        Ok(ReadResult::Ready(result)) => result.err(),
+        _ => None,
+    }
 }
 
 /// Returns the object or list at `path`, if it can be read.

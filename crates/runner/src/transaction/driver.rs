@@ -185,8 +185,15 @@ impl Driver<'_, '_, '_> {
             adapter::finish_release(self).await?;
         }
         self.uncordon_batch().await;
-        let file = "maintenance-finish.yml";
-        self.attempt_file(Node::returns_to_service, file, json!({}), Setback::NotReturned).await?;
+        let awaited = self.await_reversible().await?;
+        for is_awaited in [true, false] {
+            let selects = |node: &Node| {
+                node.returns_to_service() && awaited.contains(&node.index) == is_awaited
+            };
+            let vars = json!({ "maintenance_awaited": is_awaited });
+            self.attempt_file(selects, "maintenance-finish.yml", vars, Setback::NotReturned)
+                .await?;
+        }
         if self.kind == Kind::Reboot {
             let file = "virtual-ip/check.yml";
             self.attempt_file(Node::is_restarted_server, file, json!({}), Setback::NotReturned)
@@ -199,6 +206,23 @@ impl Driver<'_, '_, '_> {
             progress::record(self.stage.run, &rebooted).await;
         }
         Ok(())
+    }
+
+    /// Lets the judge wait for the workloads of the nodes that can be rolled back, because it knows when
+    /// to give up. Returns those nodes.
+    async fn await_reversible(&mut self) -> Result<Vec<usize>, Failure> {
+        let mut hosts = self.judged(|node| node.returns_to_service() && node.is_reversible());
+        hosts.retain(|index| self.stage.run.transactions.open.contains_key(index));
+        for index in &hosts {
+            if let Err(rejection) = judge::await_workloads(self.stage.run, *index).await? {
+                // The nodes of a batch are judged together.
+                for index in &hosts {
+                    self.set_back(*index, Setback::Harmed(rejection.clone()));
+                }
+                break;
+            }
+        }
+        Ok(hosts)
     }
 
     /// The workloads of one node may need another node of its batch, so none waits beside a cordon.

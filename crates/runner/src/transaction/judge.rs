@@ -1,7 +1,7 @@
 //! Records what works before a node is changed, and verifies the node against that. Hosts are passed
 //! as their indices in the run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::checks::Severity;
@@ -11,7 +11,7 @@ use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 
-use super::planner::{self, Harm, Policy, RECOVERY_TIME, Step, Verification};
+use super::planner::{self, Harm, Lapses, Policy, RECOVERY_TIME, Step, Verification};
 use super::ports::{self, Ports};
 use super::record::{self, Record};
 use super::{Transaction, api, keeps_changes, tokens};
@@ -36,6 +36,9 @@ const PROBING_TIME: Duration = Duration::from_secs(3);
 
 /// The time in which the workloads must become readable before a node is changed.
 pub(super) const BASELINE_TIMEOUT: Duration = Duration::from_secs(20);
+
+const HAS_AFTER_HOOK: &str =
+    "1 if hooks is defined and hooks is mapping and hooks.after is defined else 0";
 
 /// The proof that nodes work as before, or that the user accepts their harm. A commit needs it.
 #[derive(Debug, Default)]
@@ -195,6 +198,19 @@ async fn probe_controllers(run: &mut Run<'_>) -> Result<(), ApiError> {
     api::perform_on(run, server, action).await.map(drop)
 }
 
+/// Returns the workloads whose next pod the API server of the host at `index` admits. Fails if that of a
+/// workload in its `earlier` answer would no longer start.
+async fn probe_replacements(
+    run: &mut Run<'_>,
+    index: usize,
+    earlier: BTreeMap<String, bool>,
+) -> Result<BTreeMap<String, bool>, ApiError> {
+    match api::perform_on(run, Some(index), ApiAction::ProbeReplacements(earlier)).await? {
+        ApiAnswer::Replacements(admitted) => Ok(admitted),
+        _ => Err(api::unexpected_reply()),
+    }
+}
+
 fn ports_of(node: &str, health: &ClusterHealth) -> Ports {
     let address = health.node(node).and_then(|it| it.address.parse().ok());
     ports::of(health.workloads.as_deref().unwrap_or_default(), address.map(|it| (node, it)))
@@ -225,6 +241,7 @@ pub(super) async fn begin(
                 (it.starts_pods, it.cordons, it.metadata);
             (record.replaces_pods, record.ports, record.token) =
                 (it.replaces_pods, it.ports, it.token);
+            record.admitted = it.admitted;
         }
         None => {}
     }
@@ -234,6 +251,10 @@ pub(super) async fn begin(
         record.ports.extend(ports::open(run, index, ports_of(&record.node, &health)).await);
         if run.hosts.get(index).is_some_and(HostRun::is_server) {
             record.replaces_pods |= probe_controllers(run).await.is_ok();
+            if record.admitted.is_empty() {
+                let admitted = probe_replacements(run, index, BTreeMap::new()).await;
+                record.admitted = admitted.unwrap_or_default();
+            }
         }
     }
     // Other commands may replace the signing key on purpose.
@@ -309,12 +330,12 @@ struct Case {
 
 impl Case {
     fn has_probes(&self) -> bool {
-        self.record.starts_pods || self.record.replaces_pods
+        self.record.starts_pods || self.record.replaces_pods || !self.record.admitted.is_empty()
     }
 
     /// Runs the tests that have yet to pass, and returns the harm that they show.
     async fn probe(&mut self, run: &mut Run<'_>, elapsed: Duration) -> Vec<Harm> {
-        let (Self { record, policy, .. }, mut harms) = (self, Vec::new());
+        let (Self { index, record, policy }, mut harms) = (self, Vec::new());
         if record.starts_pods {
             let result = probe(run, &record.node, PROBE_TIMEOUT + elapsed / 4).await;
             record.starts_pods = result != PodProbe::Started;
@@ -325,7 +346,94 @@ impl Case {
             record.replaces_pods = fault.is_some();
             harms.extend(fault.map(|it| policy.controller_harm(&it.message)));
         }
+        if !record.admitted.is_empty() {
+            match probe_replacements(run, *index, record.admitted.clone()).await {
+                Ok(_) => record.admitted.clear(),
+                Err(fault) if run.transactions.edits_objects => {
+                    run.context.warn(format!("unless the objects of this run correct it, {fault}"));
+                    record.admitted.clear();
+                }
+                Err(fault) => harms.push(policy.replacement_harm(&fault.message)),
+            }
+        }
         harms
+    }
+}
+
+/// Undoes the cordons that the transactions of `cases` may have set.
+async fn uncordon(run: &mut Run<'_>, cases: &[Case]) -> Result<(), Rejection> {
+    for Case { record, index, .. } in cases.iter().filter(|it| it.record.cordons) {
+        let node = record.node.clone();
+        if run.transactions.open.get(index).is_some_and(|it| !it.has_begun) {
+            run.context.warn(format!(
+                "an earlier run has left {node} in maintenance, which this run finishes"
+            ));
+            run.changed = true;
+        }
+        let action = ApiAction::FinishMaintenance { node, uncordon: false, timeout_ms: Some(0) };
+        if let Err(reason) = api::perform(run, action).await {
+            return Err(format!("{} is still cordoned ({reason})", record.node).into());
+        }
+    }
+    Ok(())
+}
+
+/// Judges the API server of the host at `index` by the token that it has issued before.
+async fn token_harm(
+    run: &mut Run<'_>,
+    index: usize,
+    record: &Record,
+    policy: Policy,
+) -> Option<Harm> {
+    let reason = tokens::rejection(run, index, record.token.as_ref()?).await?;
+    Some(policy.token_harm(&record.node, &reason))
+}
+
+fn describe(run: &Run<'_>, harms: &[Harm]) -> String {
+    let messages: BTreeSet<&str> = harms.iter().map(|it| it.message.as_str()).collect();
+    run.context.masker.mask(&Vec::from_iter(messages).join("; "))
+}
+
+/// Waits for the workloads on which the `after` hook of a node may rely, if it has one. These were recorded
+/// after the `before` hook. While they lack pods, harm ends the wait as early as it would end the verification.
+pub(super) async fn await_workloads(
+    run: &mut Run<'_>,
+    index: usize,
+) -> Result<Result<(), Rejection>, Failure> {
+    let policy = policy(run, index, Subject::Settings);
+    let has_hook = setting(run, index, HAS_AFTER_HOOK) == Some(1);
+    let is_awaited = !keeps_changes(run) && !policy.workload_timeout.is_zero() && has_hook;
+    let open = run.transactions.open.get(&index).filter(|_| is_awaited);
+    let Some(record) = open.map(|it| it.record.clone()) else { return Ok(Ok(())) };
+    if record.cordons {
+        let node = record.node.clone();
+        // The return to service repeats this, and reports a failure.
+        let action = ApiAction::FinishMaintenance { node, uncordon: false, timeout_ms: None };
+        drop(api::perform(run, action).await);
+    }
+    let settling_time = Subject::Restart.settling_time() * u32::from(!record.workloads.is_empty());
+    let mut verification = Verification::new(settling_time, policy.workload_timeout);
+    let mut waiter = Waiter::new(&record.host, Duration::MAX, POLL_INTERVAL);
+    loop {
+        let mut harms = Vec::new();
+        if let Some(message) = api::unrecovered(run, &record.node).await {
+            let health = observe(run).await;
+            harms = policy.harms(&record, &health);
+            harms.extend(planner::ended_pods(&record, &health));
+            harms.extend(token_harm(run, index, &record, policy).await);
+            if harms.is_empty() {
+                harms.push(Harm { message, patience: policy.workload_timeout });
+            }
+        }
+        let message = describe(run, &harms);
+        match verification.next(&harms, waiter.elapsed()) {
+            Step::Accept => return Ok(Ok(())),
+            Step::Reject => return Ok(Err(message.into())),
+            Step::Wait => {}
+        }
+        let reason = if harms.is_empty() { "its pods may still end" } else { &message };
+        let limit = verification.remaining(waiter.elapsed()).unwrap_or(POLL_INTERVAL);
+        api::await_pod_change(run, &mut waiter, reason, limit.min(POLL_INTERVAL)).await?;
     }
 }
 
@@ -339,6 +447,7 @@ async fn compare(
         let mut record = run.transactions.open.get(index)?.record.clone();
         if subject == Subject::Eviction || !probes_pods(run, *index) {
             (record.starts_pods, record.replaces_pods, record.ports) = Default::default();
+            record.admitted.clear();
         }
         Some(Case { index: *index, record, policy: policy(run, *index, subject) })
     };
@@ -346,21 +455,10 @@ async fn compare(
     let Some(timeout) = cases.iter().map(|it| it.policy.workload_timeout).max() else {
         return Ok(Ok(()));
     };
-    if subject != Subject::Eviction {
-        for Case { record, index, .. } in cases.iter().filter(|it| it.record.cordons) {
-            let node = record.node.clone();
-            if run.transactions.open.get(index).is_some_and(|it| !it.has_begun) {
-                run.context.warn(format!(
-                    "an earlier run has left {node} in maintenance, which this run finishes"
-                ));
-                run.changed = true;
-            }
-            let action =
-                ApiAction::FinishMaintenance { node, uncordon: false, timeout_ms: Some(0) };
-            if let Err(reason) = api::perform(run, action).await {
-                return Ok(Err(format!("{} is still cordoned ({reason})", record.node).into()));
-            }
-        }
+    if subject != Subject::Eviction
+        && let Err(rejection) = uncordon(run, &cases).await
+    {
+        return Ok(Err(rejection));
     }
     let serves =
         cases.iter().any(|it| !it.record.workloads.is_empty() || !it.record.ports.is_empty());
@@ -369,15 +467,12 @@ async fn compare(
     let names = run.host_names(hosts).join(", ");
     // Only the verification ends this wait, because a timeout could end it in a healthy moment.
     let mut waiter = Waiter::new(&names, Duration::MAX, POLL_INTERVAL);
+    let mut lapses = Lapses::default();
     loop {
         let mut harms = Vec::new();
         for Case { record, policy, index } in cases.iter().filter(|_| subject == Subject::Settings)
         {
-            if let Some(token) = &record.token
-                && let Some(reason) = tokens::rejection(run, *index, token).await
-            {
-                harms.push(policy.token_harm(&record.node, &reason));
-            }
+            harms.extend(token_harm(run, *index, record, *policy).await);
         }
         // While requests of pods fail or a rollback is near, the slow probes must not delay it.
         if harms.is_empty()
@@ -390,6 +485,11 @@ async fn compare(
         }
         let (health, now) = (observe(run).await, waiter.elapsed());
         harms.extend(cases.iter().flat_map(|it| it.policy.harms(&it.record, &health)));
+        let watched =
+            cases.iter().filter(|it| subject == Subject::Settings && !it.policy.has_new_release);
+        let lapsed: BTreeSet<String> =
+            watched.flat_map(|it| planner::lapsed_hosts(&it.record, &health)).collect();
+        harms.extend(lapses.harms(&lapsed, now));
         // The applications get no more connections than the decision needs.
         if harms.is_empty() && now >= settling_time {
             for Case { record, policy, index } in &cases {
@@ -398,16 +498,14 @@ async fn compare(
                 harms.extend(closed.into_values().map(|it| policy.port_harm(it)));
             }
         }
-        // A drained node may restart its daemons, and with --keep-changes the pods are awaited.
+        // With --keep-changes the pods are awaited.
         if matches!(subject, Subject::Settings | Subject::Restart)
             && !keeps_changes(run)
             && !timeout.is_zero()
         {
-            let undrained = cases.iter().filter(|it| !it.record.cordons);
-            harms.extend(undrained.filter_map(|it| planner::restarted_pods(&it.record, &health)));
+            harms.extend(cases.iter().flat_map(|it| planner::ended_pods(&it.record, &health)));
         }
-        let messages: BTreeSet<&str> = harms.iter().map(|it| it.message.as_str()).collect();
-        let message = run.context.masker.mask(&Vec::from_iter(messages).join("; "));
+        let message = describe(run, &harms);
         let reason = if harms.is_empty() { "its pods may still end" } else { &message };
         let has_probes = cases.iter().any(Case::has_probes);
         let step = verification.next(&harms, now);

@@ -6,6 +6,7 @@
 //! | `driver` | The sequence, which a `node_disruption` task starts. `undo` is its last step |
 //! | `node`, `steps`, `stage` | Which steps apply to a node, their tasks, and how those run |
 //! | `judge` | Records the baseline, and verifies a node against it. `planner` makes its decisions |
+//! | `canary` | The order in which the agents get new settings |
 //! | `drains` | Refuses a drain that can never complete |
 //! | `conditions` | Waits for replicated storage and the inventory's conditions |
 //! | `drop_ins` | Undoes the edits of the user's own files on a host |
@@ -19,6 +20,7 @@
 mod adapter;
 pub(crate) mod api;
 mod batches;
+pub(crate) mod canary;
 mod comparison;
 pub(crate) mod conditions;
 mod domain;
@@ -90,6 +92,10 @@ pub(crate) struct Transactions {
     pub(crate) judges_last: bool,
     /// Whether the plan has labels or taints of which none are applied yet.
     edits_nodes: bool,
+    /// Whether the plan has other objects, which may adapt the workloads to new settings.
+    pub(crate) edits_objects: bool,
+    /// The rank of each agent that restarts, by the index of its host. The lowest goes first.
+    ranks: BTreeMap<usize, usize>,
 }
 
 struct Transaction {

@@ -23,6 +23,9 @@ const FAULT_TIME: Duration = Duration::from_secs(60);
 /// of all Services 40 or 50 seconds after its controllers have started, so the rollback must come sooner.
 const SILENCE_TIME: Duration = Duration::from_secs(20);
 
+/// The time for which a node that was not Ready must stay Ready. It covers two heartbeats.
+const STEADY_TIME: Duration = Duration::from_secs(25);
+
 /// Something that worked before a change, and does not work now.
 #[derive(Debug)]
 pub(super) struct Harm {
@@ -52,14 +55,17 @@ impl Policy {
     pub(super) fn harms(self, record: &Record, now: &ClusterHealth) -> Vec<Harm> {
         let mut harms = Vec::new();
         let faults = gates::regressions(&record.health(), now, &[&record.host]);
-        let is_cut_off = |fault: &Assessment| {
-            fault.aspect == Aspect::Node && fault.host.as_ref() != Some(&record.host)
-        };
-        let is_back = faults.iter().all(|it| it.aspect > Aspect::Kubelet || is_cut_off(it));
+        let is_back = faults.iter().all(|it| it.aspect > Aspect::Kubelet || is_cut_off(record, it));
         for fault in faults {
-            let early_end = if is_cut_off(fault) { SILENCE_TIME } else { FAULT_TIME };
-            let is_early = (is_back && !self.has_new_release) || is_cut_off(fault);
-            harms.push(self.harm(fault.line(), RECOVERY_TIME, is_early.then_some(early_end)));
+            let early_end = match fault.aspect {
+                _ if is_cut_off(record, fault) => Some(SILENCE_TIME),
+                _ if self.has_new_release => None,
+                Aspect::Node if is_about_to_lose_pods(now, &record.node) => Some(SILENCE_TIME),
+                // The node has been ready since its start, and now its pods are in no Service.
+                Aspect::Node => Some(FAULT_TIME),
+                _ => is_back.then_some(FAULT_TIME),
+            };
+            harms.push(self.harm(fault.line(), RECOVERY_TIME, early_end));
         }
         // Another release may word an old warning differently.
         let warnings = component_warnings(now, &record.host);
@@ -79,7 +85,9 @@ impl Policy {
         }
         for (before, after) in displaced(record, now) {
             if lacks_pods(before, after) {
-                let is_refused = is_back && after.cause() == WorkloadCause::Cluster;
+                // A new release comes with a drain, whose pods may wait for a scheduler.
+                let is_refused =
+                    is_back && !self.has_new_release && after.cause() == WorkloadCause::Cluster;
                 let early_end = is_refused.then_some(REFUSAL_TIME);
                 harms.push(self.harm(after.to_string(), self.workload_timeout, early_end));
             }
@@ -105,6 +113,12 @@ impl Policy {
         self.harm(message, RECOVERY_TIME, Some(2 * FAULT_TIME))
     }
 
+    /// Judges an API server that would not let workloads replace their pods.
+    pub(super) fn replacement_harm(self, reason: &str) -> Harm {
+        let message = format!("lost pods would not be replaced: {reason}");
+        self.harm(message, RECOVERY_TIME, Some(REFUSAL_TIME))
+    }
+
     /// Judges the test pod of a node on which one started before.
     pub(super) fn probe_harm(self, node: &str, probe: &PodProbe) -> Option<Harm> {
         let (reason, early_end) = match probe {
@@ -117,6 +131,18 @@ impl Policy {
         };
         Some(self.harm(format!("{node} starts no new pod ({reason})"), RECOVERY_TIME, early_end))
     }
+}
+
+/// Returns whether `fault` is the loss of another node than that of `record`.
+fn is_cut_off(record: &Record, fault: &Assessment) -> bool {
+    fault.aspect == Aspect::Node && fault.host.as_ref() != Some(&record.host)
+}
+
+/// Returns whether a faulty `node` is still Ready, so that its kubelet is silent or evicts pods.
+fn is_about_to_lose_pods(now: &ClusterHealth, node: &str) -> bool {
+    now.node(node).is_some_and(|node| {
+        node.problem.is_none() && node.pressures.iter().all(|it| it.ends_with("Pressure"))
+    })
 }
 
 pub(super) fn ready_count(workload: &WorkloadState, node: &str) -> usize {
@@ -162,6 +188,67 @@ pub(super) fn restarted_pods(record: &Record, now: &ClusterHealth) -> Option<Har
     let names: Vec<_> = record.workloads.iter().filter(is_restarted).map(|it| &*it.name).collect();
     let message = format!("{} has restarted the pods of {}", record.node, names.join(", "));
     (!names.is_empty()).then_some(Harm { message, patience: Duration::ZERO })
+}
+
+/// Returns the harm of a kubelet that has rejected or evicted pods which ran on its node. They never
+/// return, and it would treat their replacements alike, so waiting only prolongs the outage.
+fn rejected_pods(record: &Record, now: &ClusterHealth) -> Vec<Harm> {
+    let harm = |before: &WorkloadState| {
+        let after = now.workloads.iter().flatten().find(|it| it.uid == before.uid)?;
+        let has_run =
+            |uid: &str| before.addresses.get(uid).is_some_and(|(node, _)| *node == record.node);
+        let (_, reason) = after.rejected.iter().find(|(uid, _)| has_run(uid))?;
+        let message = format!("{} has ended a pod of {} ({reason})", record.node, before.name);
+        Some(Harm { message, patience: Duration::ZERO })
+    };
+    record.workloads.iter().filter_map(harm).collect()
+}
+
+/// Returns the harm of a restart that has ended running pods. A drained node may restart its daemons.
+pub(super) fn ended_pods(record: &Record, now: &ClusterHealth) -> Vec<Harm> {
+    let mut harms = rejected_pods(record, now);
+    harms.extend(restarted_pods(record, now).filter(|_| !record.cordons));
+    harms
+}
+
+/// Returns the other hosts that have become not Ready since the restart of an API server. While all
+/// their Nodes are Ready, the kubelets are only late.
+pub(super) fn lapsed_hosts(record: &Record, now: &ClusterHealth) -> BTreeSet<String> {
+    let has_lapse =
+        now.nodes.iter().flatten().any(|it| it.name != record.node && it.problem.is_some());
+    let faults = gates::regressions(&record.health(), now, &[&record.host]);
+    let lapses = faults.into_iter().filter(|it| has_lapse && is_cut_off(record, it));
+    lapses.filter_map(|it| it.host.clone()).collect()
+}
+
+/// Notices the nodes that keep becoming not Ready, although no lapse lasts long. Times are measured from
+/// the start of the verification.
+#[derive(Debug, Default)]
+pub(super) struct Lapses {
+    /// For each host that was not Ready, the time at which it has returned.
+    returned_at: BTreeMap<String, Option<Duration>>,
+}
+
+impl Lapses {
+    /// Judges an observation in which the `lapsed` hosts are not Ready.
+    pub(super) fn harms(&mut self, lapsed: &BTreeSet<String>, now: Duration) -> Vec<Harm> {
+        for host in lapsed {
+            self.returned_at.entry(host.clone()).or_default();
+        }
+        let mut harms = Vec::new();
+        for (host, returned_at) in &mut self.returned_at {
+            if lapsed.contains(host) {
+                let message = format!("{host} keeps becoming not Ready");
+                harms.extend(
+                    returned_at.is_some().then_some(Harm { message, patience: Duration::ZERO }),
+                );
+            } else if now < *returned_at.get_or_insert(now) + STEADY_TIME {
+                let message = format!("{host} was not Ready a moment ago");
+                harms.push(Harm { message, patience: RECOVERY_TIME });
+            }
+        }
+        harms
+    }
 }
 
 /// Returns the workloads that a change has driven from the node to others.

@@ -1,5 +1,7 @@
 //! The file in which a host keeps its open transaction. `docs/storage.md` has the format.
 
+use std::collections::BTreeMap;
+
 use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, WorkloadState};
 use k3sup_rs_cluster::layout::Layout;
@@ -32,6 +34,9 @@ pub(super) struct Record {
     /// Whether the control plane has acted on a test Deployment and Service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) replaces_pods: bool,
+    /// The workloads whose next pod the node's API server has admitted, and whether it always pulls its images.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) admitted: BTreeMap<String, bool>,
     /// The ports of Services that have accepted a connection from the node.
     #[serde(default, skip_serializing_if = "Ports::is_empty")]
     pub(super) ports: Ports,
@@ -95,6 +100,7 @@ impl Record {
             workloads,
             starts_pods: false,
             replaces_pods: false,
+            admitted: BTreeMap::new(),
             ports: Ports::new(),
             token: None,
             cordons: false,
@@ -106,13 +112,15 @@ impl Record {
         serde_json::from_slice(bytes).ok().filter(|record: &Self| record.format == FORMAT)
     }
 
-    /// Leaves out the pods' addresses, which a reboot may change before the next run, and the
-    /// fields that only Services use.
+    /// Leaves out the pods' addresses, which a reboot may change before the next run, the pods
+    /// that have ended, and the fields that only Services use.
     pub(super) fn encode(&self) -> String {
         let mut record = serde_json::json!(self);
         let workloads = record.get_mut("workloads").and_then(|it| it.as_array_mut());
         for workload in workloads.into_iter().flatten().filter_map(|it| it.as_object_mut()) {
-            workload.retain(|field, _| field != "addresses" && !field.ends_with("ports"));
+            workload.retain(|field, _| {
+                field != "addresses" && field != "rejected" && !field.ends_with("ports")
+            });
         }
         record.to_string()
     }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use k3sup_rs_cluster::checks::Severity;
-use k3sup_rs_cluster::health::{Aspect, Assessment, WorkloadState};
+use k3sup_rs_cluster::health::{Aspect, Assessment, NodeState, WorkloadState};
 use serde_json::{Value as Json, json};
 
 use super::comparison::Losses;
-use super::planner::{Policy, RECOVERY_TIME, Step, Verification};
+use super::planner::{Lapses, Policy, RECOVERY_TIME, Step, Verification};
 use super::*;
 
 const STORED: &str = include_str!("fixtures/k3sup-transaction.json");
@@ -76,6 +76,56 @@ fn only_a_new_sandbox_of_the_same_pod_on_the_node_is_a_restart() {
         let now = health(&json!({ "addresses": addresses }));
         assert_eq!(planner::restarted_pods(&record, &now).is_some(), is_harm, "{addresses}");
     }
+}
+
+#[test]
+fn a_pod_that_ran_on_the_node_and_was_rejected_is_harm_at_once() {
+    let mut record = record();
+    record.workloads = web(&json!({ "addresses": { "1": ["a", "::1"], "2": ["b", "::2"] } }));
+    for (uid, expected) in [("1", Step::Reject), ("2", Step::Wait), ("3", Step::Wait)] {
+        let now = health(&json!({ "rejected": { uid: "SysctlForbidden" } }));
+        let harms = planner::ended_pods(&record, &now);
+        let mut verification = Verification::new(Duration::from_secs(8), RECOVERY_TIME);
+        assert_eq!(verification.next(&harms, Duration::ZERO), expected, "{uid}");
+    }
+}
+
+#[test]
+fn a_node_that_is_about_to_lose_its_pods_is_rolled_back_early() {
+    let mut before = health(&json!({}));
+    before.assessments.push(Assessment::new(Aspect::Node, Severity::Good, "").on("a"));
+    let record = Record::new("a", "a", &before);
+    for (fields, seconds) in [
+        (json!({ "problem": null, "pressures": ["DiskPressure"] }), 20),
+        (json!({ "problem": null, "pressures": [] }), 20),
+        (json!({ "problem": "no CNI plugin", "pressures": [] }), 60),
+    ] {
+        let mut node = json!({ "name": "a", "version": "", "is_cordoned": false, "address": "" });
+        node.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        let mut now = health(&json!({}));
+        now.nodes = Some(vec![serde_json::from_value::<NodeState>(node).unwrap()]);
+        now.assessments.push(Assessment::new(Aspect::Node, Severity::Bad, "").on("a"));
+        let patience = POLICY.harms(&record, &now)[0].patience;
+        assert_eq!(patience, Duration::from_secs(seconds), "{fields}");
+    }
+}
+
+#[test]
+fn a_node_that_lapses_twice_is_harm_and_one_lapse_is_outlasted() {
+    let ending = |is_lapsed: fn(u64) -> bool| {
+        let mut verification = Verification::new(Duration::from_secs(8), RECOVERY_TIME);
+        let mut lapses = Lapses::default();
+        let step = |second| {
+            let hosts: BTreeSet<String> =
+                is_lapsed(second).then(|| "b".to_owned()).into_iter().collect();
+            let now = Duration::from_secs(second);
+            (second, verification.next(&lapses.harms(&hosts, now), now))
+        };
+        (0..1000).map(step).find(|it| it.1 != Step::Wait).unwrap()
+    };
+    assert_eq!(ending(|second| second % 20 == 5), (25, Step::Reject));
+    assert_eq!(ending(|second| second == 5), (39, Step::Accept));
+    assert_eq!(ending(|_| false), (8, Step::Accept));
 }
 
 #[test]
@@ -153,6 +203,7 @@ fn the_optional_fields_of_a_record_are_kept() {
     for stored in [
         include_str!("fixtures/optional-fields.json"),
         include_str!("fixtures/unknown-aspects.json"),
+        include_str!("fixtures/replacements.json"),
     ] {
         assert_eq!(Record::decode(stored.as_bytes()).unwrap().encode(), stored.trim_end());
     }

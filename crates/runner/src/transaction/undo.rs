@@ -260,7 +260,7 @@ impl Driver<'_, '_, '_> {
         if let Err(failure) = self.restart_with_previous_files(index).await? {
             return Ok(Err(failure));
         }
-        let vars = json!({ "drain_ready_timeout": 0 });
+        let vars = json!({ "drain_ready_timeout": 0, "maintenance_awaited": true });
         drop(self.perform_file(index, "maintenance-finish.yml", vars).await?);
         self.perform(index, [steps::discard_previous_files()]).await
     }

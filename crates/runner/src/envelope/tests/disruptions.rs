@@ -315,8 +315,77 @@ fn a_grace_period_that_ends_before_the_next_heartbeat_is_refused() {
     };
     project.write(SITE, &setting("6s"));
     project.assert_refused("keep becoming not Ready");
+    for other in [
+        "config: {kube-controller-arg: [node-monitor-grace-period=6s]}",
+        "extra_server_args: --kube-controller-manager-arg node-monitor-grace-period=6s",
+        "config: {kube-controller-arg: ['node-monitor-grace-period={{ 2 * 3 }}s']}",
+        "kubelet_config: {nodeLeaseDurationSeconds: 400}",
+    ] {
+        project.write(SITE, other);
+        project.assert_refused("keep becoming not Ready");
+    }
     project.write(SITE, &setting("20s"));
     assert!(project.succeeds());
+}
+
+#[test]
+fn a_kubelet_that_would_reject_its_pods_is_not_restarted() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2"]);
+    project.write(SITE, "config: {kubelet-arg: [allowed-unsafe-sysctls=net.core.somaxconn]}");
+    project.up().unwrap();
+    project.world().application.as_mut().unwrap().sysctl = Some("net.core.somaxconn".to_owned());
+    project.write(SITE, "config: {kubelet-arg: [v=2]}");
+    for is_check in [true, false] {
+        project.options.check = is_check;
+        project.assert_refused("s1: it would end a pod of Deployment shop/web\ns2: ");
+    }
+    let moved = "config: {kubelet-arg: [v=2]}\nkubelet_config: {allowedUnsafeSysctls: [net.core.somaxconn]}";
+    project.write(SITE, moved);
+    project.up().unwrap();
+    project.write(SITE, "config: {kubelet-arg: [v=2]}");
+    project.assert_refused("would not keep their running pods");
+
+    project.write(SITE, moved);
+    project.world().application.as_mut().unwrap().is_unselected = true;
+    let check = |project: &mut Project| {
+        project.supervise(OperationSpec::RESTART, async |_, _, it| it.check_restarts())
+    };
+    assert!(check(&mut project).unwrap_err().message.contains("would not keep their running pods"));
+    project.keeps_changes = true;
+    check(&mut project).unwrap();
+}
+
+#[test]
+fn an_after_hook_does_not_delay_a_rollback() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2"]);
+    project.fill("s2");
+    project.world().application.as_mut().unwrap().is_recorded = true;
+    project.write(SITE, &format!("{SETTING}\nhooks: {{after: 'true'}}"));
+    assert!(!project.succeeds() && project.has_warning("It was rolled back"));
+    project.assert_unharmed("with a hook");
+    // The judge looks every two seconds, and gives a pod without a node 30 seconds.
+    let application = project.application();
+    let looks = application.looks.load(std::sync::atomic::Ordering::Relaxed);
+    assert!(application.waits == 0 && (1..20).contains(&looks), "{application:?}");
+}
+
+#[test]
+fn the_agent_with_the_only_pods_of_a_workload_gets_a_setting_last() {
+    let mut project = serving(Distribution::K3s, &["s1", "a1", "a2"]);
+    project.world().application.as_mut().unwrap().ready_on = ["a1", "a1"].map(String::from).into();
+    project.write("group_vars/agents.yaml", "config: {debug: true}");
+    project.take_started();
+    project.up().unwrap();
+    assert_eq!(project.world().started, ["a2", "a1"]);
+}
+
+#[test]
+fn a_kill_mode_in_the_inventorys_files_is_refused() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2"]);
+    let unit = project.world().layout("s1").unit_file;
+    let file = format!("dest: {unit}.d/kill.conf, content: KillMode=mixed");
+    project.write(SITE, &format!("files: [{{{file}}}]"));
+    project.assert_refused("kill.conf (from `files`) on s1");
 }
 
 #[test]
