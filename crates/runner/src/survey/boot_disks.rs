@@ -1,11 +1,39 @@
-//! Finds the disks without which a host would not finish its next boot.
+//! Finds the disks without which a host would not finish its next boot, or its node does not start.
 
+use std::path::Path;
+
+use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_core::fs::fstab;
 
 use super::reader::Reader;
 
 /// The options with which systemd does not require a file system at boot (systemd.mount(5)).
 const OPTIONAL: [&str; 4] = ["nofail", "noauto", "_netdev", "x-systemd.automount"];
+
+/// Prints the first argument that is not mounted, unless the node has started since the boot.
+const UNMOUNTED_SCRIPT: &str = r#"
+[ ! -e /run/k3sup-mounts-passed ] || exit 0
+for path; do
+    grep -qF " $(readlink -f -- "$path" | sed 's/ /\\040/g') " /proc/self/mounts || { printf '%s\n' "$path"; exit; }
+done
+"#;
+
+/// Returns the mount point for which the check of `playbooks/plays/required-mounts.yml` holds the node back.
+pub(super) fn awaited(layout: &Layout, reader: &mut Reader<'_>) -> Option<String> {
+    let check = reader.text(&format!("{}.d/k3sup-mounts.sh", layout.unit_file))?;
+    let points = required_by(&check, &reader.text("/etc/fstab")?);
+    let arguments: Vec<&str> = points.iter().map(String::as_str).collect();
+    Some(reader.script(UNMOUNTED_SCRIPT, &arguments)?.lines().next()?.to_owned())
+}
+
+/// Returns the mount points that the comments of the `check` list, and `table` still has.
+fn required_by(check: &str, table: &str) -> Vec<String> {
+    let listed = fstab::mount_points(table);
+    let points = check.lines().filter_map(|line| line.strip_prefix("# "));
+    let points = points.map(|point| point.replace("\\040", " "));
+    points.filter(|point| listed.iter().any(|it| it == Path::new(point))).collect()
+}
 
 /// Returns the mount points of `/etc/fstab` whose devices are absent. systemd would enter its emergency mode.
 pub(super) fn absent(reader: &mut Reader<'_>) -> Vec<String> {
@@ -49,6 +77,13 @@ fn required_and_unmounted<'a>(table: &'a str, mounts: &str) -> Vec<(String, &'a 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_waits_for_the_recorded_mounts_that_the_table_still_has() {
+        let check = "# Written by k3sup-rs.\n# /my\\040data\n# /mnt/lost\n\necho /mnt/other\n";
+        let table = "LABEL=a /my\\040data ext4\n#LABEL=b /mnt/lost ext4\nLABEL=c /mnt/other ext4";
+        assert_eq!(required_by(check, table), ["/my data"]);
+    }
 
     #[test]
     fn only_a_local_disk_that_the_boot_waits_for_counts() {

@@ -159,7 +159,7 @@ fn inspect_host(
             if Path::new(&location.layout.unit_file).extension().is_some_and(|it| it == "service") {
                 inspection.absent_boot_disks = boot_disks::absent(reader);
             }
-            inspection.awaited_mount = awaited_mount(&location.layout, reader);
+            inspection.awaited_mount = boot_disks::awaited(&location.layout, reader);
             let link = reader.script(LINK_SCRIPT, &[&location.node_ip]);
             inspection.link = link.as_deref().and_then(LinkInspection::parse);
             let replaced = reader.script(REPLACED_FILES_SCRIPT, &[&location.layout.service]);
@@ -220,12 +220,6 @@ fn missing_mount(layout: &Layout, reader: &mut Reader<'_>) -> Option<String> {
     let [table, mounts] = ["/etc/fstab", "/proc/mounts"].map(|path| reader.text(path));
     let store = Path::new(&layout.data_dir).join("server/db/etcd");
     Some(fstab::missing_mount(&table?, &mounts?, &store)?.display().to_string())
-}
-
-/// Asks the check that `playbooks/plays/required-mounts.yml` has installed, if there is one.
-fn awaited_mount(layout: &Layout, reader: &mut Reader<'_>) -> Option<String> {
-    let check = reader.text(&format!("{}.d/k3sup-mounts.sh", layout.unit_file))?;
-    Some(reader.script(&check, &["show"])?.lines().next()?.to_owned())
 }
 
 pub(crate) fn cluster_networks(run: &Run<'_>) -> Vec<(&'static str, String)> {
