@@ -17,16 +17,22 @@ pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
         return Ok(ServiceFacts::default());
     }
     let status = query(&["rc-service", "--nocolor", name, "status"]).await?.status;
-    let pid_file = std::fs::read_to_string(format!("/run/{name}.pid")).ok();
     Ok(ServiceFacts {
         exists: true,
         active: status == 0,
         starting: status == 8,
         failed: status == 32,
         enabled: Path::new("/etc/runlevels").join(RUNLEVEL).join(name).exists(),
-        pid: pid_file.and_then(|text| text.trim().parse().ok()).filter(|_| status == 0),
+        pid: main_pid(Path::new("/run"), name).filter(|_| status == 0),
         active_since_unix_ms: None,
     })
+}
+
+/// Returns the process of a service. Under supervise-daemon, the PID file names the supervisor.
+fn main_pid(run_dir: &Path, name: &str) -> Option<u32> {
+    [format!("openrc/options/{name}/child_pid"), format!("{name}.pid")]
+        .into_iter()
+        .find_map(|file| std::fs::read_to_string(run_dir.join(file)).ok()?.trim().parse().ok())
 }
 
 pub(super) async fn apply_action(
@@ -56,4 +62,20 @@ pub(super) async fn apply_action(
         &output,
         &format!("see /var/log/{name}.log on the host for details"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_process_of_a_supervised_service_is_not_its_supervisor() {
+        let run_dir = tempfile::tempdir().unwrap();
+        std::fs::write(run_dir.path().join("k3s.pid"), "426\n").unwrap();
+        assert_eq!(main_pid(run_dir.path(), "k3s"), Some(426));
+        let options = run_dir.path().join("openrc/options/k3s");
+        std::fs::create_dir_all(&options).unwrap();
+        std::fs::write(options.join("child_pid"), "428").unwrap();
+        assert_eq!(main_pid(run_dir.path(), "k3s"), Some(428));
+    }
 }
