@@ -10,6 +10,8 @@
           added=$(ufw show added)
           for entry; do
               set -- $entry
+              # The node's own iptables rules forward to pods, and ufw leaves them in effect.
+              [ "$3" != forward ] || continue
               ports=$(echo "$2" | tr - :)
               case "$1 $2" in
               "any "*) rule="$ports/$3" ;;
@@ -29,7 +31,11 @@
               set -- $entry
               case "$1 $2" in
               "any "*) echo "$open" | grep -Fxq "$2/$3" || ports="$ports --add-port=$2/$3" ;;
-              *" any") echo "$trusted" | grep -Fxq "$1" || trust="$trust --add-source=$1" ;;
+              *" any")
+                  echo "$trusted" | grep -Fxq "$1" && continue
+                  # A source can be in only one zone, and the user may have chosen one for a node.
+                  [ "$3" = forward ] && firewall-cmd --permanent --get-zone-of-source="$1" >/dev/null 2>&1 && continue
+                  trust="$trust --add-source=$1" ;;
               *)
                   case $1 in *:*) family=ipv6 ;; *) family=ipv4 ;; esac
                   for port in $(echo "$2" | tr , ' '); do

@@ -168,6 +168,12 @@ impl<'a> FirewallHost<'a> {
             if self.uses_vrrp && other.role == Role::Server {
                 rules.push(format!("{} none vrrp", other.address));
             }
+            // Without a tunnel, a node calls the pods of another from its own address. A firewall that
+            // trusts the pods loses nothing by that: a node can send from any of their addresses.
+            let has_tunnel = required_ports.iter().any(|required| required.udp);
+            if other.role != Role::LoadBalancer && !self.networks.is_empty() && !has_tunnel {
+                rules.push(format!("{} any forward", other.address));
+            }
             for (udp, protocol) in [(false, "tcp"), (true, "udp")] {
                 let ports: BTreeSet<u16> = required_ports
                     .iter()
@@ -277,6 +283,30 @@ mod tests {
     fn another_network_plugin_gets_its_ports() {
         let rules = rules(&[("cni", json!("none"))], "a1", Role::Agent).unwrap();
         assert!(rules.contains(&"10.0.0.1 4240,10250 tcp".to_owned()), "{rules:?}");
+    }
+
+    #[test]
+    fn without_a_tunnel_the_other_nodes_may_call_the_pods() {
+        let forwarded = |distribution, has_kubernetes| {
+            let (vars, node) = (Vars::default(), (6443, has_kubernetes));
+            let engine = Engine::new();
+            let host = FirewallHost::from_vars(
+                &engine,
+                [&vars; 2],
+                "s1",
+                Role::Server,
+                node,
+                distribution,
+            );
+            let topology = NetworkTopology { distribution, external: false };
+            let mut rules = host.unwrap().rules(topology, &neighbours());
+            rules.retain(|rule| rule.ends_with("forward"));
+            rules
+        };
+        let expected = ["10.0.0.2 any forward", "10.0.0.9 any forward"];
+        assert_eq!(forwarded(Distribution::Embedded, true), expected);
+        assert!(forwarded(Distribution::Embedded, false).is_empty());
+        assert!(forwarded(Distribution::K3s, true).is_empty());
     }
 
     #[test]
