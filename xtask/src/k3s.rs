@@ -42,7 +42,8 @@ pub(crate) fn run(sh: &Shell, options: K3s) -> Result<()> {
         install::run(sh)?;
         install::program(sh)?
     };
-    tools::install(sh, &["kubernetes", "helm", "s3", "restic", "postgresql"].map(str::to_owned))?;
+    let needed = ["kubernetes", "kubernetes-hosts", "helm", "s3", "restic", "postgresql"];
+    tools::install(sh, &needed.map(str::to_owned))?;
     Ok(tests.env("K3SUP_TEST_HOSTS", host_image(sh)?).env("K3SUP_TEST_PROGRAM", program).run()?)
 }
 

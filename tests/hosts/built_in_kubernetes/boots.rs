@@ -1,11 +1,16 @@
 //! The boot table: all hosts lose power and boot with something wrong, and no command is run.
+//!
+//! It has no row for a wrong clock: the machines share the kernel's, and Kubernetes ignores libfaketime.
+
+mod services;
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
+use self::services::Services;
 use super::cluster::{Cluster, HOSTS};
 use super::virtual_ip;
 use super::volumes::{Store, advised, apply, configure, describe, expect, host_volume, writer};
@@ -22,6 +27,7 @@ const DELAY_SECONDS: u32 = 30;
 pub struct Site {
     cluster: Cluster,
     stores: [Store; 2],
+    services: Services,
     files: String,
 }
 
@@ -34,13 +40,22 @@ struct Cause {
     off: &'static [&'static str],
     /// Whether those hosts boot when it ends. Otherwise the cluster must return without them.
     do_they_return: bool,
+    /// Waits until the cluster has met it. It lasts until then, unless another cause is in the way.
+    symptom: Option<fn(&Site)>,
     end: fn(&mut Site),
     /// What `doctor` says while it lasts, if that is tested. `doctor` changes nothing.
     diagnosis: &'static str,
 }
 
-const NOTHING: Cause =
-    Cause { name: "", begin: |_| {}, off: &[], do_they_return: true, end: |_| {}, diagnosis: "" };
+const NOTHING: Cause = Cause {
+    name: "",
+    begin: |_| {},
+    off: &[],
+    do_they_return: true,
+    symptom: None,
+    end: |_| {},
+    diagnosis: "",
+};
 
 const DATA_DISK: Cause = Cause {
     name: "a late data disk",
@@ -79,7 +94,7 @@ const CAUSES: &[Cause] = &[
 #[test]
 #[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
 fn a_cluster_returns_by_itself_after_a_power_cut_and_after_stop() {
-    let site = &mut Site::new(built_in());
+    let site = &mut Site::create(built_in(), false);
     crate::scenarios![site.boot_with(&[&DATA_DISK, &VOLUME_DISK]), site.stop_and_return()];
 }
 
@@ -97,8 +112,12 @@ fn built_in() -> Cluster {
 }
 
 impl Site {
-    /// Creates the cluster on three empty servers.
-    pub fn new(mut cluster: Cluster) -> Self {
+    /// Creates the cluster on three empty servers, with all that the table needs.
+    pub fn new(cluster: Cluster) -> Self {
+        Self::create(cluster, true)
+    }
+
+    fn create(mut cluster: Cluster, has_services: bool) -> Self {
         // systemd would create a missing source of a bind mount, but not the target of a link.
         let attach = |point: &str| {
             format!(
@@ -110,6 +129,8 @@ impl Site {
         cluster.fleet.on("server1", &format!("{}; ln -s /mnt/usb /srv/link", attach("/mnt/usb")));
         cluster.fleet.on("server2", &attach(&format!("/var/lib/{data}")));
         let stores = configure(&mut cluster);
+        let services =
+            if has_services { Services::start(&mut cluster) } else { Services::default() };
         virtual_ip::configure(&mut cluster);
         cluster.ok("up", &[]);
 
@@ -126,28 +147,46 @@ impl Site {
         cluster.kubectl(
             "-n shop create poddisruptionbudget files --selector=app=files --min-available=1",
         );
+        if has_services {
+            services::deploy(&cluster);
+        }
         let files = wait_for("the files", || {
             Some(describe(&cluster, "shop")).filter(|it| it.contains("rows 999"))
         });
         // The volume is newer than the first run.
         cluster.ok("up", &[]);
-        Self { cluster, stores, files }
+        Self { cluster, stores, services, files }
     }
 
-    /// Stops and updates the cluster. Then boots it with each cause alone, and with two seeded pairs.
+    /// Stops and updates the cluster. Then boots it with each cause, and with two seeded pairs.
     pub fn run_table(&mut self) {
-        self.stop_and_return();
-        self.update_the_system();
-        self.stop_without_a_host();
-        for cause in CAUSES {
+        crate::scenarios![
+            self.stop_and_return(),
+            self.update_the_system(),
+            self.stop_without_a_host(),
+            self.boot_with_each(CAUSES),
+            // These two concern different hosts, so neither hides the other.
+            self.boot_with(&[&services::REGISTRY, &services::NAS]),
+            self.boot_with(&[&services::NAME_SERVER]),
+            self.boot_with_pairs(),
+        ];
+    }
+
+    fn boot_with_each(&mut self, causes: &[Cause]) {
+        for cause in causes {
             self.boot_with(&[cause]);
         }
+    }
+
+    fn boot_with_pairs(&mut self) {
+        let outside = [services::NAME_SERVER, services::REGISTRY, services::NAS];
+        let all: Vec<&Cause> = CAUSES.iter().chain(&outside).collect();
         let mut random = Random::new();
         for _ in 0..2 {
             let mut index = |limit: usize| usize::try_from(random.below(limit as u64)).unwrap();
-            let first = index(CAUSES.len());
-            let second = (first + 1 + index(CAUSES.len() - 1)) % CAUSES.len();
-            self.boot_with(&[&CAUSES[first], &CAUSES[second]]);
+            let first = index(all.len());
+            let second = (first + 1 + index(all.len() - 1)) % all.len();
+            self.boot_with(&[all[first], all[second]]);
         }
     }
 
@@ -234,16 +273,23 @@ impl Site {
         if causes.iter().all(|it| !it.diagnosis.is_empty()) {
             self.check_diagnosis(causes);
         }
+        let symptoms: Option<Vec<_>> = causes.iter().map(|it| it.symptom).collect();
+        for symptom in symptoms.unwrap_or_default() {
+            symptom(self);
+        }
         let delay = Duration::from_secs(DELAY_SECONDS.into());
         std::thread::sleep(delay.saturating_sub(booted_at.elapsed()));
         for cause in causes {
             (cause.end)(self);
         }
         switch_on(self, &|returns| returns == Some(true));
-        let ended_at = Instant::now();
+        let (ended_at, end) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap());
         self.wait_until_serving();
         let names: Vec<_> = causes.iter().map(|it| it.name).collect();
         eprintln!("boot with {}: serving {:.0?} later", names.join(" and "), ended_at.elapsed());
+        if self.services.are_running() {
+            services::wait_until_used(&self.cluster, end);
+        }
         switch_on(self, &|returns| returns == Some(false));
         self.wait_for_services();
     }

@@ -176,7 +176,8 @@ fn create_claim(cluster: &Cluster, name: &str, node: &str) {
     cluster.wait_for_output(&format!("get pvc {name} -o jsonpath={{.status.phase}}"), "Bound");
 }
 
-fn create_volume(cluster: &Cluster, name: &str, node: &str) {
+/// Creates a volume with one file on `node`, and its claim. No pod uses it.
+pub fn create_volume(cluster: &Cluster, name: &str, node: &str) {
     cluster
         .fleet
         .on(node, &format!("mkdir -p /srv/data/{name}; echo {name} >/srv/data/{name}/file"));
