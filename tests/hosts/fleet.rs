@@ -293,7 +293,8 @@ impl Drop for Fleet {
             return;
         }
         for machine in self.machines.values() {
-            let script = "journalctl --no-pager -q -o cat -n 25 -u 'k3s*'; systemctl --failed";
+            let script = "journalctl --no-pager -q -o cat -n 25 -u 'k3s*'; systemctl --failed; \
+                          tail -n 25 /var/log/k3s*.log";
             let output = self.network.on(machine, script);
             let console = self.network.dir.path().join(format!("{}.console", machine.name));
             let console = std::fs::read_to_string(console).unwrap_or_default();

@@ -41,6 +41,7 @@ mod secrets;
 mod serving;
 #[path = "../support/mod.rs"]
 mod support;
+mod systems;
 mod traffic;
 mod trees;
 mod units;

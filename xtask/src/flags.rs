@@ -93,7 +93,7 @@ xflags::xflags! {
         cmd tools {
             /// Default: all. One of etcd-tools, s3, ssh-tools, trouble-tools, balancers, clients,
             /// patroni, ansible, hosts, etcd-client, kubernetes, kubernetes-hosts, helm, restic, sops,
-            /// postgresql, linters.
+            /// postgresql, linters. Only by name: system-hosts, ansible-bench, etcd-bench.
             repeated name: String
         }
 

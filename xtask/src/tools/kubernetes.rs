@@ -17,6 +17,9 @@ const HELM_3: &str = "kubernetes-helm=3.19.0";
 
 const COREDNS: &str = "coredns=1.8.4";
 
+const POD_PACKAGES: &[&str] =
+    &["containerd", "runc", "containernetworking-plugins", "docker-registry"];
+
 /// Installs each release into `target/kubernetes/VERSION`, and returns the programs of the newest.
 pub(super) fn install(sh: &Shell) -> Result<PathBuf> {
     let dir = target_dir(sh, "kubernetes")?;
@@ -51,13 +54,27 @@ pub(super) fn install_helm(sh: &Shell) -> Result<PathBuf> {
 
 /// Returns the image of hosts that have the packages for pods in their cache, for `up` to install.
 pub(crate) fn install_hosts(sh: &Shell) -> Result<PathBuf> {
+    hosts_with_cache(sh, "kubernetes-hosts", &[POD_PACKAGES])
+}
+
+/// Returns a similar image, whose cache also has the packages that `tests/hosts/systems` installs.
+pub(super) fn install_system_hosts(sh: &Shell) -> Result<PathBuf> {
+    let openrc = ["openrc", "sysvinit-core", "ifupdown"];
+    let others =
+        ["firewalld", "needrestart", "network-manager", "dnf", "zypper", "rpm", "createrepo-c"];
+    hosts_with_cache(sh, "system-hosts", &[POD_PACKAGES, &openrc, &others])
+}
+
+/// The `sets` of packages are cached one by one, because they may conflict.
+fn hosts_with_cache(sh: &Shell, name: &str, sets: &[&[&str]]) -> Result<PathBuf> {
     let packages = ["busybox-static", "curl", "keepalived"].map(str::to_owned);
-    let image = host_image::install(sh, "kubernetes-hosts", &packages)?;
-    let marker = image.join("var/cache/apt/pod-packages");
-    let cached = ["containerd", "runc", "containernetworking-plugins", "docker-registry"];
-    if sh.read_file(&marker).ok() != Some(cached.join(" ")) {
-        host_image::cache_packages(sh, &image, &cached)?;
-        sh.write_file(marker, cached.join(" "))?;
+    let image = host_image::install(sh, name, &packages)?;
+    let (marker, cached) = (image.join("var/cache/apt/pod-packages"), sets.concat().join(" "));
+    if sh.read_file(&marker).ok().as_ref() != Some(&cached) {
+        for set in sets {
+            host_image::cache_packages(sh, &image, set)?;
+        }
+        sh.write_file(marker, cached)?;
     }
     Ok(image)
 }

@@ -48,8 +48,9 @@ const TEST_TOOLS: [(&str, Installer); 17] = [
     }),
 ];
 
-/// The tools that only benchmarks need.
-const BENCHMARK_TOOLS: [(&str, Installer); 2] = [
+/// The tools that only benchmarks and manual tests need.
+const OPTIONAL_TOOLS: [(&str, Installer); 3] = [
+    ("system-hosts", |sh| kubernetes::install_system_hosts(sh).map(Some)),
     ("ansible-bench", |sh| ansible_benchmark(sh).map(Some)),
     ("etcd-bench", |sh| etcd::install_newest(sh).map(Some)),
 ];
@@ -59,7 +60,7 @@ const ANSIBLE_CORE: &str = "ansible-core==2.19.15";
 
 /// Installs the named tools, or all test tools, and prints their locations.
 pub(crate) fn install(sh: &Shell, names: &[String]) -> Result<()> {
-    let all = || TEST_TOOLS.into_iter().chain(BENCHMARK_TOOLS);
+    let all = || TEST_TOOLS.into_iter().chain(OPTIONAL_TOOLS);
     let find = |name: &String| {
         all().find(|(known, _)| known == name).with_context(|| {
             let known = all().map(|(known, _)| known).collect::<Vec<_>>().join(", ");

@@ -1,0 +1,3 @@
+# Starts firewalld with its default zone, which admits only SSH.
+apt_install firewalld
+firewall-cmd --state
