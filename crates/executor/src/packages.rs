@@ -87,6 +87,26 @@ impl PackageManager {
         names.iter().filter(|name| is_installed(name)).cloned().collect()
     }
 
+    /// Returns the command that looks for an installed package which provides `name`.
+    fn provider_argv(self, name: &str) -> Vec<String> {
+        let argv: &[&str] = match self {
+            Self::Apt => {
+                &["dpkg-query", "--show", "--showformat=${db:Status-Status} ${Provides}\\n"]
+            }
+            Self::Dnf(_) | Self::Zypper => &["rpm", "--query", "--whatprovides", "--", name],
+            Self::Apk => &["apk", "info", "--installed", "--", name],
+        };
+        build_argv(argv, &[])
+    }
+
+    /// Returns whether that command has found one. Only dpkg lists the names for all packages.
+    fn has_provider(self, name: &str, status: i32, output: &str) -> bool {
+        let lists = output.lines().filter_map(|line| line.strip_prefix("installed "));
+        let mut provided = lists.flat_map(|list| list.split(','));
+        status == 0
+            && (self != Self::Apt || provided.any(|it| it.split_whitespace().next() == Some(name)))
+    }
+
     fn update_argv(self) -> Vec<String> {
         let argv: &[&str] = match self {
             Self::Apt => &["apt-get", "--quiet", "update"],
@@ -136,18 +156,29 @@ impl PackageManager {
         };
         build_argv(head, names)
     }
+}
 
-    /// Adds the advice for a failure that a stock system of this kind causes.
-    fn explain(self, error: HostError) -> HostError {
-        match self {
-            Self::Apk if error.message.contains("no such package") => error.hint(
-                "check the name, and enable the repository `community` in /etc/apk/repositories",
-            ),
-            Self::Zypper if error.message.contains("transactional-update") => error.hint(
-                "make this change with `transactional-update pkg`, reboot the host, and run the command again",
-            ),
-            _ => error,
-        }
+/// A failure of a package manager that needs a response of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum KnownFailure {
+    /// Another process holds one of apt's locks (`GetLock` in apt's `fileutl.cc`).
+    Locked,
+    /// None of apk's repositories has the package.
+    UnknownPackage,
+    /// The system is read-only, so zypper refuses to change it.
+    TransactionalSystem,
+}
+
+impl KnownFailure {
+    /// Classifies the standard error of a package manager, whose exit codes do not tell these apart.
+    fn of(stderr: &str) -> Option<Self> {
+        let signs = [
+            ("Could not get lock", Self::Locked),
+            ("Unable to lock directory", Self::Locked),
+            ("(no such package)", Self::UnknownPackage),
+            ("use transactional-update", Self::TransactionalSystem),
+        ];
+        signs.into_iter().find(|(sign, _)| stderr.contains(*sign)).map(|(_, failure)| failure)
     }
 }
 
@@ -170,9 +201,17 @@ pub(crate) async fn read(host: &Host, names: &[String]) -> HostResult<PackageFac
             installed: Vec::new(),
         });
     }
-    let spec = spec(manager.query_argv(names), QUERY_TIMEOUT_MS);
-    let output = commands::run(&spec).await?;
-    let installed = manager.parse_installed(names, &String::from_utf8_lossy(&output.stdout));
+    let output = commands::run(&spec(manager.query_argv(names), QUERY_TIMEOUT_MS)).await?;
+    let mut installed = manager.parse_installed(names, &String::from_utf8_lossy(&output.stdout));
+    for name in names {
+        if !installed.contains(name) {
+            let output =
+                commands::run(&spec(manager.provider_argv(name), QUERY_TIMEOUT_MS)).await?;
+            if manager.has_provider(name, output.status, &String::from_utf8_lossy(&output.stdout)) {
+                installed.push(PackageFacts::provided(name));
+            }
+        }
+    }
     Ok(PackageFacts { manager: Some(manager.name().to_owned()), installed })
 }
 
@@ -197,7 +236,7 @@ pub(crate) async fn change(
         ))
         .hint("install or remove the packages manually, then run the command again"));
     };
-    run_change(manager, names, action, update_cache).await.map_err(|error| manager.explain(error))
+    run_change(manager, names, action, update_cache).await
 }
 
 async fn run_change(
@@ -238,19 +277,24 @@ async fn run_when_unlocked(
 ) -> HostResult<()> {
     let deadline = Instant::now() + lock_timeout;
     loop {
-        match commands::run_checked(spec, description).await {
-            Err(error) if is_locked(&error.message) && Instant::now() + LOCK_PAUSE < deadline => {
+        let output = commands::run(spec).await?;
+        let failure = KnownFailure::of(&String::from_utf8_lossy(&output.stderr));
+        let Err(error) = commands::check(spec, description, output) else { return Ok(()) };
+        let hint = match failure {
+            Some(KnownFailure::Locked) if Instant::now() + LOCK_PAUSE < deadline => {
                 tokio::time::sleep(LOCK_PAUSE).await;
+                continue;
             }
-            result => return result.map(drop),
-        }
+            Some(KnownFailure::UnknownPackage) => {
+                "check the name, and enable the repository `community` in /etc/apk/repositories"
+            }
+            Some(KnownFailure::TransactionalSystem) => {
+                "make this change with `transactional-update pkg`, reboot the host, and run the command again"
+            }
+            Some(KnownFailure::Locked) | None => return Err(error),
+        };
+        return Err(error.hint(hint));
     }
-}
-
-/// Returns whether apt reports that another process holds one of its locks (`GetLock` in apt's
-/// `fileutl.cc`).
-fn is_locked(message: &str) -> bool {
-    message.contains("Could not get lock") || message.contains("Unable to lock directory")
 }
 
 fn spec(argv: Vec<String>, timeout_ms: u64) -> CommandSpec {
@@ -308,14 +352,29 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn the_usual_failures_of_alpine_and_micro_os_get_advice() {
+        for (stderr, expected) in [
+            ("keepalived (no such package):", Some("community")),
+            ("please use transactional-update to update or modify the system", Some("reboot")),
+            ("No provider of 'transactional-update' found.", None),
+        ] {
+            let argv = names(&["sh", "-c", "echo \"$0\" >&2; exit 1", stderr]);
+            let command = spec(argv, QUERY_TIMEOUT_MS);
+            let result = run_when_unlocked(&command, "install x", Duration::ZERO).await;
+            let hint = result.unwrap_err().hint;
+            assert_eq!(hint.is_some(), expected.is_some(), "{stderr}");
+            assert!(hint.unwrap_or_default().contains(expected.unwrap_or_default()), "{stderr}");
+        }
+    }
+
     #[test]
-    fn the_usual_failures_of_alpine_and_micro_os_get_advice() {
-        let hint = |manager: PackageManager, message: &str| {
-            manager.explain(HostError::other(message.to_owned())).hint.unwrap_or_default()
-        };
-        assert!(hint(PackageManager::Apk, "keepalived (no such package):").contains("community"));
-        assert!(hint(PackageManager::Zypper, "please use transactional-update").contains("reboot"));
-        assert_eq!(hint(PackageManager::Apt, "no such package"), "");
+    fn only_an_installed_package_provides_a_virtual_one() {
+        let listing = "installed \ninstalled editor, awk (= 1)\nconfig-files nfs-client\n";
+        let is_provided = |name: &str| PackageManager::Apt.has_provider(name, 0, listing);
+        assert!(is_provided("awk") && !is_provided("nfs-client") && !is_provided("edit"));
+        assert!(PackageManager::Apk.has_provider("awk", 0, "gawk\n"));
+        assert!(!PackageManager::Zypper.has_provider("awk", 1, "no package provides awk\n"));
     }
 
     #[test]

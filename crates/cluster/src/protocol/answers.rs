@@ -247,8 +247,17 @@ pub struct PackageFacts {
     /// The package manager: `apt`, `dnf`, `apk`, or `lab` on a lab host, which shares its machine's
     /// packages. `None` if none of these is available.
     pub manager: Option<String>,
-    /// The requested packages that are installed.
+    /// The requested packages that are installed. One that another package provides is listed as
+    /// `NAME (provided)`.
     pub installed: Vec<String>,
+}
+
+impl PackageFacts {
+    /// Returns the entry of `installed` for a `name` that an installed package provides.
+    #[doc(hidden)]
+    pub fn provided(name: &str) -> String {
+        format!("{name} (provided)")
+    }
 }
 
 /// A user of the host.

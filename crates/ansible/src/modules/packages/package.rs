@@ -3,7 +3,7 @@
 //! In a user-supplied playbook, it delegates to the full `apt` or `dnf` module if the
 //! host has that package manager.
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, PackageAction, Read};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, PackageAction, PackageFacts, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -110,8 +110,13 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             (PackageAction::Install, true, "is not installed")
         }
     };
+    // A virtual package needs no second provider, and its provider is never removed in its place.
+    let is_installed = |name: &String| {
+        facts.installed.contains(name)
+            || (want_installed && facts.installed.contains(&PackageFacts::provided(name)))
+    };
     let names: Vec<String> =
-        names.into_iter().filter(|name| facts.installed.contains(name) != want_installed).collect();
+        names.into_iter().filter(|name| is_installed(name) != want_installed).collect();
     let mut plan = ModulePlan::default();
     if names.is_empty() {
         return Ok(plan);
