@@ -1,5 +1,7 @@
 //! Human-readable diffs of file changes.
 
+use std::collections::BTreeSet;
+
 use k3sup_rs_core::secret::MASK;
 use serde::Serialize;
 use similar::TextDiff;
@@ -49,6 +51,41 @@ impl DiffSide {
 }
 
 impl Diff {
+    /// Masks the lines of both sides that `public` lacks. A private file may hold a secret that the
+    /// inventory no longer has, and which therefore cannot be recognised.
+    pub(super) fn mask_lines(&mut self, public: &str) {
+        let lines: BTreeSet<&str> = public.lines().map(str::trim_end).collect();
+        let keys: BTreeSet<&str> = public.lines().filter_map(key_of).collect();
+        let is_yaml = matches!(self.path.rsplit('.').next(), Some("yaml" | "yml"));
+        let mask = |line: &str| {
+            let text = line.trim_end();
+            if text.is_empty() || lines.contains(text) {
+                return line.to_owned();
+            }
+            let key =
+                key_of(text).filter(|key| keys.contains(key) || (is_yaml && is_yaml_key(key)));
+            let (start, rest) = match key {
+                Some(key) => text.split_at(key.len()),
+                None => text.split_at(text.len() - text.trim_start().len()),
+            };
+            match rest.chars().next() {
+                None => line.to_owned(),
+                Some(' ') => format!("{start} {MASK}\n"),
+                Some(_) if key.is_none_or(|key| keys.contains(key)) => format!("{start}{MASK}\n"),
+                // Without a space after the colon, this is no key of YAML.
+                Some(_) => format!("{MASK}\n"),
+            }
+        };
+        for side in [&mut self.before, &mut self.after] {
+            if let DiffSide::Text(text) = side {
+                *text = text.split_inclusive('\n').map(&mask).collect();
+            }
+        }
+        if self.before == self.after {
+            (self.before, self.after) = (DiffSide::Secret, DiffSide::Secret);
+        }
+    }
+
     /// Returns the unified diff, with `--- before` and `+++ after` headers.
     pub fn unified(&self) -> String {
         let after = match (&self.before, &self.after) {
@@ -66,4 +103,14 @@ impl Diff {
             .header(&title("before", &self.before), &title("after", &self.after))
             .to_string()
     }
+}
+
+/// Returns the start of `line` up to its first `:` or `=`, including that character.
+fn key_of(line: &str) -> Option<&str> {
+    line.split_inclusive([':', '=']).next().filter(|key| key.ends_with([':', '=']))
+}
+
+fn is_yaml_key(key: &str) -> bool {
+    let name = key.trim_start_matches([' ', '-']).strip_suffix(':');
+    name.is_some_and(|name| name.chars().all(|it| it.is_alphanumeric() || "-_./+\"".contains(it)))
 }

@@ -142,6 +142,43 @@ fn a_secret_is_neither_shown_nor_put_where_others_can_read_it() {
 }
 
 #[test]
+fn the_diff_of_a_private_file_shows_only_what_the_task_supplies() {
+    let old = "port: 1\nlogin: hush\nlist:\n  - hush\nhush:hush\nkept: yes\n";
+    let diff = |module: &str, args: Json, mode: u32| {
+        let plan = plan_with(module, &input(args), |read| match read {
+            Read::File { .. } => ReadResult::File(Some(old.into())),
+            _ => ReadResult::Path(Some(file_facts("00", mode))),
+        });
+        plan.unwrap().diffs[0].unified()
+    };
+    let copy = json!({ "dest": "/etc/a.yaml", "content": "port: 2\nkept: yes\n" });
+    assert!(diff("copy", copy.clone(), 0o644).contains("-login: hush"));
+    let shown = diff("copy", copy, 0o640);
+    for line in ["-port: ********", "-login: ********", "-list:", "+port: 2", " kept: yes"] {
+        assert!(shown.lines().any(|it| it == line) && !shown.contains("hush"), "{line}: {shown}");
+    }
+    for (module, args, expected) in [
+        ("lineinfile", json!({ "path": "/a", "regexp": "^port", "line": "port: 2" }), "+port: 2"),
+        ("lineinfile", json!({ "path": "/a", "regexp": "^login", "state": "absent" }), "-********"),
+        ("replace", json!({ "path": "/a", "regexp": "login", "replace": "user" }), "(changed)"),
+    ] {
+        let shown = diff(module, args, 0o600);
+        assert!(shown.contains(expected) && !shown.contains("hush"), "{module}: {shown}");
+    }
+}
+
+#[test]
+fn a_package_that_another_provides_is_neither_installed_nor_removed() {
+    for state in ["present", "absent"] {
+        let plan = plan_with("package", &input(json!({ "name": ["awk"], "state": state })), |_| {
+            let installed = vec![PackageFacts::provided("awk")];
+            ReadResult::Packages(PackageFacts { manager: Some("apt".into()), installed })
+        });
+        assert!(plan.unwrap().changes.is_empty(), "{state}");
+    }
+}
+
+#[test]
 fn a_secret_never_gets_into_argv() {
     let mut args = input(json!({ "cmd": "login hunter2" }));
     args.secrets.insert("cmd".to_owned());

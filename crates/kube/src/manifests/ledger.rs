@@ -39,8 +39,13 @@ pub(super) struct Entry {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) installing: bool,
     /// Whether the live object may have been rendered from a secret, which the inventory may no longer know.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default = "is_secret_if_unrecorded")]
     pub(super) secret: bool,
+}
+
+/// Earlier releases did not record which objects had secrets.
+fn is_secret_if_unrecorded() -> bool {
+    true
 }
 
 impl Entry {
@@ -178,6 +183,14 @@ mod tests {
         let entries: Vec<Entry> = serde_json::from_str(FORMAT_3).unwrap();
         assert!(entries[0].install_once && entries[0].installing && entries[0].secret);
         assert_eq!(json!(entries).to_string(), FORMAT_3);
+    }
+
+    #[test]
+    fn an_entry_counts_as_secret_unless_it_says_otherwise() {
+        let ledger = Ledger::decode(NAME, &serde_json::from_str(FORMAT_1).unwrap()).unwrap();
+        assert!(ledger.entries[0].secret);
+        let written = json!(Entry::new(ledger.entries[0].name.clone(), true));
+        assert!(!serde_json::from_value::<Entry>(written).unwrap().secret);
     }
 
     #[test]

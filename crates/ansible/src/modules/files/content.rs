@@ -139,12 +139,13 @@ pub(crate) fn plan_over(
         return Ok(plan);
     }
     if input.diff {
-        let before = before(host_state, &desired, mode, existing)?;
-        plan.diffs.push(Diff {
-            path: desired.path.clone(),
-            before,
-            after: desired.content.diff_side(),
-        });
+        let (before, after) =
+            (before(host_state, &desired, existing)?, desired.content.diff_side());
+        let mut diff = Diff { path: desired.path.clone(), before, after };
+        if existing.is_some_and(is_private) && matches!(diff.before, DiffSide::Text(_)) {
+            diff.mask_lines(&diff.after.display_text());
+        }
+        plan.diffs.push(diff);
     }
     let reason = match existing {
         None => format!("{} does not exist", desired.path),
@@ -188,10 +189,14 @@ fn set_file_result(
     }
 }
 
+/// Returns whether a file is not readable by all users. Built-in playbooks put secrets only into such files.
+pub(super) fn is_private(facts: &PathFacts) -> bool {
+    facts.mode & 0o004 == 0
+}
+
 fn before(
     host_state: &HostState,
     desired: &DesiredFile,
-    mode: u32,
     existing: Option<&PathFacts>,
 ) -> Result<DiffSide, PlanError> {
     let Some(facts) = existing else { return Ok(DiffSide::Absent) };
@@ -205,11 +210,6 @@ fn before(
     }
     if facts.kind != PathKind::File || facts.size > DIFF_BYTES_MAX {
         return Ok(DiffSide::Note(format!("{:?}, {} bytes", facts.kind, facts.size)));
-    }
-    // The old content may be secret even if the new content is not, so show it only if others could
-    // already read the file.
-    if facts.mode & 0o044 == 0 && mode & 0o044 != 0 {
-        return Ok(DiffSide::Secret);
     }
     match host_state
         .get_untracked(&Read::File { path: desired.path.clone(), bytes_max: DIFF_BYTES_MAX })?

@@ -4,6 +4,8 @@
 //! The boolean passed to `path_read`, `path` and `resolve_links` selects whether the host also
 //! returns the file's SHA-256 hash.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{PathKind, Read, ReadResult};
 use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
@@ -158,10 +160,15 @@ impl EditableFile {
             before: side(self.content.as_ref()),
             after: side(after.as_ref().or(self.content.as_ref())),
         });
+        let is_private = host_state.peek_path(&self.path).is_some_and(content::is_private);
+        let private_text = self.content.clone().filter(|_| input.diff && is_private);
         let mut plan = match after {
             Some(after) => self.plan_write(input, host_state, args, after)?,
             None => self.plan_unchanged(input, host_state)?,
         };
+        if let Some((old, shown)) = private_text.zip(plan.diffs.first_mut()) {
+            mask_host_lines(input, shown, old);
+        }
         plan.set_result("diff", diff);
         Ok(plan)
     }
@@ -218,6 +225,20 @@ impl EditableFile {
         }
         Ok(plan)
     }
+}
+
+/// Masks all lines of `diff` that come from the file's `old` text, because an edit keeps most of them.
+fn mask_host_lines(input: &ModuleInput, diff: &mut Diff, old: String) {
+    let DiffSide::Text(new) = &diff.after else { return };
+    // With `replace` and `backrefs`, a new line has parts of an old one.
+    let has = |key: &&str| input.args.contains_key(*key);
+    let is_given =
+        ["line", "block", "content", "value", "values"].iter().any(has) && !has(&"backrefs");
+    let kept: BTreeSet<&str> = old.lines().collect();
+    let added: Vec<&str> = new.lines().filter(|line| is_given && !kept.contains(line)).collect();
+    let added = added.join("\n");
+    diff.before = DiffSide::Text(old);
+    diff.mask_lines(&added);
 }
 
 fn has_secret(input: &ModuleInput) -> bool {

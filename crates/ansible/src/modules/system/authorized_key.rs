@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use crate::modules::args::{State, text as argument};
+use crate::modules::diff::DiffSide;
 use crate::modules::files::edit::{EditArgs, EditableFile, ensure_final_newline, lines};
 use crate::modules::files::paths::parent;
 use crate::modules::host_commands::observe_any_change;
@@ -157,7 +158,7 @@ fn plan_write(
     let owner = Some(args.user.clone());
     let group = Some(user.group.clone()).filter(|group| !group.is_empty());
     let editable = EditableFile::open(host_state, path)?;
-    let is_new = editable.content.is_none();
+    let (is_new, old) = (editable.content.is_none(), editable.content.clone());
     // The user controls the link, so the file that it points to is written only on request.
     let is_link = host_state.path(path, true)?.is_some_and(|facts| facts.kind == PathKind::Link);
     let replaces_link = is_link && !args.follow;
@@ -167,6 +168,12 @@ fn plan_write(
         || (!is_link && ["root", &args.user].contains(&host_state.task_user(input)?));
     let mut plan =
         editable.plan_write(input, host_state, &EditArgs::for_path(path), content.clone())?;
+    // The file is private, but its keys are public.
+    if let Some((old, diff)) = old.zip(plan.diffs.first_mut())
+        && matches!(diff.before, DiffSide::Text(_))
+    {
+        diff.before = DiffSide::Text(old);
+    }
     if replaces_link {
         let put = Change::PutFile {
             path: path.to_owned(),
