@@ -3,7 +3,9 @@
 
 - name: Check the files that the arguments name
   command:
-    argv: "{{ ['/bin/sh', '-c', k3sup_probe, item, layout.data_dir, ansible_facts.lab_root or '', k3sup_running] + k3sup_paths }}"
+    argv: "{{ ['/bin/sh', '-c', k3sup_probe, 'sh', layout.data_dir, ansible_facts.lab_root or ''] }}"
+    # These are no arguments, because they count as secrets if any part of `config` is one.
+    stdin: "{{ ([item, k3sup_running] + k3sup_paths) | join('\n') }}"
     expand_argument_vars: false
   vars:
     # The kubelet creates its lock file and kubeconfig, and the ID files are lists of alternatives.
@@ -19,13 +21,14 @@
       '(kube.*-arg|flannel(-cni)?-conf|resolv-conf|vpn-auth-file|datastore-(ca|cert|key)file)$') | list }}
     # The node itself creates the files in its data directory.
     k3sup_probe: |
-      data_dir=$1 lab_root=$2 running=$3
-      shift 3
-      for path; do
+      data_dir=$1 lab_root=$2
+      read -r setting
+      IFS= read -r running
+      while IFS= read -r path; do
         case $path in "$data_dir"/*) continue ;; esac
         [ -e "$path" ] && continue
         grep -qswF -e "$path" "$running" "$running".d/*.yaml && continue
-        echo "$0 names $path, which is not on this host; correct the path or add the file to the variable files" >&2
+        echo "$setting names $path, which is not on this host; correct the path or add the file to the variable files" >&2
         [ -z "$lab_root" ] || echo "a lab host gets its files below $lab_root" >&2
         exit 1
       done
@@ -41,10 +44,11 @@
       - /bin/sh
       - -c
       - |
-        [ -e "$0" ] && exit
-        echo "k3s_registries names $0, which is not on this host; correct the path or add the file to the variable files" >&2
+        IFS= read -r path
+        [ -e "$path" ] && exit
+        echo "k3s_registries names $path, which is not on this host; correct the path or add the file to the variable files" >&2
         exit 1
-      - "{{ item }}"
+    stdin: "{{ item }}"
     expand_argument_vars: false
   vars:
     k3sup_registries: "{{ (k3s_registries | default({}) | from_yaml or {}).configs | default({}, true) }}"

@@ -18,7 +18,7 @@
 #   k3sup_cluster   name, token (secret; in the full K10… form once there is a CA, the bare secret before that),
 #                   agent_token (in the same forms; the variable agent_token if set, otherwise derived from the token)
 #   run             stamp (the start time of the run, used in the names of backups)
-#   k3sup_files     the variable `files`, rendered
+#   k3sup_files     the variable `files`, rendered; k3sup_public_files is the same without secret content
 #   k3sup_kernel_settings   `kernel_modules` and `sysctl`, checked: modules, sysctl and retain (see host-settings.yml)
 #   k3sup_rollout   the number of agents to restart at once (batch), and the batches of `up` (batches_of_up)
 #   k3sup_ready_servers   the servers that were ready when the run started

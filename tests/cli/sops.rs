@@ -84,9 +84,26 @@ fn decrypted_values_reach_the_hosts_and_nothing_else() {
     project.encrypt("key.pem", "hush-changed\n");
     output += &project.run(up, &[], 0);
     output += &project.run("inventory host server1 -e @extra.yaml", &[], 0);
-    assert!(!output.contains("hush-"), "{output}");
+    // The file's former secrets have left the inventory.
+    let plain = r#"{"files":[{"dest":"/etc/joined","content":"plain"}]}"#;
+    output += &project.run(&format!("up --check --diff --accept-inventory -e {plain}"), &[], 7);
+    assert!(output.contains("\n+plain") && !output.contains("hush-"), "{output}");
     let scan = "grep -rl hush- --exclude-dir=labs . labs/*/server1/var/lib/k3sup-rs || true";
     assert_eq!(project.sh(scan), "");
+}
+
+#[test]
+#[ignore = "needs sops: run `cargo xtask test`"]
+fn only_the_encrypted_variables_of_a_file_are_masked() {
+    let project = Project::new();
+    project.sh("printf 'site: readable\\nlogin: hush-login\\n' >host_vars/server1.yaml
+        sops -e -i --encrypted-regex login --age $(age-keygen -y key) host_vars/server1.yaml");
+    let output = project.run("inventory host server1", &[], 0);
+    assert!(output.contains("readable") && !output.contains("hush-"), "{output}");
+
+    project.encrypt("host_vars/server1.yaml", "snapshot: {schedule: hush-schedule}\n");
+    let output = project.run("up --check", &[], 5);
+    assert!(output.contains("is not a schedule") && !output.contains("hush-"), "{output}");
 }
 
 #[test]

@@ -18,12 +18,18 @@ pub mod template;
 /// Items for the other crates of k3sup-rs. They may change in any release.
 #[doc(hidden)]
 pub mod __private {
-    pub use crate::inventory::k3s_ansible::{GIVEN_NODE_NAME, can_name_node, is_named_by_hostname};
+    pub use crate::inventory::k3s_ansible::{
+        GIVEN_NODE_NAME, can_name_node, has_two_names, is_named_by_hostname,
+    };
+    pub use crate::inventory::secret_texts::secret_texts;
     pub use crate::inventory::variables::facts::GIVEN_FACTS;
     pub use crate::inventory::variables::node_settings::intended_value;
+    pub use crate::inventory::variables::stages::secret_items;
 
     /// Decrypts the files that SOPS has encrypted.
     pub mod sops {
-        pub use crate::inventory::sops::{CIPHERTEXT_PREFIX, decrypt, is_encrypted, prefetch};
+        pub use crate::inventory::sops::{
+            CIPHERTEXT_PREFIX, STRAY_VALUE, decrypt, has_stray_value, is_encrypted, prefetch,
+        };
     }
 }

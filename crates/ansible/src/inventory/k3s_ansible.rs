@@ -76,6 +76,11 @@ pub fn is_named_by_hostname(name: &str, vars: &Vars) -> bool {
     vars.get(GIVEN_NODE_NAME).is_none() && (has_group || name.parse::<std::net::IpAddr>().is_ok())
 }
 
+/// Returns whether the node on the host `name` may be named after its machine or after the inventory.
+pub fn has_two_names(name: &str, vars: &Vars) -> bool {
+    is_named_by_hostname(name, vars) && can_name_node(name)
+}
+
 /// Returns the value of the variable `name` on `host`, if it is text that needs no facts.
 pub(super) fn text_of(host: &Host, name: &str) -> Option<String> {
     host.vars.get(name)?;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
+use k3sup_rs_core::secret::MASK;
 use k3sup_rs_core::yaml::{Document, Entry, Node, SourceDiagnostic, SourcePosition, Value};
 use k3sup_rs_core::{vault, yaml};
 
@@ -171,7 +172,8 @@ impl Inventory {
                 let resolve_errors = resolve_errors
                     .into_iter()
                     .filter(|diagnostic| !known.contains(&position(diagnostic)));
-                Err(loader.errors.into_iter().chain(resolve_errors).collect())
+                let errors = loader.errors.into_iter().chain(resolve_errors);
+                Err(errors.map(|it| mask_decrypted(it, sources.outside.as_ref())).collect())
             }
         }
     }
@@ -191,6 +193,18 @@ impl Inventory {
     }
 }
 
+/// Masks the decrypted values that `diagnostic` quotes.
+fn mask_decrypted(
+    mut diagnostic: SourceDiagnostic,
+    lookup_context: Option<&Arc<dyn LookupContext>>,
+) -> SourceDiagnostic {
+    let values = lookup_context.map(|it| it.vault_values_in(&diagnostic.message));
+    for value in values.unwrap_or_default() {
+        diagnostic.message = diagnostic.message.replace(&format!("`{}`", value.expose()), MASK);
+    }
+    diagnostic
+}
+
 /// Returns the variables in the arguments of `-e`, and the documents that define them.
 fn read_extra_vars<S: AsRef<str>>(
     arguments: &[S],
@@ -200,19 +214,20 @@ fn read_extra_vars<S: AsRef<str>>(
     let (mut vars, mut documents) = (ExtraVars::new(), Vec::new());
     for argument in arguments {
         let argument = argument.as_ref();
-        let document = match argument.strip_prefix('@') {
-            Some(file) => match loader.load_yaml_file(Path::new(file)) {
-                Some(source) => Ok(source),
-                None => continue,
-            },
-            None => extra::parse(argument).map(|it| InventoryDocument::new(COMMAND_LINE, it)),
-        };
-        match document.and_then(|it| Ok((extra::from_document(&it.document)?, it))) {
-            Ok((parsed_vars, document)) => {
-                vars.extend(parsed_vars);
-                documents.push(document);
+        let read: Vec<_> = match argument.strip_prefix('@') {
+            Some(file) => {
+                loader.load_yaml_file(Path::new(file)).into_iter().flatten().map(Ok).collect()
             }
-            Err(errors) => loader.errors.extend(errors),
+            None => vec![extra::parse(argument).map(|it| InventoryDocument::new(COMMAND_LINE, it))],
+        };
+        for document in read {
+            match document.and_then(|it| Ok((extra::from_document(&it.document)?, it))) {
+                Ok((parsed_vars, document)) => {
+                    vars.extend(parsed_vars);
+                    documents.push(document);
+                }
+                Err(errors) => loader.errors.extend(errors),
+            }
         }
     }
     if loader.errors.is_empty() { Ok((vars, documents)) } else { Err(loader.errors) }
@@ -372,15 +387,26 @@ impl InventoryLoader {
         Some(InventoryDocument { secret, ..source })
     }
 
-    fn load_yaml_file(&mut self, path: &Path) -> Option<InventoryDocument> {
+    /// Returns the variables of a file, in two documents if SOPS has encrypted only some.
+    fn load_yaml_file(&mut self, path: &Path) -> Option<Vec<InventoryDocument>> {
         let name = path.display().to_string();
         let bytes = self.read_bytes(path)?;
         let (text, secret) = match vars_text(&name, &bytes, self.lookup_context.as_ref()) {
             Ok(text) => text,
-            Err(diagnostic) => return self.record_parse_result(name, (None, vec![diagnostic])),
+            Err(diagnostic) => {
+                self.record_parse_result(name, (None, vec![diagnostic]));
+                return None;
+            }
         };
         let source = self.record_parse_result(name.clone(), yaml::parse_partial(&name, &text))?;
-        Some(InventoryDocument { secret, ..source })
+        let parts = secret.then(|| sops::split(&String::from_utf8_lossy(&bytes), &source.document));
+        Some(match parts.flatten() {
+            Some([readable, document]) => vec![
+                InventoryDocument::new(&name, readable),
+                InventoryDocument { name, document, secret },
+            ],
+            None => vec![InventoryDocument { secret, ..source }],
+        })
     }
 
     fn record_parse_result(
@@ -486,8 +512,10 @@ impl InventoryLoader {
         sops::prefetch(&found.iter().flat_map(|(_, files)| files.clone()).collect::<Vec<_>>());
         let mut collected = BTreeMap::new();
         for (name, files) in found {
-            collected
-                .insert(name, files.iter().filter_map(|file| self.load_yaml_file(file)).collect());
+            collected.insert(
+                name,
+                files.iter().filter_map(|file| self.load_yaml_file(file)).flatten().collect(),
+            );
         }
         for (file, path) in unmatched {
             let extension = path.extension().and_then(|extension| extension.to_str());

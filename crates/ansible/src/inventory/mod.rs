@@ -27,6 +27,7 @@ mod program;
 mod range;
 mod resolve;
 mod roles;
+pub(crate) mod secret_texts;
 pub(crate) mod sops;
 mod source;
 mod ssh_args;

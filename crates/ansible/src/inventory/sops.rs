@@ -2,7 +2,7 @@
 //!
 //! The ciphertext goes to the program's standard input, and the plaintext stays in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -10,15 +10,18 @@ use std::sync::{Arc, OnceLock};
 
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_core::yaml::{self, Node, SourceDiagnostic, Value};
+use k3sup_rs_core::yaml::{self, Document, Entry, Node, SourceDiagnostic, SourcePosition, Value};
 use parking_lot::Mutex;
 use serde_json::{Map, Value as Json};
 
 /// The start of every value that SOPS has encrypted.
 pub const CIPHERTEXT_PREFIX: &str = "ENC[AES256_GCM,data:";
 
-/// The exit code of `sops` for a file whose content does not match its checksum (`cmd/sops/codes/codes.go`).
-const MAC_MISMATCH: i32 = 51;
+/// The problem of a file for which [`has_stray_value`] holds.
+pub const STRAY_VALUE: &str = "SOPS has encrypted a value, but the file lacks its key `sops`; keep the value in the file that `sops` has written";
+
+/// The exit codes of `sops` for a file with a damaged value or checksum (`cmd/sops/codes/codes.go`).
+const DAMAGED: [i32; 4] = [24, 25, 51, 52];
 
 /// The number of programs that run at once.
 const PARALLEL_MAX: usize = 8;
@@ -114,6 +117,10 @@ fn run(file_type: &str, text: &str) -> Result<Secret, String> {
         }
         _ => format!("cannot run `sops`: {error}"),
     })?;
+    // In this case, the program's own message may quote a value.
+    if output.status.code().is_some_and(|code| DAMAGED.contains(&code)) {
+        return Err("`sops` cannot decrypt this file, because it was edited without `sops`; undo that edit, and repeat it with `sops edit`".to_owned());
+    }
     if !output.status.success() {
         let errors = String::from_utf8_lossy(&output.stderr);
         let reason = errors
@@ -121,8 +128,8 @@ fn run(file_type: &str, text: &str) -> Result<Secret, String> {
             .map(str::trim)
             .find(|line| !line.is_empty())
             .unwrap_or("it gave no reason");
-        let advice = if output.status.code() == Some(MAC_MISMATCH) {
-            "it was edited without `sops`, so undo that edit and repeat it with `sops edit`"
+        let advice = if reason.contains("metadata not found") {
+            "encrypt the whole file, or move its other documents into a file of their own"
         } else {
             "run `sops --decrypt` on it for the details, and give it the key, for example in SOPS_AGE_KEY_FILE"
         };
@@ -131,6 +138,39 @@ fn run(file_type: &str, text: &str) -> Result<Secret, String> {
     String::from_utf8(output.stdout)
         .map(Secret::new)
         .map_err(|_| "what SOPS has encrypted is not UTF-8 text".to_owned())
+}
+
+/// Splits `decrypted` into the variables that SOPS has left readable in `original`, as with
+/// `encrypted_regex`, and the others. Returns `None` if there are no readable ones.
+pub(super) fn split(original: &str, decrypted: &Document) -> Option<[Document; 2]> {
+    let original = is_encrypted(original).then(|| yaml::parse("", original))?.ok()?;
+    let is_readable = |it: &&Entry| !it.value.to_json().to_string().contains(CIPHERTEXT_PREFIX);
+    let readable: BTreeSet<&str> =
+        original.root().as_map()?.iter().filter(is_readable).map(|it| &*it.key).collect();
+    let (root, mut spellings) = (decrypted.root(), BTreeMap::new());
+    let entries = root.as_map().filter(|_| !readable.is_empty())?;
+    add_spellings(decrypted, root, &mut spellings);
+    Some([true, false].map(|wanted| {
+        let entries = entries.iter().filter(|it| readable.contains(&*it.key) == wanted);
+        let root = Node { value: Value::Map(entries.cloned().collect()), mark: root.mark.clone() };
+        Document::from_root(root).with_spellings(spellings.clone())
+    }))
+}
+
+/// Recursion is bounded by the parser's depth limit.
+fn add_spellings(document: &Document, node: &Node, found: &mut BTreeMap<SourcePosition, String>) {
+    found.extend(document.spelling(node).map(|text| (node.mark.clone(), text.to_owned())));
+    let values = node.as_map().unwrap_or_default().iter().map(|entry| &entry.value);
+    for child in values.chain(node.as_seq().unwrap_or_default()) {
+        add_spellings(document, child, found);
+    }
+}
+
+/// Returns whether one of the YAML documents in `text` has an encrypted value, but no metadata to decrypt it.
+pub fn has_stray_value(text: &str) -> bool {
+    let documents = text.split("\n---").filter(|it| it.contains(CIPHERTEXT_PREFIX));
+    let mut documents = documents.filter_map(|it| yaml::parse_partial("", it).0);
+    documents.any(|it| !stray_values(it.root()).is_empty())
 }
 
 /// Reports the encrypted values below `node`, which lack the metadata to decrypt them. Recursion is
@@ -174,5 +214,26 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn variables_that_sops_has_left_readable_are_split_off() {
+        let original =
+            "port: 1\nlogin: {user: a, key: ENC}\nsops:\n  mac: ENC".replace("ENC", "'ENC'");
+        let decrypted = yaml::parse("a", "port: 010\nlogin: {user: a, key: b}").unwrap();
+        let [readable, secret] =
+            split(&original.replace("ENC", CIPHERTEXT_PREFIX), &decrypted).unwrap();
+        assert_eq!(readable.spelling(readable.root().get("port").unwrap()), Some("010"));
+        assert!(readable.root().get("login").is_none() && secret.root().get("port").is_none());
+        assert!(secret.root().get("login").is_some());
+        assert!(split("$ANSIBLE_VAULT;1.1;AES256\n00", &decrypted).is_none());
+    }
+
+    #[test]
+    fn a_value_is_stray_unless_its_document_has_the_metadata() {
+        let is_stray = |text: &str| has_stray_value(&text.replace("ENC", CIPHERTEXT_PREFIX));
+        assert!(is_stray("a: b\n---\ndata: {a: 'ENC'}"));
+        assert!(!is_stray("a: b\n---\ndata: {a: 'ENC'}\nsops: {mac: 'ENC'}"));
+        assert!(!is_stray("data: {file: 'a: ENC'}"));
     }
 }

@@ -9,7 +9,7 @@ use serde_json::{Map, Value as Json};
 use super::location::{VarLayer, absolute, directory, join};
 use super::source::SourceFile;
 use super::task::TaskParser;
-use crate::inventory::{secret_variable, vars_text};
+use crate::inventory::{secret_variable, sops, vars_text};
 use crate::template::{LookupContext, Var};
 
 /// The extensions of role files, in lookup order.
@@ -211,6 +211,9 @@ pub fn load_vars(
 ) -> Result<VarLayer, Vec<SourceDiagnostic>> {
     let (text, is_secret) = vars_text(&file.name, file.text.as_bytes(), outside)
         .map_err(|diagnostic| vec![diagnostic])?;
+    if sops::has_stray_value(&text) {
+        return Err(vec![SourcePosition::new(file.name.as_str(), 1, 1).finding(sops::STRAY_VALUE)]);
+    }
     let vars = read_vars(&SourceFile { name: file.name.clone(), text, directory: String::new() })?;
     let var = if is_secret { secret_variable } else { Var::Template };
     Ok(vars.into_iter().map(|(name, value)| (name, var(value))).collect())

@@ -13,8 +13,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use chrono::{DateTime, FixedOffset, Local, Utc};
+use k3sup_rs_ansible::__private::secret_texts;
 use k3sup_rs_ansible::config::Config;
-use k3sup_rs_ansible::playbook::{SourceFile, read_vars};
 use k3sup_rs_ansible::template::{
     InputTrace, LookupContext, PathMetadata, PluginKind, UrlLookupRequest, UrlTransport,
 };
@@ -36,7 +36,7 @@ pub struct ControlMachine {
     plugins: OnceLock<Plugins>,
     /// The plaintexts by ciphertext. Deriving a vault's key takes milliseconds.
     decrypted: Mutex<HashMap<String, Secret>>,
-    /// The plaintexts, and the strings that they define as variables.
+    /// The texts that reveal the plaintexts.
     vault_values: Mutex<Vec<Secret>>,
     config: OnceLock<Result<Config, String>>,
     warnings: Mutex<Warnings>,
@@ -83,23 +83,6 @@ impl ControlMachine {
     }
 }
 
-/// Returns a decrypted text and, if it is a file of variables, the strings that it defines.
-fn vault_values(plain: &str) -> Vec<Secret> {
-    let file = SourceFile { text: plain.to_owned(), ..SourceFile::default() };
-    let vars = read_vars(&file).unwrap_or_default();
-    let (mut values, mut pending) = (vec![plain], vars.values().collect::<Vec<_>>());
-    while let Some(value) = pending.pop() {
-        match value {
-            Json::String(text) => values.push(text),
-            Json::Array(items) => pending.extend(items),
-            Json::Object(entries) => pending.extend(entries.values()),
-            _ => {}
-        }
-    }
-    // Commands and lookups drop the line break at the end of a value.
-    values.into_iter().map(|value| Secret::new(value.trim_end())).collect()
-}
-
 impl LookupContext for ControlMachine {
     fn trace(&self) -> Option<&InputTrace> {
         Some(&self.trace)
@@ -116,7 +99,7 @@ impl LookupContext for ControlMachine {
 
     fn add_plaintext(&self, encrypted: &str, plain: &Secret) {
         if self.decrypted.lock().insert(encrypted.to_owned(), plain.clone()).is_none() {
-            self.vault_values.lock().extend(vault_values(plain.expose()));
+            self.vault_values.lock().extend(secret_texts(encrypted, plain.expose()));
         }
     }
 

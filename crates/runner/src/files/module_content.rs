@@ -156,6 +156,14 @@ pub(super) fn supply_template(
     })?;
     if rendered.secret {
         input.secrets.insert("content".to_owned());
+        // One secret in `config` makes every template that reads it secret. Only root uses their files.
+        if !context.library.is_user_playbook()
+            && let Some(Json::String(mode)) = input.args.get_mut("mode")
+            && mode.chars().all(|digit| digit.is_digit(8))
+        {
+            mode.pop();
+            mode.push('0');
+        }
     }
     input.local_mode = tree::file_mode(Path::new(&template_file.file.name));
     let encoding = input.args.get("output_encoding").and_then(Json::as_str);

@@ -1,5 +1,6 @@
 //! The entries of the variable `charts`.
 
+use k3sup_rs_ansible::__private::sops;
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::yaml;
 use serde::Deserialize;
@@ -26,6 +27,14 @@ impl Chart {
     pub(super) fn list(engine: &Engine, vars: &Vars) -> Result<(Vec<Self>, bool), String> {
         let (mut charts, is_secret) = super::variables::list::<Self>(engine, vars, "charts")?;
         for chart in &mut charts {
+            // The metadata at the top of the values makes no operator decrypt them.
+            let mut values = chart.values.iter().flatten().filter(|(key, _)| *key != "sops");
+            if values.any(|(_, value)| sops::has_stray_value(&value.to_string())) {
+                return Err(format!(
+                    "`charts`: the values of {} are SOPS ciphertext; read their file with the lookup `community.sops.sops`",
+                    chart.name
+                ));
+            }
             // Helm takes a registry only as a part of the chart's URL.
             if let Some(registry) = chart.repo.take_if(|repo| repo.starts_with("oci://")) {
                 chart.location = format!("{}/{}", registry.trim_end_matches('/'), chart.location);
@@ -81,5 +90,16 @@ mod tests {
             let object = helm_chart(&serde_json::from_value(entry).unwrap()).unwrap();
             assert_eq!(object["spec"]["failurePolicy"], expected);
         }
+    }
+
+    #[test]
+    fn an_encrypted_file_is_not_used_as_values() {
+        let value = format!("{}a]", sops::CIPHERTEXT_PREFIX);
+        let values = json!({ "password": value, "sops": { "mac": value } });
+        let mut vars = Vars::new();
+        let charts = json!([{ "name": "a", "chart": "b", "values": values }]);
+        vars.set("charts", k3sup_rs_ansible::template::Var::Plain(charts));
+        let error = Chart::list(&Engine::new(), &vars).err().unwrap();
+        assert!(error.contains("SOPS ciphertext"), "{error}");
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_ansible::__private::secret_items;
 use k3sup_rs_ansible::template::{Engine, RenderedText, Var, Vars, detection};
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::secret::Secret;
@@ -52,6 +53,9 @@ struct File {
     /// Whether `src` yields nothing, which is more likely an accident than a wish to empty `dest`.
     #[serde(skip_deserializing)]
     has_empty_source: bool,
+    /// Whether `content` has a secret.
+    #[serde(skip_deserializing)]
+    is_secret: bool,
 }
 
 impl File {
@@ -103,23 +107,28 @@ impl File {
     }
 }
 
-/// Returns the arguments of `copy` for each of a host's files. `root` is the root of a lab host.
+/// Returns the arguments of `copy` for each of a host's files, and the same list without the content
+/// that is secret. `root` is the root of a lab host.
 pub(super) fn read(
     context: &RunContext<'_>,
     vars: &Vars,
     root: &str,
     cache: &mut SourceCache,
-) -> Result<Var, String> {
+) -> Result<[Var; 2], String> {
     if belongs_to_a_playbook(vars) {
-        return Ok(Var::data(json!([]), false));
+        return Ok([Var::Plain(json!([])), Var::Plain(json!([]))]);
     }
-    let (mut files, mut is_secret) = list::<File>(&context.engine, vars, "files")?;
+    let (mut files, has_secret) = list::<File>(&context.engine, vars, "files")?;
+    let are_secret = has_secret.then(|| secret_items(&context.engine, vars, "files")).flatten();
+    let are_secret = are_secret.filter(|it| it.len() == files.len()).unwrap_or_default();
     let mut paths = Vec::new();
-    for file in &mut files {
+    for (index, file) in files.iter_mut().enumerate() {
         let src = file.src.take();
         match (&src, &file.content) {
-            (None, Some(_)) => {}
-            (Some(src), None) => is_secret |= file.load(&context.engine, vars, src, cache)?,
+            (None, Some(_)) => {
+                file.is_secret = are_secret.get(index).copied().unwrap_or(has_secret)
+            }
+            (Some(src), None) => file.is_secret = file.load(&context.engine, vars, src, cache)?,
             _ => return Err(format!("`files`: {} needs either `src` or `content`", file.dest)),
         }
         let dest = file.dest.clone();
@@ -139,7 +148,11 @@ pub(super) fn read(
         }
         paths.push(dest);
     }
-    Ok(Var::data(json!(files), is_secret))
+    let complete = Var::data(json!(files), has_secret || files.iter().any(|file| file.is_secret));
+    for file in files.iter_mut().filter(|file| file.is_secret) {
+        file.content = None;
+    }
+    Ok([complete, Var::Plain(json!(files))])
 }
 
 /// Returns the files that restic may use with `config`. Templates are rendered without a host's facts.

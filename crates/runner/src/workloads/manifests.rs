@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_ansible::__private::sops;
 use k3sup_rs_ansible::template::{Engine, RenderedText, Vars, detection};
 use k3sup_rs_cluster::protocol::{ApiBody, EmptySource, Manifest, ManifestSet};
 use k3sup_rs_core::yaml;
@@ -143,7 +144,7 @@ impl SourceReader<'_, '_> {
             entries.map_err(|error| format!("{}: {error}", path.display()))?;
         entries.sort();
         entries.iter().try_for_each(|entry| refuse_other_tools(entry))?;
-        k3sup_rs_ansible::__private::sops::prefetch(&entries);
+        sops::prefetch(&entries);
         let mut is_empty = true;
         for entry in entries {
             let name = entry.file_name().unwrap_or_default();
@@ -182,6 +183,9 @@ impl SourceReader<'_, '_> {
             (&self.context.engine, self.vars, sources::is_url(&self.source.src));
         let name = if is_url { listed } else { path }.display().to_string();
         let file = sources::read(vars, path)?;
+        if sops::has_stray_value(&file.text) {
+            return Err(format!("{name}: {}", sops::STRAY_VALUE));
+        }
         // A template can run commands on the control node, so a download is one only on request.
         let is_template = self.source.template.or(is_url.then_some(false)).unwrap_or_else(|| {
             sources::has_template_suffix(path)

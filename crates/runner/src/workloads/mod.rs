@@ -36,7 +36,7 @@ pub(crate) struct Workloads {
 }
 
 /// Renders and validates everything, and sets each node's variables `k3sup_kernel_settings`,
-/// `k3sup_files` and `k3sup_helm`.
+/// `k3sup_files`, `k3sup_public_files` and `k3sup_helm`.
 pub(crate) async fn prepare_workloads(run: &mut Run<'_>) -> Result<(), Failure> {
     kernel::prepare(run)?;
     let refusal = |reason: String| {
@@ -63,11 +63,10 @@ pub(crate) async fn prepare_workloads(run: &mut Run<'_>) -> Result<(), Failure> 
         let Some(facts) = host.facts else { continue };
         let invalid = |reason: String| refusal(format!("{}: {reason}", host.name));
         let root = facts.lab_root.as_deref().unwrap_or_default();
-        host_vars.push((
-            host.name.to_owned(),
-            "k3sup_files",
-            files::read(&run.context, vars, root, &mut file_sources).map_err(invalid)?,
-        ));
+        let [complete, public] =
+            files::read(&run.context, vars, root, &mut file_sources).map_err(invalid)?;
+        host_vars.push((host.name.to_owned(), "k3sup_files", complete));
+        host_vars.push((host.name.to_owned(), "k3sup_public_files", public));
         if run.cluster.has_kubelet(host.name) {
             let name = run.cluster.node_name(host.name);
             workloads.nodes.push(nodes::metadata(engine, vars, name).map_err(invalid)?);

@@ -25,7 +25,7 @@ mod normalize;
 mod outline;
 mod references;
 mod schema;
-mod stages;
+pub(crate) mod stages;
 mod syntax;
 mod usage;
 

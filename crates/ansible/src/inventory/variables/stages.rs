@@ -159,6 +159,16 @@ pub fn complete(engine: &Engine, vars: &Vars) -> Result<Completion, Vec<SourceDi
     Ok(Completion { vars: check.changed, warnings: check.warnings })
 }
 
+/// Returns whether each item of the templated list `name` has a secret, if the items are written one
+/// by one. The list's normal form is secret as a whole.
+pub fn secret_items(engine: &Engine, vars: &Vars, name: &str) -> Option<Vec<bool>> {
+    let mut pending: Pending =
+        serde_json::from_value(vars.get(PENDING).and_then(value_of)?).ok()?;
+    let written = pending.variables.remove(name).filter(|it| it.is_templated && !it.is_secret)?;
+    let is_secret = |item: &Json| !engine.evaluate(item, vars).is_ok_and(|it| !it.secret);
+    Some(written.value.as_array()?.iter().map(is_secret).collect())
+}
+
 /// Returns the cluster variables that are set for `host` and have an effect on it.
 fn assignments<'a>(
     host: &Host,

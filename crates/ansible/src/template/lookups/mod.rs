@@ -12,6 +12,7 @@ mod plugin_variables;
 mod url;
 
 pub(super) use files::{search_path, text as text_of_file};
+use k3sup_rs_core::secret::Secret;
 use lists::flatten_once;
 use minijinja::value::{Kwargs, Rest, Value};
 use minijinja::{Environment, Error};
@@ -278,6 +279,12 @@ fn run_plugin(
     let variable = |request: &str| plugin_variables::read(scope, request);
     let names = [scope.vars.names(), vec!["hostvars"]].concat();
     let results = context.lookup_plugin(name, &terms, &named, &names, &variable).map_err(invalid);
+    if name == SOPS.name {
+        scope.state.mark_secret();
+        for plain in results.iter().filter_map(Json::as_array).flatten().filter_map(Json::as_str) {
+            context.add_plaintext(plain, &Secret::new(plain));
+        }
+    }
     Ok(results.and_then(|results| items_of(&from_json(&results))))
 }
 

@@ -7,6 +7,7 @@ mod identity;
 mod operations;
 mod reference_page;
 mod review;
+mod secrets;
 mod transactions;
 mod volumes;
 

@@ -1,6 +1,7 @@
 //! Reports the finished items of a task: their results, fields and warnings.
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_core::secret::MASK;
 use serde_json::Value as Json;
 
 use super::FinishedItem;
@@ -110,6 +111,7 @@ impl Run<'_> {
 fn masked(masker: &Masker, value: Json) -> Json {
     match value {
         Json::String(text) => masker.mask(&text).into(),
+        Json::Number(number) if masker.mask(&number.to_string()).contains(MASK) => MASK.into(),
         Json::Array(items) => items.into_iter().map(|item| masked(masker, item)).collect(),
         Json::Object(map) => {
             map.into_iter().map(|(key, item)| (masker.mask(&key), masked(masker, item))).collect()

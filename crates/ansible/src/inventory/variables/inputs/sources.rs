@@ -77,7 +77,11 @@ impl<'a> SourceIndex<'a> {
     }
 
     pub(super) fn is_encrypted(&self, mark: &SourcePosition) -> bool {
-        self.documents().any(|file| file.secret && *file.name == *mark.file)
+        // The variables that SOPS has left readable are a second document of the same name.
+        let parts = || self.documents().filter(|file| *file.name == *mark.file);
+        let readable = parts().filter(|file| !file.secret);
+        let mut entries = readable.flat_map(|it| it.document.root().as_map().unwrap_or_default());
+        parts().any(|file| file.secret) && !entries.any(|entry| entry.key_mark == *mark)
     }
 
     /// Returns the inventory's files, and those of the command line.
