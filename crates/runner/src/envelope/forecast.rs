@@ -20,7 +20,7 @@ use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::{Map, Value as Json, json};
 
-use super::plan::ChangePlan;
+use super::plan::{ChangePlan, HOST_SETTINGS};
 use crate::execution::job::ItemStage;
 use crate::hosts::host::HostRun;
 use crate::phases::repair::gets_release;
@@ -63,6 +63,9 @@ pub(super) async fn forecast(
         forecast.add_restarts(run, play, &mut restarting).await;
     }
     forecast.compare_overrides(run).await;
+    for play in &playbook.plays {
+        Box::pin(forecast.add_drift(run, play)).await;
+    }
     for (index, (host, registered)) in run.hosts.iter_mut().zip(registered).enumerate() {
         host.registered_vars = registered;
         let is_node = matches!(host.fleet.role, Some(Role::Server | Role::Agent));
@@ -119,6 +122,41 @@ impl Forecast {
                     }
                     if let Some(host) = run.hosts.get_mut(job.owner) {
                         register(host, step, &item.stage);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Adds how the packages and kernel settings of the running nodes differ from the inventory.
+    async fn add_drift(&mut self, run: &mut Run<'_>, play: &Play) {
+        let is_compared = |host: &HostRun| {
+            run.cluster.is_ready(host.name())
+                && HOST_SETTINGS.iter().any(|name| host.fleet.vars.get(name).is_some())
+        };
+        if !run.hosts.iter().any(is_compared) {
+            return;
+        }
+        let mut hosts = run.active_hosts(&run.hosts_of(play).unwrap_or_default());
+        hosts.retain(|index| run.hosts.get(*index).is_some_and(is_compared));
+        let program = PlayProgram::from_play(play);
+        let applies_settings = |step: &&Arc<TaskStep>| {
+            let has_tag = step.inherited.tags.iter().any(|tag| tag == "host_settings");
+            has_tag
+                && matches!(step.task.module.name, "package" | "k3sup_kernel")
+                && run.is_tagged(step)
+        };
+        let steps: Vec<_> = program.tasks().filter(applies_settings).collect();
+        for step in steps {
+            let Ok(vars) = run.play_vars(play, &hosts) else { return };
+            for job in run.plan_jobs(step, &vars, &hosts).await {
+                let Some(host) = run.hosts.get_mut(job.owner) else { continue };
+                for item in &job.items {
+                    register(host, step, &item.stage);
+                    let ItemStage::Planned(_, planned) = &item.stage else { continue };
+                    for reason in &planned.plan.reasons {
+                        let text = run.context.masker.mask(reason);
+                        self.plan.drift.entry(text).or_default().push(host.name().to_owned());
                     }
                 }
             }
@@ -207,12 +245,12 @@ impl Forecast {
 }
 
 /// Returns the file with those settings of an adopted K3s that differ from its own.
-fn overrides_path(location: &NodeLocation) -> String {
+pub(super) fn overrides_path(location: &NodeLocation) -> String {
     format!("{}.d/zz-k3sup-rs.yaml", location.layout.config_file)
 }
 
 /// Returns the settings in a configuration file.
-fn settings(text: &[u8]) -> Map<String, Json> {
+pub(super) fn settings(text: &[u8]) -> Map<String, Json> {
     match yaml::parse_bytes("", text).map(|document| document.root().to_json()) {
         Ok(Json::Object(settings)) => settings,
         _ => Map::new(),

@@ -8,6 +8,9 @@ use serde::Serialize;
 /// The number of names that a line of text lists. JSON has all.
 const NAMES_MAX: usize = 20;
 
+/// The variables that `host-settings.yml` applies.
+pub(super) const HOST_SETTINGS: [&str; 3] = ["kernel_modules", "node_packages", "sysctl"];
+
 /// The settings, objects and nodes that a command changes. It contains no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(tag = "event", rename = "plan")]
@@ -17,6 +20,9 @@ pub struct ChangePlan {
     pub(super) objects: BTreeMap<&'static str, Vec<String>>,
     /// The hosts, by what happens to their node: `install`, `migrate`, `rejoin`, `start` or `restart`.
     pub(super) nodes: BTreeMap<&'static str, Vec<String>>,
+    /// The hosts, by how their packages or kernel settings differ from the inventory.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) drift: BTreeMap<String, Vec<String>>,
     /// Whether applying the earlier inventory would not undo the change.
     #[serde(skip)]
     pub(super) is_destructive: bool,
@@ -62,7 +68,24 @@ impl fmt::Display for SettingChange {
 
 impl ChangePlan {
     pub(super) fn is_empty(&self) -> bool {
-        self.settings.is_empty() && self.objects.is_empty() && self.nodes.is_empty()
+        self.settings.is_empty()
+            && self.objects.is_empty()
+            && self.nodes.is_empty()
+            && self.drift.is_empty()
+    }
+
+    /// Removes the drift that only follows from a change in `settings`. The difference of a kernel
+    /// parameter starts with its name.
+    pub(super) fn omit_explained_drift(&mut self) {
+        let names: Vec<&str> = self.settings.iter().map(|it| it.name.as_str()).collect();
+        if !names.iter().any(|name| HOST_SETTINGS.iter().any(|it| name.starts_with(it))) {
+            return;
+        }
+        self.drift.retain(|difference, _| {
+            let subject = difference.split(' ').next().unwrap_or_default();
+            let is_parameter = subject.contains('.') && !subject.starts_with('/');
+            is_parameter && !names.contains(&format!("sysctl.{subject}").as_str())
+        });
     }
 
     /// Returns the hosts that get a new node.
@@ -83,6 +106,23 @@ impl ChangePlan {
             "migrate" => format!("migrate {} from SQLite to etcd, which restarts it", list(names)),
             _ => format!("{action} {}", list(names)),
         });
-        self.settings.iter().map(ToString::to_string).chain(actions).collect()
+        let drift = self.drift.iter().map(|(text, hosts)| format!("on {}: {text}", list(hosts)));
+        self.settings.iter().map(ToString::to_string).chain(drift).chain(actions).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edited_parameter_does_not_hide_the_drift_of_another() {
+        let edit = SettingChange { name: "sysctl.vm.a".to_owned(), ..SettingChange::default() };
+        let drift =
+            ["vm.a is 1, should be 2", "vm.b is 3, should be 4", "/etc/a.conf does not exist"];
+        let drift = drift.map(|text| (text.to_owned(), vec!["a1".to_owned()])).into();
+        let mut plan = ChangePlan { settings: vec![edit], drift, ..ChangePlan::default() };
+        plan.omit_explained_drift();
+        assert_eq!(plan.lines()[1..], ["on a1: vm.b is 3, should be 4"]);
     }
 }

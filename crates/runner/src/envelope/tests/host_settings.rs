@@ -29,6 +29,16 @@ fn the_hosts_follow_the_kernel_settings_of_their_groups_without_a_restart() {
         assert_eq!(entries(&project, "a1", SYSCTL_FILE).unwrap()[0], "net.ipv4.ip_forward = 1");
         assert!(!project.up().unwrap().changed);
 
+        project
+            .world()
+            .hosts
+            .get_mut("a1")
+            .unwrap()
+            .files
+            .remove(&format!("/lab/a1/{SYSCTL_FILE}"));
+        assert!(project.up().unwrap().changed);
+        assert_eq!(project.screen.plan, [format!("on a1: /lab/a1/{SYSCTL_FILE} does not exist")]);
+
         let started = project.world().started.len();
         project.edit(SITE, "cubic", "bbr");
         assert!(project.up().unwrap().changed);
