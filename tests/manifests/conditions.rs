@@ -107,6 +107,19 @@ fn check_restarts(lab: &Lab) {
         assert_contains(&lab.refused("restart", &["--check"], 6), expected);
     }
 
+    // Only the API's schema tells an omitted count from a misspelt field.
+    let mut idle = super::workload("Deployment", "idle");
+    idle["spec"]["replicas"] = 0.into();
+    create(lab, &idle);
+    for (field, is_known) in [("readyReplicas", true), ("redyReplicas", false)] {
+        let keys =
+            format!("kind: Deployment, name: idle, condition: .status.{field}=.spec.replicas");
+        write(lab, path, format!("maintenance_conditions: [{{api_version: apps/v1, {keys}}}]\n"));
+        let preview = lab.refused("restart", &["--check"], 7);
+        assert_eq!(preview.contains("has no field"), !is_known, "{preview}");
+    }
+    kubectl(lab, "delete deployment idle");
+
     // Longhorn has yet to notice that the pod of a replica is gone.
     list("kind: ConfigMap, name: gate, condition: .data.colour=blue");
     set_ceph_warning(lab, "RECENT_CRASH");

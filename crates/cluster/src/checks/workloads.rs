@@ -99,15 +99,34 @@ pub fn maintenance_condition(state: &ConditionState) -> Finding {
         Finding::passed(Check::Workloads, state.description.as_str())
     } else {
         let message = format!("restarts, reboots and removals are held back: {}", names(&problems));
-        let step =
-            "remove the cause, or name it in `maintenance_ignore`; see docs/guide/storage.md";
         Finding::warning(Check::Workloads, "blocks maintenance", message)
-            .with_action(Remedy::manual(step))
+            .with_action(condition_remedy(state))
     };
     Finding {
         why: "a node that goes down may have the last copy of data that is not replicated again yet",
         ..finding
     }
+}
+
+fn condition_remedy(state: &ConditionState) -> Remedy {
+    // Settings that cannot be read have no name.
+    if state.name.is_empty() {
+        return Remedy::manual("correct that variable in the inventory");
+    }
+    let mut ignored: Vec<&str> = state.problems.iter().map(|it| it.name.as_str()).collect();
+    ignored.sort_unstable();
+    ignored.dedup();
+    if ignored.len() > NAMES_MAX {
+        ignored = vec![state.name.as_str()];
+    }
+    let is_mistake = state.problems.iter().any(|it| it.is_lasting && it.name == state.name);
+    let repair = if is_mistake && state.name.starts_with(char::is_uppercase) {
+        format!("correct the entry with `kind: {}` in `maintenance_conditions`", state.name)
+    } else {
+        format!("remove the cause, so that {}", state.description)
+    };
+    let ignore = format!("add `{}` to the list `maintenance_ignore`", ignored.join("`, `"));
+    Remedy::manual(repair).or(Remedy::manual(ignore).when("you accept the risk"))
 }
 
 /// Checks the address in the kubeconfig. `server` is the only server that it leads to, if any.
@@ -255,6 +274,24 @@ mod tests {
         let findings =
             check(facts).into_iter().filter(|finding| finding.severity >= Severity::Warning);
         findings.map(|finding| (finding.check, finding.host)).collect()
+    }
+
+    #[test]
+    fn the_advice_for_a_condition_has_the_names_to_write() {
+        use crate::protocol::maintenance::ConditionProblem;
+
+        let advice = |problem| {
+            let (name, description) = ("Cluster".to_owned(), "each Cluster is ready".to_owned());
+            String::from(condition_remedy(&ConditionState {
+                name,
+                description,
+                problems: vec![problem],
+            }))
+        };
+        let unready = advice(ConditionProblem::new("db", String::new()));
+        assert!(unready.contains("add `db` to the list `maintenance_ignore`"), "{unready}");
+        let unknown = advice(ConditionProblem::lasting("Cluster", String::new()));
+        assert!(unknown.contains("the entry with `kind: Cluster`"), "{unknown}");
     }
 
     #[test]

@@ -54,23 +54,38 @@ pub(super) async fn problems(
     if objects.is_empty() {
         return Ok(mistake(format!("there is no {}", subject(entry))));
     }
+    // The document is large, and API servers before Kubernetes 1.24 lack it.
+    let mut schemas = Json::Null;
+    if objects.iter().any(|object| lacks_field(object, entry)) {
+        let path = format!("/openapi/v3{}", version_path(api_version));
+        schemas = client.get(&path).await.unwrap_or_default();
+    }
     let problem = |object: &Json| {
         // The items of a list need not have a kind.
         let name = ObjectName { kind: kind.clone(), ..ObjectName::of(object) };
-        let deviation = deviation(object, entry)?;
+        let deviation = deviation(object, entry, &schemas)?;
         Some(ConditionProblem::new(&name.name, format!("{name} {deviation}")))
     };
     Ok(objects.iter().filter_map(problem).collect())
 }
 
-/// Describes how `object` fails the condition of `entry`.
-fn deviation(object: &Json, entry: &ObjectCondition) -> Option<String> {
+fn lacks_field(object: &Json, entry: &ObjectCondition) -> bool {
+    let mut parts = entry.condition.split(['=', '|']).map(str::trim);
+    parts.any(|part| part.starts_with('.') && field(object, part).is_none())
+}
+
+/// Describes how `object` fails the condition of `entry`. `schemas` is the `OpenAPI` document of its API.
+fn deviation(object: &Json, entry: &ObjectCondition, schemas: &Json) -> Option<String> {
+    // Kubernetes omits a count of zero, such as the ready replicas of a workload that is scaled down.
+    let value_at = |path: &str| {
+        let zero =
+            || schema_of(schemas, &entry.kind, path).filter(|it| text(it, "/type") == "integer");
+        field(object, path).or_else(|| zero().map(|_| "0".to_owned()))
+    };
     let (key, wanted) = entry.condition.split_once('=').unwrap_or((&entry.condition, "True"));
     let (key, wanted) = (key.trim(), wanted.trim_start_matches('=').trim());
     let found = if key.starts_with('.') {
-        // Kubernetes omits a count of zero, such as the ready replicas of a workload that is scaled down.
-        let zero = || field(object, wanted).filter(|it| wanted.starts_with('.') && it == "0");
-        field(object, key).or_else(zero).ok_or_else(|| format!("has no field `{key}`"))
+        value_at(key).ok_or_else(|| format!("has no field `{key}`"))
     } else {
         status_of(object, key)
     };
@@ -78,8 +93,7 @@ fn deviation(object: &Json, entry: &ObjectCondition) -> Option<String> {
         Ok(found) => found,
         Err(problem) => return Some(problem),
     };
-    let value_of =
-        |it: &str| if it.starts_with('.') { field(object, it) } else { Some(it.to_owned()) };
+    let value_of = |it: &str| if it.starts_with('.') { value_at(it) } else { Some(it.to_owned()) };
     let mut allowed = wanted.split('|').map(str::trim).filter_map(value_of);
     let shown = if entry.kind == "Secret" { MASK } else { found.as_str() };
     (!allowed.any(|it| it.eq_ignore_ascii_case(&found)))
@@ -94,6 +108,21 @@ fn field(object: &Json, path: &str) -> Option<String> {
         Json::String(value) => Some(value.clone()),
         other => Some(other.to_string()),
     }
+}
+
+/// Returns the schema of the field at `path` in an object of `kind`.
+fn schema_of<'a>(schemas: &'a Json, kind: &str, path: &str) -> Option<&'a Json> {
+    let has_kind = |schema: &&Json| {
+        items(schema, "/x-kubernetes-group-version-kind").iter().any(|it| text(it, "/kind") == kind)
+    };
+    let root = schemas.pointer("/components/schemas")?.as_object()?.values().find(has_kind)?;
+    path.split('.').skip(1).try_fold(root, |parent, key| {
+        let schema = parent.get("properties")?.get(key)?;
+        match schema.pointer("/allOf/0/$ref").or(schema.get("$ref")).and_then(Json::as_str) {
+            Some(reference) => schemas.pointer(reference.strip_prefix('#')?),
+            None => Some(schema),
+        }
+    })
 }
 
 /// Returns the status of the condition of the type `kind`, or the reason why there is none.
@@ -131,6 +160,13 @@ mod tests {
             "spec": { "instances": 3, "spares": 0 },
             "status": { "phase": "In sync", "ready": 2, "bound": true, "conditions": conditions },
         });
+        let schemas = json!({ "components": { "schemas": {
+            "Pool": {
+                "x-kubernetes-group-version-kind": [{ "kind": "Pool" }],
+                "properties": { "status": { "allOf": [{ "$ref": "#/components/schemas/Status" }] } },
+            },
+            "Status": { "properties": { "readySpares": { "type": "integer" } } },
+        } } });
         for (condition, expected) in [
             ("Ready", ""),
             ("Degraded=false", ""),
@@ -138,6 +174,9 @@ mod tests {
             (".status.phase=Idle | In sync", ""),
             (".status.ready == 2", ""),
             (".status.readySpares=.spec.spares", ""),
+            (".status.readySpares=0", ""),
+            (".status.readySpares=.spec.instances", "has `.status.readySpares=0`"),
+            (".status.redySpares=.spec.spares", "has no field `.status.redySpares`"),
             (".status.conditions.1.type=Degraded", ""),
             (r".metadata.labels.a\.test/role=primary", ""),
             ("Degraded", "has `Degraded=False`, and needs `True`"),
@@ -148,9 +187,12 @@ mod tests {
             ("status.phase=In sync", "a field starts with a dot"),
             ("Synced", "has changed since"),
         ] {
-            let entry =
-                ObjectCondition { condition: condition.to_owned(), ..ObjectCondition::default() };
-            let found = deviation(&object, &entry).unwrap_or_default();
+            let entry = ObjectCondition {
+                kind: "Pool".to_owned(),
+                condition: condition.to_owned(),
+                ..ObjectCondition::default()
+            };
+            let found = deviation(&object, &entry, &schemas).unwrap_or_default();
             assert!(
                 found.contains(expected) && found.is_empty() == expected.is_empty(),
                 "{condition}: {found}"
