@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::__private::{GIVEN_NODE_NAME, can_name_node, is_named_by_hostname};
+use k3sup_rs_ansible::__private::{GIVEN_NODE_NAME, has_two_names};
 use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_distribution::settings::eval_host_var;
@@ -22,11 +22,9 @@ impl<'a> Machine<'a> {
         Some(Self { name: host.name(), vars: &host.fleet.vars, facts: host.facts()? })
     }
 
-    /// Returns whether the node would get a host name, although its inventory name is suitable too.
-    fn has_two_names(&self) -> bool {
-        is_named_by_hostname(self.name, self.vars)
-            && can_name_node(self.name)
-            && !self.facts.hostname.eq_ignore_ascii_case(self.name)
+    /// Returns whether the node may get either of two names that differ.
+    fn is_ambiguous(&self) -> bool {
+        has_two_names(self.name, self.vars) && !self.facts.hostname.eq_ignore_ascii_case(self.name)
     }
 
     fn runs_under_inventory_name(&self) -> bool {
@@ -37,7 +35,7 @@ impl<'a> Machine<'a> {
             }
             _ => false,
         };
-        self.has_two_names()
+        self.is_ambiguous()
             && (is_restored
                 || self.facts.k3s.iter().any(|it| it.is_own && it.node_name == self.name))
     }
@@ -53,7 +51,7 @@ pub(crate) fn hosts_with_inventory_names(hosts: &[HostRun]) -> BTreeSet<&str> {
 fn exceptions<'a>(machines: &[Machine<'a>]) -> BTreeSet<&'a str> {
     let uses_inventory_names = machines.iter().any(Machine::runs_under_inventory_name);
     let mut names = BTreeSet::new();
-    for Machine { name, facts, .. } in machines.iter().filter(|it| it.has_two_names()) {
+    for Machine { name, facts, .. } in machines.iter().filter(|it| it.is_ambiguous()) {
         let is_new = facts.k3s.iter().all(|it| it.is_own && it.setting("node-name").is_none());
         let is_namesake = |other: &Machine<'_>| {
             other.name != *name && other.facts.hostname.eq_ignore_ascii_case(&facts.hostname)

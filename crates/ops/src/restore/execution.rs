@@ -18,7 +18,7 @@ use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
 use super::source::SelectedSnapshot;
-use super::{RestoreEvent, finalize, token};
+use super::{RestoreEvent, finalize, node_names, token};
 use crate::context::Context;
 use crate::operation::OperationSpec;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
@@ -96,6 +96,7 @@ impl Execution<'_> {
         let first = &self.intent.first;
         if let Some(snapshot) = snapshot {
             self.fence.path = servers.upload(self.job, first, snapshot).await?;
+            node_names::save(servers, self.intent, &self.kept_names).await?;
         }
         self.job.distribution.prepare_restore(self, servers, states, snapshot.is_some()).await?;
         if self.fence.token_hash != self.fence.past_token_hash {
@@ -343,7 +344,8 @@ impl Execution<'_> {
             server.write_fence(&fence, LAST_RESTORE_PATH).await?;
         }
         let mut changes = self.job.distribution.cleanup(self, server);
-        changes.push(Change::Remove { path: server.data_path(FENCE_PATH) });
+        let files = [node_names::RECORD_PATH, FENCE_PATH];
+        changes.extend(files.map(|file| Change::Remove { path: server.data_path(file) }));
         Ok(server.client.apply(changes).await?)
     }
 

@@ -19,7 +19,7 @@ use super::execution::Execution;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
 use super::source::SelectedSnapshot;
-use super::{RestoreEvent, RestoreOutcome, token};
+use super::{RestoreEvent, RestoreOutcome, node_names, token};
 use crate::context::Context;
 use crate::distribution::{self, Distribution};
 use crate::operation::{Expectation, Operation, OperationRequest, OperationSpec};
@@ -107,6 +107,13 @@ impl RestoreJob<'_> {
             return Ok(RestoreOutcome::AlreadyDone);
         }
         let (fence, token) = self.fence_and_token(&mut servers, states, intent, snapshot).await?;
+        let kept_names = match snapshot {
+            Some(snapshot) => snapshot.volumes.kept_names(&self.inventory),
+            None if node_names::depend_on_snapshot(&self.inventory) => {
+                node_names::load(&mut servers, intent).await?
+            }
+            None => Vec::new(),
+        };
         let mut notes = notes.to_vec();
         if intent.operation == FenceOperation::Restore
             && fence.past_token_hash.is_some()
@@ -134,8 +141,6 @@ impl RestoreJob<'_> {
             (_, None) => "restore --resume".to_owned(),
         };
         let mut journal = StepJournal::start(self.context, &command, &self.inventory)?;
-        let kept_names =
-            snapshot.map(|it| it.volumes.kept_names(&self.inventory)).unwrap_or_default();
         let execution = Execution { job: self, intent, fence, token, kept_names };
         let result = execution.execute(&mut servers, &mut journal, states, snapshot).await;
         journal.end(result)?;

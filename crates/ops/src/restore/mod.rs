@@ -16,6 +16,7 @@ pub(crate) mod job;
 mod join;
 mod loss;
 pub mod namespace;
+mod node_names;
 mod recovery;
 mod release;
 mod request;
@@ -76,7 +77,9 @@ async fn restore_snapshot(
     if states.iter().all(|host| host.disk.is_none()) {
         notes.extend(s3_checks::before_restore(&job.inventory, &job.snapshots).await?);
     }
-    notes.extend(Box::pin(volumes::plan(job, &mut snapshot, &intent.first)).await?);
+    let has_empty_server = servers.connected.iter().any(|it| it.k3s_installation().is_none());
+    let volume_notes = volumes::plan(job, &mut snapshot, &intent.first, has_empty_server);
+    notes.extend(Box::pin(volume_notes).await?);
     let release = release::plan(job, &mut servers).await;
     let changes_release = release.as_ref().is_some_and(|it| it.is_change);
     notes.extend(release.map(|it| it.note));

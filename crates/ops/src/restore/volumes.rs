@@ -6,6 +6,7 @@ use k3sup_rs_runner::volumes::restores_files;
 use k3sup_rs_volumes::{BackupChoice, Volume};
 
 use super::job::RestoreJob;
+use super::node_names;
 use super::source::SelectedSnapshot;
 use crate::volume::forecast::{Forecast, Located, Prospect, Repository};
 use crate::volume::placement::{HostVolumes, Placement};
@@ -93,10 +94,11 @@ pub(super) async fn plan(
     job: &RestoreJob<'_>,
     snapshot: &mut SelectedSnapshot,
     server: &str,
+    has_empty_server: bool,
 ) -> Result<Vec<String>, Failure> {
     let is_needed = includes_files(&job.inventory);
+    let has_names = node_names::depend_on_snapshot(&job.inventory);
     // A note alone is not worth a download.
-    let has_names = job.inventory.hosts.iter().any(crate::volume::placement::has_two_names);
     if !kubernetes::is_enabled(&job.inventory)
         || !(is_needed || has_names || snapshot.local.is_some())
     {
@@ -109,6 +111,9 @@ pub(super) async fn plan(
         Err(failure) if is_needed => {
             return Err(failures::prefixed("cannot read the snapshot's volumes", failure)
                 .hint(WITHOUT_FILES));
+        }
+        Err(failure) if has_names => {
+            return Ok(vec![node_names::without_snapshot(failure, has_empty_server)?]);
         }
         other => other.unwrap_or_default(),
     };

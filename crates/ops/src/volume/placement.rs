@@ -1,6 +1,6 @@
 //! Matches the volumes of a cluster or of a snapshot with the inventory's hosts.
 
-use k3sup_rs_ansible::__private::{can_name_node, is_named_by_hostname};
+use k3sup_rs_ansible::__private::has_two_names;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_backup::Contents;
@@ -27,11 +27,6 @@ pub(crate) struct HostVolumes<'a> {
     /// The name of its node, and of its repository.
     pub(crate) node: String,
     pub(crate) volumes: Vec<Volume>,
-}
-
-/// Returns whether the node of `host` may be named after its machine or after the inventory.
-pub(crate) fn has_two_names(host: &Host) -> bool {
-    is_named_by_hostname(&host.name, &host.vars) && can_name_node(&host.name)
 }
 
 pub(crate) fn hosts(inventory: &Inventory) -> impl Iterator<Item = &Host> {
@@ -131,7 +126,7 @@ impl Placement {
     pub(crate) fn kept_names(&self, inventory: &Inventory) -> Vec<String> {
         let has_node = |host: &&Host| self.nodes.iter().any(|it| name_of(it) == host.name);
         hosts(inventory)
-            .filter(|it| has_two_names(it))
+            .filter(|it| has_two_names(&it.name, &it.vars))
             .filter(has_node)
             .map(|it| it.name.clone())
             .collect()
