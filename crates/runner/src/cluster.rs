@@ -8,7 +8,7 @@ use k3sup_rs_ansible::template::{Engine, Var};
 use k3sup_rs_cluster::addresses::AddressPlan;
 use k3sup_rs_cluster::bootstrap;
 use k3sup_rs_cluster::bootstrap::{Action, BootstrapPlan, Observation};
-use k3sup_rs_cluster::layout::{Role, ServerComponents};
+use k3sup_rs_cluster::layout::{Distribution, Role, ServerComponents, external_installation};
 use k3sup_rs_cluster::protocol::{Facts, ReadResult};
 use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule};
 use k3sup_rs_cluster::view::{ClusterView, DiskView};
@@ -54,6 +54,16 @@ fn is_valid_san(name: &str) -> bool {
             && label.chars().all(|character| character.is_ascii_alphanumeric() || character == '-')
     };
     name.parse::<std::net::IpAddr>().is_ok() || name.split('.').all(label)
+}
+
+/// Returns whether `host` is an adopted server whose inventory does not need etcd.
+fn may_keep_sqlite(host: &HostRun) -> bool {
+    let is_adopted =
+        |facts| external_installation(Distribution::K3s, Role::Server, facts).is_some();
+    // `install --cluster` sets the second variable.
+    let needs_etcd =
+        ["snapshot", "k3sup_needs_etcd"].iter().any(|it| host.fleet.vars.get(it).is_some());
+    host.is_server() && host.facts().is_some_and(is_adopted) && !needs_etcd
 }
 
 /// The observed state of the cluster.
@@ -271,32 +281,14 @@ impl ClusterState {
         if !servers.is_empty() {
             self.plan = Some(if self.has_external_datastore {
                 bootstrap::decide_external(&servers)?
+            } else if hosts.iter().any(may_keep_sqlite) {
+                bootstrap::decide_keeping_sqlite(&servers)?
             } else {
                 bootstrap::decide(&servers, false)?
             });
         }
-        self.keep_sqlite(hosts);
         self.update_ca_hash(hosts);
         Ok(())
-    }
-
-    /// Leaves an adopted server on SQLite until the inventory needs etcd, for a second server or for
-    /// snapshots. The migration restarts the server, and cannot be undone.
-    fn keep_sqlite(&mut self, hosts: &[HostRun]) {
-        use k3sup_rs_cluster::layout::{Distribution, external_installation};
-
-        let Some([step]) = self.plan.as_mut().map(|plan| plan.steps.as_mut_slice()) else { return };
-        let Some(host) = hosts.iter().find(|host| host.name() == step.server) else { return };
-        let is_adopted = host.facts().is_some_and(|facts| {
-            external_installation(Distribution::K3s, Role::Server, facts).is_some()
-        });
-        // `install --cluster` sets the second variable.
-        let needs_etcd =
-            ["snapshot", "k3sup_needs_etcd"].iter().any(|it| host.fleet.vars.get(it).is_some());
-        if step.action == Action::Migrate && is_adopted && !needs_etcd {
-            let is_ready = self.ready.get(host.name()) == Some(&true);
-            step.action = if is_ready { Action::None } else { Action::Start };
-        }
     }
 
     /// Reports a server whose data could not be read, and which must not be set up as a new one.

@@ -17,6 +17,8 @@ mod tests;
 pub use external::decide_external;
 use serde::{Deserialize, Serialize};
 pub use split::decide;
+#[doc(hidden)]
+pub use split::decide_keeping_sqlite;
 
 use super::safety::SafetyFinding;
 use super::view::{ClusterView, DiskView};

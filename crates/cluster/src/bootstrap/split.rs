@@ -50,6 +50,21 @@ pub fn decide(
     Ok(plan)
 }
 
+/// Like [`decide`], but leaves an only server on SQLite: the migration restarts it, and cannot be undone.
+///
+/// # Errors
+/// As for [`decide`].
+pub fn decide_keeping_sqlite(servers: &[Observation]) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
+    let mut plan = decide(servers, false)?;
+    if let ([server], [step]) = (servers, plan.steps.as_mut_slice())
+        && step.action == Action::Migrate
+    {
+        let is_ready = server.view.as_ref().is_some_and(|view| view.ready);
+        step.action = if is_ready { Action::None } else { Action::Start };
+    }
+    Ok(plan)
+}
+
 /// Refuses API-only servers listed before the initial server. Servers start in inventory order, and
 /// an API-only server can join only once a store exists.
 fn check_server_order(servers: &[Observation], plan: &BootstrapPlan) -> Option<SafetyFinding> {

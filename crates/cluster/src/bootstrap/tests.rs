@@ -244,6 +244,9 @@ fn a_single_servers_sqlite_becomes_the_store_before_others_join() {
         format_plan(&decide(&servers, false).unwrap()),
         "server2: Migrate; server1: Join via server2; server3: Join via server2"
     );
+    let kept = |servers: &[Observation]| format_plan(&decide_keeping_sqlite(servers).unwrap());
+    assert!(kept(&servers).starts_with("server2: Migrate"));
+    assert_eq!(kept(&servers[1..2]), "server2: Start");
     servers[1].disk = disk(crate::view::Datastore::Dqlite);
     let findings = decide(&servers, false).unwrap_err();
     assert_eq!(findings[0].rule, SafetyRule::UnsupportedData);
