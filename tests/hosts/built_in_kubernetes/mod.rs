@@ -3,6 +3,7 @@
 pub mod boots;
 pub mod cluster;
 pub mod drains;
+mod essentials;
 pub mod goals;
 pub mod harm;
 mod health;
