@@ -53,4 +53,10 @@ pub mod __private {
 
     /// The number of snapshots named [`crate::snapshots::CHANGE_SAFETY_BASE`] that each server keeps.
     pub const CHANGE_SAFETY_RETENTION: usize = 3;
+
+    /// The file in the data directory that has the settings with which a built-in node has started.
+    pub const NODE_ARGUMENTS_FILE: &str = "node-args.json";
+
+    /// The value of a secret in that file, and in K3s's annotation `k3s.io/node-args`.
+    pub const OMITTED_ARGUMENT: &str = "********";
 }

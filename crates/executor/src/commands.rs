@@ -164,13 +164,8 @@ pub(crate) async fn apply_run(spec: &CommandSpec) -> HostResult<Output> {
     Err(HostError::other(message))
 }
 
-/// Runs `spec` and requires exit status 0. A timeout or any other status is an error that starts
-/// with `cannot <action>`.
-pub(crate) async fn run_checked(spec: &CommandSpec, action: &str) -> HostResult<Output> {
-    check(spec, action, run(spec).await?)
-}
-
-/// Returns the `output` of `spec`, or the error of [`run_checked`] if it shows a failure.
+/// Returns the `output` of `spec` if its exit status is 0. A timeout or any other status is an error
+/// that starts with `cannot <action>`.
 pub(crate) fn check(spec: &CommandSpec, action: &str, output: Output) -> HostResult<Output> {
     if output.timed_out {
         let message =

@@ -40,5 +40,6 @@ pub mod __private {
         Cordons, abandon_maintenance, lasting_budgets, resume_applications, stop_applications,
     };
     pub use crate::manifests::applying::rollout_entries;
+    pub use crate::node_metadata::successors::{Successor, save_node_metadata};
     pub use crate::rollouts::{PACKAGED_DNS, failure_entry, replacement_note, stranded_entry};
 }

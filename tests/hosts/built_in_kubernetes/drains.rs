@@ -320,8 +320,8 @@ fn the_only_pod_stays_while_admission_forces_a_pull(cluster: &mut Cluster) {
     cluster.wait_for_replicas("cached", "1");
     let edit =
         "{kube-apiserver-arg: ['enable-admission-plugins=NodeRestriction,AlwaysPullImages']}";
-    let (code, output) = up_with(cluster, edit, &["--limit", "server1"]);
-    assert!(code == Some(0) && output.contains("new pods cannot use the images"), "{output}");
+    let (code, output) = up_with(cluster, edit, &["--limit", "server1", "--keep-changes"]);
+    assert!(code == Some(0) && output.contains("must pull its images"), "{output}");
     expect(cluster, &format!("{REBOOT} --yes"), 2, "does not get its image");
     assert_eq!(cluster.kubectl(&ready_pods("cached")), "1");
 }

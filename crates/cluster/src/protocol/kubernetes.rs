@@ -325,6 +325,8 @@ pub struct DrainObstacles {
     pub lasting: Vec<DrainObstacle>,
     /// The directories that are an obstacle if their files are on this node only.
     pub host_paths: Vec<MovingHostPath>,
+    /// The labels that only this node has and that the inventory has not set, by the workload that selects them.
+    pub needed_labels: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// A reason why a drain must not start, and the ways forward.
@@ -357,7 +359,7 @@ impl fmt::Display for DrainObstacle {
     }
 }
 
-/// A `hostPath` of a workload whose only ready pods a drain moves to another node.
+/// A `hostPath` of a workload whose pods a drain moves to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovingHostPath {
     /// The workload, as `Kind namespace/name`.

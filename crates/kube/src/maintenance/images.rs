@@ -54,7 +54,23 @@ pub(super) async fn problem<'a>(
     let admitted = client.write(ApiVerb::Create, &dry_run, &manifest(&name, first, template)).await;
     let admitted: Pod = serde_json::from_value(admitted.ok()?).ok()?;
     let node = &pulling_node(&admitted.spec, places)?.metadata.name;
+    Some((node, pull_failure(client, &workload.namespace, &workload.uid, node, template).await?))
+}
+
+/// Returns the reason for which `node` does not get the images of `template`, which may also be a pod. The
+/// probe is named after `uid`.
+pub(crate) async fn pull_failure(
+    client: &Client,
+    namespace: &str,
+    uid: &str,
+    node: &str,
+    template: &Json,
+) -> Option<String> {
+    let pods = format!("/api/v1/namespaces/{}/pods", escape(namespace));
+    let name = format!("k3sup-rs-probe-{uid}");
+    let path = format!("{pods}/{name}");
     let attempt = async {
+        client.delete(&path).await?;
         let watch = Watch::start(client, &pods).await;
         client.write(ApiVerb::Create, &pods, &manifest(&name, node, template)).await?;
         await_images(client, &path, watch).await
@@ -63,7 +79,7 @@ pub(super) async fn problem<'a>(
     // A probe that is left behind ends by itself.
     drop(client.delete(&path).await);
     let StateReason { reason, message, .. } = failure.ok()??;
-    Some((node, format!("{reason}: {message}")))
+    Some(format!("{reason}: {message}"))
 }
 
 async fn await_images(

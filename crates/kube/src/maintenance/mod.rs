@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
 use self::drain::Protection;
+pub(crate) use self::images::pull_failure;
 use self::planning::Surroundings;
 pub use self::planning::lasting_budgets;
 use self::recovery::Workload;

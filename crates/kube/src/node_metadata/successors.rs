@@ -338,7 +338,7 @@ mod tests {
     #[test]
     fn a_successor_gets_only_what_the_user_has_set_and_the_inventory_wins() {
         let record = next(&[old_node()], None, "a");
-        assert_eq!(Vec::from_iter(record.annotations.keys()), [PUBLIC_IP, LONGHORN]);
+        assert_eq!(record.annotations.keys().collect::<Vec<_>>(), [PUBLIC_IP, LONGHORN]);
         let labels = [("disk".to_owned(), "nvme".to_owned())].into();
         let desired = [NodeMetadata { name: "a".to_owned(), labels, taints: Vec::new() }];
         let mut node = edited(&new_node("a"), &desired);
@@ -366,7 +366,7 @@ mod tests {
     #[test]
     fn another_host_gets_no_address_and_keeps_the_pods_that_it_has() {
         let (record, both) = (next(&[old_node()], None, "b"), [old_node(), new_node("b")]);
-        assert_eq!(Vec::from_iter(record.annotations.keys()), [LONGHORN]);
+        assert_eq!(record.annotations.keys().collect::<Vec<_>>(), [LONGHORN]);
         assert!(next(&both, None, "b").taints.is_empty());
         assert_eq!(next(&both, Some(&record), "b").taints, ["gpu=yes:NoExecute"]);
 

@@ -321,6 +321,9 @@ struct PodAddress {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ContainerStatus {
+    /// It changes whenever the container starts again.
+    #[serde(rename = "containerID")]
+    pub(crate) id: String,
     pub(crate) state: ContainerState,
     pub(crate) last_state: ContainerState,
 }

@@ -55,7 +55,8 @@ impl Situation<'_> {
             "Pod" => self.pod(self.pods.iter().find(|it| is_named(&it.metadata))?),
             _ => {
                 let mut all = self.controllers.iter();
-                self.controller(kind, &all.find(|it| it.0 == kind && is_named(&it.1.metadata))?.1)
+                let (_, controller) = all.find(|(of, it)| *of == kind && is_named(&it.metadata))?;
+                self.controller(kind, controller)
             }
         })
     }

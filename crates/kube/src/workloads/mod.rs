@@ -60,9 +60,10 @@ pub(crate) async fn read_with(
     pods: &[Pod],
     services: &[Service],
 ) -> Result<Vec<WorkloadState>, ApiError> {
+    let lists = CONTROLLERS.map(|kind| list_controllers(client, kind));
+    let lists = futures::future::try_join_all(lists).await?;
     let mut controllers = Vec::new();
-    for kind in CONTROLLERS {
-        let objects = list_controllers(client, kind).await?;
+    for (kind, objects) in CONTROLLERS.into_iter().zip(lists) {
         controllers.extend(objects.iter().map(|object| without_pods(kind, object)));
     }
     let needs_events = pods.iter().any(|pod| !pod.is_ready() && !pod.has_finished());

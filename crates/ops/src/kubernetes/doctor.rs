@@ -61,8 +61,8 @@ async fn examine_conditions(inventory: &Inventory, client: &Client) -> Vec<Findi
     for host in crate::volume::placement::hosts(inventory) {
         let settings = match ConditionSettings::of(&engine, &host.vars) {
             Ok(settings) => settings,
-            Err(reason) => {
-                let problems = vec![ConditionProblem::lasting("", reason)];
+            Err(failure) => {
+                let problems = vec![ConditionProblem::lasting("", failure.message)];
                 let (name, description) = (String::new(), String::new());
                 let state = ConditionState { name, description, problems };
                 return vec![workloads::maintenance_condition(&state)];

@@ -62,6 +62,7 @@ pub(super) async fn review(
     let creation = (playbook.is_some() && installed.is_empty()).then(|| creation(run));
     let difference = Difference::new(&previous, &current);
     plan.settings = difference.settings(run.fleet.distribution);
+    plan.omit_explained_drift();
     add_effects(run, &mut plan).await;
     if playbook.is_some() {
         warn_about_rendered_settings(run, envelope, &plan, previous.hosts.is_empty());

@@ -84,7 +84,7 @@ for file; do [ "$(stat -L -c %Y "$file")" -le $((start + 1)) ] || echo "$file"; 
 
 /// Returns the last of a unit's drop-ins, given with their text, if it makes systemd kill more than the main
 /// process. The containers' shims are in the same control group (systemd.kill(5)).
-pub(super) fn killing_pods(mut files: Vec<(String, String)>) -> Option<String> {
+pub(crate) fn killing_pods(mut files: Vec<(String, String)>) -> Option<String> {
     let mode = |line: &str| {
         let (_, value) = line.split_once('=').filter(|(key, _)| key.trim() == "KillMode")?;
         Some(value.trim().to_owned())

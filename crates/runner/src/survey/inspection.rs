@@ -198,6 +198,9 @@ fn missing_interface(
         return None;
     }
     names.retain(|it| !["lo", "cni", "flannel", "veth"].iter().any(|own| it.starts_with(own)));
+    // Flannel cannot use an interface that has no address.
+    let nics = &host.facts()?.machine.nics;
+    names.retain(|it| nics.iter().all(|nic| nic.name != *it || !nic.addresses.is_empty()));
     Some((name, names))
 }
 

@@ -41,10 +41,13 @@ pub struct ConditionSettings {
 
 impl ConditionSettings {
     /// Evaluates the variables. The error says which is invalid.
-    pub fn of(engine: &Engine, vars: &Vars) -> Result<Self, String> {
+    pub fn of(engine: &Engine, vars: &Vars) -> Result<Self, Failure> {
         let mut settings = Self::default();
         if vars.get("maintenance_conditions").is_some() {
-            let invalid = |reason: String| format!("`maintenance_conditions` is invalid: {reason}");
+            let invalid = |reason: String| {
+                let message = format!("`maintenance_conditions` is invalid: {reason}");
+                Failure::new(ExitCode::BadInput, message)
+            };
             let template = json!("{{ maintenance_conditions | default([], true) }}");
             let list = engine.evaluate(&template, vars).map_err(|it| invalid(it.to_string()))?;
             // The parser's message could quote a secret.
@@ -142,9 +145,9 @@ pub(super) async fn any_applies(run: &mut Run<'_>, index: usize) -> bool {
 
 fn settings(run: &Run<'_>, index: usize) -> Result<ConditionSettings, Failure> {
     let Some(host) = run.hosts.get(index) else { return Ok(ConditionSettings::default()) };
-    ConditionSettings::of(&run.context.engine, &host.fleet.vars).map_err(|reason| {
-        let message = run.context.masker.mask(&format!("{}: {reason}", host.name()));
-        Failure::new(ExitCode::BadInput, message)
+    ConditionSettings::of(&run.context.engine, &host.fleet.vars).map_err(|failure| {
+        let message = format!("{}: {}", host.name(), failure.message);
+        Failure::new(failure.code, run.context.masker.mask(&message))
     })
 }
 

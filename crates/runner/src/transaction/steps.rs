@@ -132,11 +132,12 @@ pub(super) fn undo_drop_ins() -> Json {
         })
     };
     let path = "{{ item.path }}";
-    let keep =
-        json!({ "remote_src": true, "src": path, "dest": "{{ item.rejected }}", "mode": "0600" });
+    // A link stays a link, and a file keeps its mode. The next task replaces a link, not its target.
+    let argv = ["cp", "-pP", path, "{{ item.rejected }}"];
+    let keep = json!({ "argv": argv, "expand_argument_vars": false });
     let restore = json!({ "content": "{{ item.content }}", "dest": path, "mode": "0600" });
     json!([
-        each("Keep the rejected drop-ins", "copy", keep, "true"),
+        each("Keep the rejected drop-ins", "command", keep, "true"),
         each("Restore the edited drop-ins", "copy", restore, "not item.is_new"),
         each("Remove the new drop-ins", "file", json!({ "path": path, "state": "absent" }), "item.is_new"),
         { "import_tasks": "unblock-service.yml" },

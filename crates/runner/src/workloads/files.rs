@@ -126,7 +126,7 @@ pub(super) fn read(
         let src = file.src.take();
         match (&src, &file.content) {
             (None, Some(_)) => {
-                file.is_secret = are_secret.get(index).copied().unwrap_or(has_secret)
+                file.is_secret = are_secret.get(index).copied().unwrap_or(has_secret);
             }
             (Some(src), None) => file.is_secret = file.load(&context.engine, vars, src, cache)?,
             _ => return Err(format!("`files`: {} needs either `src` or `content`", file.dest)),

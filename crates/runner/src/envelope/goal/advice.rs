@@ -16,8 +16,10 @@ fn split(object: &str) -> (&str, &str, &str) {
 /// Returns the hints of a run in which the rollouts `failed` do not serve.
 pub(super) fn hints(failed: &[&Rollout]) -> Vec<String> {
     let objects: BTreeSet<_> = failed.iter().map(|it| split(&it.object)).collect();
-    let details: BTreeSet<String> =
-        objects.iter().map(|it| format!("`kubectl -n {} describe pods`", it.1)).collect();
+    let details: BTreeSet<String> = objects
+        .iter()
+        .map(|(_, namespace, _)| format!("`kubectl -n {namespace} describe pods`"))
+        .collect();
     let mut hints = vec![format!(
         "for the details, run {}, once `k3sup-rs kubeconfig` has set up kubectl",
         Vec::from_iter(details).join(" and ")
@@ -34,7 +36,8 @@ pub(super) fn hints(failed: &[&Rollout]) -> Vec<String> {
             "if it is only slow, run the command again as it is, or raise `manifests_timeout`";
         hints.push(slow.to_owned());
     }
-    let names: BTreeSet<String> = objects.iter().map(|it| format!("{}/{}", it.1, it.2)).collect();
+    let names: BTreeSet<String> =
+        objects.iter().map(|(_, namespace, name)| format!("{namespace}/{name}")).collect();
     hints.push(format!(
         "to accept this state, add --keep-changes. If it is not meant to be ready, set `manifests_no_wait: [{}]`",
         Vec::from_iter(names).join(", ")
@@ -73,7 +76,8 @@ fn retry(failed: &[&Rollout]) -> Option<Remedy> {
         let kind = kind.to_lowercase();
         Remedy::manual(format!("run `kubectl -n {namespace} rollout restart {kind}/{name}`"))
     };
-    let restarts = crashing.filter(|it| matches!(it.0, "Deployment" | "StatefulSet" | "DaemonSet"));
+    let restarts =
+        crashing.filter(|(kind, ..)| matches!(*kind, "Deployment" | "StatefulSet" | "DaemonSet"));
     let remedy = restarts.map(restart).reduce(Remedy::then)?;
     let remedy = remedy.because("Kubernetes waits up to five minutes after a crash");
     Some(remedy.when("it still fails after you have corrected a ConfigMap or Secret").then_again())

@@ -293,6 +293,26 @@ fn storage_divides_a_batch_and_holds_back_a_removal() {
 }
 
 #[test]
+fn storage_holds_back_the_reset_of_a_node() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2", "a1"]);
+    let mut world = project.world();
+    let application = world.application.as_mut().unwrap();
+    (application.has_storage, application.is_degraded) = (true, true);
+    drop(world);
+    project.options.limit = Some("a1".to_owned());
+    let (spec, mut screen) = (OperationSpec::RESET, Screen::default());
+    let result = project.supervise(spec, async |project, envelope, _| {
+        let mut job = project.job(envelope, "reset.yml");
+        job.options.past_fence = true;
+        let step = Some(Participation::Step(envelope));
+        execute(job, step, &spec.phases(), None, &mut screen).await.map(drop)
+    });
+    let failure = result.unwrap_err();
+    assert!(failure.message.contains("conditions of a1 do not hold"), "{failure:?}");
+    assert!(project.application().drained.is_empty());
+}
+
+#[test]
 fn a_setting_is_refused_before_any_write_while_a_server_is_off() {
     let mut project = serving(Distribution::K3s, &HOSTS).before(Command::Up);
     let mut world = project.world();
