@@ -36,13 +36,16 @@ pub use k3sup_rs_core::quorum;
 /// Items for the other crates of k3sup-rs. They may change in any release.
 #[doc(hidden)]
 pub mod __private {
+    pub use crate::bootstrap::split::decide_keeping_sqlite;
     pub use crate::checks::acknowledgement::{ACKNOWLEDGED, acknowledge, acknowledgement_problem};
     pub use crate::checks::installation::is_shared_credential;
     pub use crate::checks::link::{LINK_SCRIPT, LinkInspection};
     pub use crate::checks::secrets::check_secrets;
     pub use crate::health::rollouts::{Applications, Rollout, RolloutState};
+    pub use crate::k3s::causes::{LogCause, classify};
     pub use crate::k3s::components::ComponentSettings;
     pub use crate::k3s::flags::table::{AgentSetting, Hazard};
+    pub use crate::protocol::answers::provided_package;
     pub use crate::protocol::kubernetes::{DrainObstacle, DrainObstacles, MovingHostPath};
     pub use crate::protocol::maintenance::{
         ConditionProblem, ConditionRequest, ConditionState, ObjectCondition,

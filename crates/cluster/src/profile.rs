@@ -2,7 +2,7 @@
 
 use k3sup_rs_core::limits::{KUBELET_PORT, VXLAN_PORT};
 
-use crate::k3s::diagnose::{LogCause, classify};
+use crate::k3s::causes::{LogCause, classify};
 use crate::k3s::installed::K3sInstallation;
 use crate::layout::Distribution;
 use crate::protocol::Facts;

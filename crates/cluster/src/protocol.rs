@@ -5,7 +5,7 @@
 //! round trip regardless of its length. The protocol is independent of what the requests are used
 //! for. New instructions are variants of [`HostQuery`] or [`HostAction`].
 
-mod answers;
+pub(crate) mod answers;
 mod conditions;
 pub mod error;
 mod extension;

@@ -7,6 +7,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use k3sup_rs_cluster::__private::provided_package;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{CommandSpec, HostError, PackageAction, PackageFacts};
 use k3sup_rs_core::limits::PACKAGES_TIMEOUT_MS;
@@ -208,7 +209,7 @@ pub(crate) async fn read(host: &Host, names: &[String]) -> HostResult<PackageFac
             let output =
                 commands::run(&spec(manager.provider_argv(name), QUERY_TIMEOUT_MS)).await?;
             if manager.has_provider(name, output.status, &String::from_utf8_lossy(&output.stdout)) {
-                installed.push(PackageFacts::provided(name));
+                installed.push(provided_package(name));
             }
         }
     }

@@ -42,4 +42,5 @@ pub mod __private {
     pub use crate::manifests::applying::rollout_entries;
     pub use crate::node_metadata::successors::{Successor, save_node_metadata};
     pub use crate::rollouts::{PACKAGED_DNS, failure_entry, replacement_note, stranded_entry};
+    pub use crate::workloads::readmission::part_of;
 }

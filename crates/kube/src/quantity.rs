@@ -16,17 +16,6 @@ pub fn parse(quantity: &Json) -> Option<f64> {
     Some((number.parse::<f64>().ok()? * factor * 1000.0).round())
 }
 
-/// Returns the amount that a quantity, or a percentage of `total`, stands for in a kubelet's settings.
-#[doc(hidden)]
-pub fn part_of(amount: &str, total: f64) -> Option<f64> {
-    match amount.strip_suffix('%') {
-        // The kubelet reads 100% as a disabled threshold.
-        Some("100") => None,
-        Some(percent) => percent.parse().ok().map(|percent: f64| percent / 100.0 * total),
-        None => parse(&amount.into()).map(|thousandths| thousandths / 1000.0),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #[test]

@@ -7,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use etcetera::BaseStrategy;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_runner::__private::step_journal;
 use k3sup_rs_runner::envelope::OperationRecord;
 use k3sup_rs_runner::history::{RunHistory, RunRecord, RunStatus};
 use k3sup_rs_runner::operator::owner;
@@ -52,7 +53,7 @@ pub(crate) fn start(
         create(id, command, options, inventory)?
     };
     let journal = shared.insert(journal);
-    journal.for_step().map_err(|error| io_failure(journal.path(), &error))
+    step_journal(journal).map_err(|error| io_failure(journal.path(), &error))
 }
 
 /// Ends the journal of the operation of `context`, if it has one.

@@ -266,7 +266,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut journal = begin(dir.path(), "100-1-2");
         for id in ["100-1-2", "105-1-3"] {
-            let mut step = journal.for_step().unwrap();
+            let mut step = crate::journal::step_journal(&journal).unwrap();
             step.event(&Event::Run { id: id.to_owned(), playbook: String::new(), check: false });
             step.end(&JournalFooter::default());
         }

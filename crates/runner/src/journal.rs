@@ -95,6 +95,21 @@ pub struct Journal {
     last_step: Arc<Mutex<JournalFooter>>,
 }
 
+/// Returns a handle through which one step writes to `journal`, without ending it.
+///
+/// # Errors
+/// Returns an error if the file's descriptor cannot be duplicated.
+pub fn step_journal(journal: &Journal) -> io::Result<Journal> {
+    Ok(Journal {
+        file: journal.file.try_clone()?,
+        path: journal.path.clone(),
+        failed: journal.failed,
+        sync_requests: journal.sync_requests.clone(),
+        is_step: true,
+        last_step: Arc::clone(&journal.last_step),
+    })
+}
+
 impl Journal {
     /// Creates the journal of a run in `directory`, which is created with mode 0700 if it is
     /// missing.
@@ -114,19 +129,6 @@ impl Journal {
         journal.file.sync_data()?;
         File::open(directory)?.sync_all()?;
         Ok(journal)
-    }
-
-    /// Returns a handle through which one step writes to this journal, without ending it.
-    #[doc(hidden)]
-    pub fn for_step(&self) -> io::Result<Self> {
-        Ok(Self {
-            file: self.file.try_clone()?,
-            path: self.path.clone(),
-            failed: self.failed,
-            sync_requests: self.sync_requests.clone(),
-            is_step: true,
-            last_step: Arc::clone(&self.last_step),
-        })
     }
 
     /// Returns the journal's path.

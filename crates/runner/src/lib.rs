@@ -95,6 +95,12 @@ use variables::hostvars_cache::{CowArc, HostVarsCache};
 #[doc(hidden)]
 pub use workloads::volumes;
 
+/// Items for the other crates of k3sup-rs. They may change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::journal::step_journal;
+}
+
 /// The Ansible version whose playbook semantics are implemented.
 const ANSIBLE_VERSION: &str = "2.19.0";
 

@@ -10,15 +10,13 @@ mod decide;
 mod external;
 #[cfg(test)]
 mod simulation;
-mod split;
+pub(crate) mod split;
 #[cfg(test)]
 mod tests;
 
 pub use external::decide_external;
 use serde::{Deserialize, Serialize};
 pub use split::decide;
-#[doc(hidden)]
-pub use split::decide_keeping_sqlite;
 
 use super::safety::SafetyFinding;
 use super::view::{ClusterView, DiskView};

@@ -4,6 +4,7 @@
 use proptest::prelude::*;
 
 use super::simulation::SimulatedCluster;
+use super::split::decide_keeping_sqlite;
 use super::*;
 use crate::safety::SafetyRule;
 

@@ -10,7 +10,7 @@ use super::machine::is_overloaded;
 use super::remedy::{Diagnostic, Remedy};
 use super::store::best_view;
 use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
-use crate::k3s::diagnose::LogCause;
+use crate::k3s::causes::LogCause;
 use crate::k3s::log::{failure_message, reports_leader_loss};
 use crate::layout::{Distribution, Role};
 use crate::logs::{CONTAINERD, component_named_in};

@@ -3,8 +3,12 @@
 //!
 //! Performs no I/O. Facts about K3s come from its sources and documentation as of 2026.
 
+pub(crate) mod causes;
 pub(crate) mod components;
-pub mod diagnose;
+/// Diagnoses why a K3s node does not start, from its log.
+pub mod diagnose {
+    pub use super::causes::{Diagnosis, diagnose, log_excerpt};
+}
 pub mod flags;
 pub mod installed;
 pub mod log;

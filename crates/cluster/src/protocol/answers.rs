@@ -252,12 +252,9 @@ pub struct PackageFacts {
     pub installed: Vec<String>,
 }
 
-impl PackageFacts {
-    /// Returns the entry of `installed` for a `name` that an installed package provides.
-    #[doc(hidden)]
-    pub fn provided(name: &str) -> String {
-        format!("{name} (provided)")
-    }
+/// Returns the entry of [`PackageFacts::installed`] for a `name` that an installed package provides.
+pub fn provided_package(name: &str) -> String {
+    format!("{name} (provided)")
 }
 
 /// A user of the host.

@@ -202,7 +202,7 @@ impl Cluster {
     ) -> Option<PodRejection> {
         let capacity = node.capacity(resource)?;
         let reserved = restart.reserved.get(resource)?.iter();
-        let reserved: f64 = reserved.filter_map(|it| quantity::part_of(it, capacity)).sum();
+        let reserved: f64 = reserved.filter_map(|it| part_of(it, capacity)).sum();
         let demands = pods.iter().filter_map(|pod| self.demands.get(&pod.metadata.uid));
         let requests = demands.flat_map(|it| &it.containers).map(|it| &it.resources.requests);
         let thousandths: f64 = requests.filter_map(|it| quantity::parse(it.get(resource)?)).sum();
@@ -247,7 +247,7 @@ fn pressure(node: &Node, usage: &Usage, signal: &str, threshold: &str) -> Option
         _ => return None,
     };
     let (available, total) = space.available_bytes.zip(total)?;
-    (quantity::part_of(threshold, total)? > available).then(|| {
+    (part_of(threshold, total)? > available).then(|| {
         let (available, total) = (available / MEBIBYTE, total / MEBIBYTE);
         outage(
             &node.metadata.name,
@@ -255,6 +255,16 @@ fn pressure(node: &Node, usage: &Usage, signal: &str, threshold: &str) -> Option
             format!("lower the threshold for `{signal}`, which is the amount that must stay free"),
         )
     })
+}
+
+/// Returns the amount that a quantity, or a percentage of `total`, stands for in a kubelet's settings.
+pub fn part_of(amount: &str, total: f64) -> Option<f64> {
+    match amount.strip_suffix('%') {
+        // The kubelet reads 100% as a disabled threshold.
+        Some("100") => None,
+        Some(percent) => percent.parse().ok().map(|percent: f64| percent / 100.0 * total),
+        None => quantity::parse(&amount.into()).map(|thousandths| thousandths / 1000.0),
+    }
 }
 
 fn outage(node: &str, problem: String, step: String) -> PodRejection {

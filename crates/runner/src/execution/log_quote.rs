@@ -1,6 +1,6 @@
 //! Quotes the lines of a log that explain why a service failed.
 
-use k3sup_rs_cluster::k3s::diagnose::{LogCause, classify};
+use k3sup_rs_cluster::__private::{LogCause, classify};
 use k3sup_rs_cluster::k3s::log::{failure_message, relevant_lines};
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::logs::{

@@ -5,7 +5,7 @@
 use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
 use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_kube::quantity;
+use k3sup_rs_kube::__private::part_of;
 
 use crate::Run;
 use crate::survey::components::kubelet_settings;
@@ -58,7 +58,7 @@ pub(super) async fn check_eviction_thresholds(run: &mut Run<'_>) -> Result<(), F
 /// Returns whether `threshold`, a quantity or a percentage of `total`, is more than `bytes`.
 #[expect(clippy::cast_precision_loss, reason = "the last bytes do not matter")]
 fn exceeds(threshold: &str, bytes: u64, total: u64) -> bool {
-    quantity::part_of(threshold, total as f64).is_some_and(|threshold| threshold > bytes as f64)
+    part_of(threshold, total as f64).is_some_and(|threshold| threshold > bytes as f64)
 }
 
 #[cfg(test)]

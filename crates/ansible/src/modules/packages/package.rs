@@ -3,7 +3,8 @@
 //! In a user-supplied playbook, it delegates to the full `apt` or `dnf` module if the
 //! host has that package manager.
 
-use k3sup_rs_cluster::protocol::{Change, ChangeResult, PackageAction, PackageFacts, Read};
+use k3sup_rs_cluster::__private::provided_package;
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, PackageAction, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -113,7 +114,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     // A virtual package needs no second provider, and its provider is never removed in its place.
     let is_installed = |name: &String| {
         facts.installed.contains(name)
-            || (want_installed && facts.installed.contains(&PackageFacts::provided(name)))
+            || (want_installed && facts.installed.contains(&provided_package(name)))
     };
     let names: Vec<String> =
         names.into_iter().filter(|name| is_installed(name) != want_installed).collect();

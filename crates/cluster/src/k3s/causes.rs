@@ -22,9 +22,8 @@ const NEWER_THAN_DATASTORE: &str = "newer than datastore and could cause a clust
 macro_rules! causes {
     ($($name:ident [$($pattern:expr),* $(,)?] $cause:literal $remedy:literal;)*) => {
         /// A cause of failure that a node's log shows. All advice follows from this, and not from the text.
-        #[doc(hidden)]
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
+        #[doc(hidden)]
         pub enum LogCause { $($name,)* }
 
         const PATTERNS: &[(LogCause, &[&str])] = &[$((LogCause::$name, &[$($pattern),*]),)*];
@@ -224,7 +223,6 @@ pub fn diagnose(log: &str) -> Option<Diagnosis> {
 }
 
 /// Returns that cause. If several match, the order of the table decides, not the order in the log.
-#[doc(hidden)]
 pub fn classify(log: &str) -> Option<LogCause> {
     let lines = relevant_lines(log);
     let has_newer_keys =
