@@ -233,8 +233,8 @@ pub enum ApiAction {
         /// The timeout, in milliseconds.
         timeout_ms: u64,
     },
-    /// Asks the API server to admit a copy of a pod of each workload: [`ApiAnswer::Replacements`]. Given an
-    /// earlier answer, it fails with those of its workloads whose next pod would no longer start.
+    /// Asks the API server to admit a copy of a pod of each workload: [`ApiAnswer::Replacements`]. The argument
+    /// is an earlier answer, or empty.
     #[doc(hidden)]
     ProbeReplacements(BTreeMap<String, bool>),
 }
@@ -313,9 +313,10 @@ pub enum ApiAnswer {
     /// The reasons for which restarted kubelets would end running pods.
     #[doc(hidden)]
     PodRejections(Vec<PodRejection>),
-    /// The workloads whose next pod is admitted, and whether it pulls all its images at every start.
+    /// The workloads whose next pod is admitted, and whether it pulls all its images at every start. The
+    /// error names the workloads of the earlier answer whose next pod would no longer start.
     #[doc(hidden)]
-    Replacements(BTreeMap<String, bool>),
+    Replacements(Result<BTreeMap<String, bool>, String>),
 }
 
 /// What keeps a drain from completing, or would make it harmful.

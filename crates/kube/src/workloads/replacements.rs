@@ -23,13 +23,11 @@ const WORKLOADS_MAX: usize = 64;
 const DETAILS_MAX: usize = 8;
 
 /// Returns the workloads whose next pod is admitted, and whether it pulls all its images at every start.
-///
-/// # Errors
-/// Names those of an `earlier` result whose next pod would no longer start.
+/// The inner error names those of an `earlier` result whose next pod would no longer start.
 pub(crate) async fn probe(
     client: &Client,
     earlier: &BTreeMap<String, bool>,
-) -> Result<BTreeMap<String, bool>, ApiError> {
+) -> Result<Result<BTreeMap<String, bool>, String>, ApiError> {
     let pods: Vec<Pod> = client.list(PODS).await?;
     let samples = samples(&pods, earlier);
     let copies = join_all(samples.values().map(|pod| admit_copy(client, pod))).await;
@@ -51,7 +49,7 @@ pub(crate) async fn probe(
     }
     faults.extend(join_all(pulls).await.into_iter().flatten());
     faults.truncate(DETAILS_MAX);
-    if faults.is_empty() { Ok(admitted) } else { Err(ApiError::other(faults.join("; "))) }
+    Ok(if faults.is_empty() { Ok(admitted) } else { Err(faults.join("; ")) })
 }
 
 /// Returns a running pod of each workload in `earlier`, or of any if that is empty.
@@ -141,16 +139,17 @@ mod tests {
             let error = ApiError { reason: Some(reason.to_owned()), message: message.to_owned() };
             Client::new(Admission(Some(error)))
         };
-        let earlier = probe(&Client::new(Admission(None)), &BTreeMap::new()).await.unwrap();
+        let earlier =
+            probe(&Client::new(Admission(None)), &BTreeMap::new()).await.unwrap().unwrap();
         assert_eq!(earlier, BTreeMap::from([("Set shop/web".to_owned(), false)]));
         let strict = failing("Forbidden", "violates PodSecurity");
         assert_eq!(
-            probe(&strict, &earlier).await.unwrap_err().message,
+            probe(&strict, &earlier).await.unwrap().unwrap_err(),
             "the next pod of Set shop/web is denied (violates PodSecurity)"
         );
-        assert!(probe(&strict, &BTreeMap::new()).await.unwrap().is_empty());
+        assert!(probe(&strict, &BTreeMap::new()).await.unwrap().unwrap().is_empty());
         for (reason, message) in [("Forbidden", "exceeded quota"), ("InternalError", "a webhook")] {
-            assert!(probe(&failing(reason, message), &earlier).await.is_ok(), "{message}");
+            assert!(probe(&failing(reason, message), &earlier).await.unwrap().is_ok(), "{message}");
         }
     }
 }

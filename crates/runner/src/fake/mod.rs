@@ -244,7 +244,8 @@ impl FakeWorld {
                 ReadResult::Space { free_bytes: 1 << 40, total_bytes: 1 << 40, writable: Ok(()) }
             }
             Read::Command(spec) if spec.argv.last().is_some_and(|it| it == "--version") => {
-                let binary = host.files.get(&spec.argv[0]).and_then(|file| file.content.clone());
+                let program = &spec.argv[spec.argv.len() - 2];
+                let binary = host.files.get(program).and_then(|file| file.content.clone());
                 let (status, stdout) = binary.map_or((127, Bytes::new()), |content| (0, content));
                 ReadResult::Output(Output { status, stdout, ..Output::default() })
             }

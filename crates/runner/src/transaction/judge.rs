@@ -198,13 +198,13 @@ async fn probe_controllers(run: &mut Run<'_>) -> Result<(), ApiError> {
     api::perform_on(run, server, action).await.map(drop)
 }
 
-/// Returns the workloads whose next pod the API server of the host at `index` admits. Fails if that of a
-/// workload in its `earlier` answer would no longer start.
+/// Returns the workloads whose next pod the API server of the host at `index` admits. The inner error
+/// names those in its `earlier` answer whose next pod would no longer start.
 async fn probe_replacements(
     run: &mut Run<'_>,
     index: usize,
     earlier: BTreeMap<String, bool>,
-) -> Result<BTreeMap<String, bool>, ApiError> {
+) -> Result<Result<BTreeMap<String, bool>, String>, ApiError> {
     match api::perform_on(run, Some(index), ApiAction::ProbeReplacements(earlier)).await? {
         ApiAnswer::Replacements(admitted) => Ok(admitted),
         _ => Err(api::unexpected_reply()),
@@ -253,7 +253,7 @@ pub(super) async fn begin(
             record.replaces_pods |= probe_controllers(run).await.is_ok();
             if record.admitted.is_empty() {
                 let admitted = probe_replacements(run, index, BTreeMap::new()).await;
-                record.admitted = admitted.unwrap_or_default();
+                record.admitted = admitted.ok().and_then(Result::ok).unwrap_or_default();
             }
         }
     }
@@ -348,12 +348,14 @@ impl Case {
         }
         if !record.admitted.is_empty() {
             match probe_replacements(run, *index, record.admitted.clone()).await {
-                Ok(_) => record.admitted.clear(),
-                Err(fault) if run.transactions.edits_objects => {
+                Ok(Ok(_)) => record.admitted.clear(),
+                // An API server that is still starting has denied nothing.
+                Err(error) => harms.push(policy.controller_harm(&error.message)),
+                Ok(Err(fault)) if run.transactions.edits_objects => {
                     run.context.warn(format!("unless the objects of this run correct it, {fault}"));
                     record.admitted.clear();
                 }
-                Err(fault) => harms.push(policy.replacement_harm(&fault.message)),
+                Ok(Err(fault)) => harms.push(policy.replacement_harm(&fault)),
             }
         }
         harms
@@ -489,7 +491,10 @@ async fn compare(
             cases.iter().filter(|it| subject == Subject::Settings && !it.policy.has_new_release);
         let lapsed: BTreeSet<String> =
             watched.flat_map(|it| planner::lapsed_hosts(&it.record, &health)).collect();
-        harms.extend(lapses.harms(&lapsed, now));
+        // A failed read does not show that a node has returned.
+        if health.nodes.is_some() {
+            harms.extend(lapses.harms(&lapsed, now));
+        }
         // The applications get no more connections than the decision needs.
         if harms.is_empty() && now >= settling_time {
             for Case { record, policy, index } in &cases {

@@ -211,13 +211,16 @@ pub(super) fn ended_pods(record: &Record, now: &ClusterHealth) -> Vec<Harm> {
     harms
 }
 
-/// Returns the other hosts that have become not Ready since the restart of an API server. While all
-/// their Nodes are Ready, the kubelets are only late.
+/// Returns whether `fault` quotes the problem of a Node. Otherwise its kubelet is only late.
+pub(super) fn is_lapse(now: &ClusterHealth, fault: &Assessment) -> bool {
+    let mut problems = now.nodes.iter().flatten().filter_map(|it| it.problem.as_deref());
+    problems.any(|problem| fault.message.ends_with(&format!(": {problem}")))
+}
+
+/// Returns the other hosts that have become not Ready since the restart of an API server.
 pub(super) fn lapsed_hosts(record: &Record, now: &ClusterHealth) -> BTreeSet<String> {
-    let has_lapse =
-        now.nodes.iter().flatten().any(|it| it.name != record.node && it.problem.is_some());
     let faults = gates::regressions(&record.health(), now, &[&record.host]);
-    let lapses = faults.into_iter().filter(|it| has_lapse && is_cut_off(record, it));
+    let lapses = faults.into_iter().filter(|it| is_lapse(now, it) && is_cut_off(record, it));
     lapses.filter_map(|it| it.host.clone()).collect()
 }
 

@@ -111,6 +111,17 @@ fn a_node_that_is_about_to_lose_its_pods_is_rolled_back_early() {
 }
 
 #[test]
+fn a_late_kubelet_has_not_lapsed_although_another_node_is_down() {
+    let (mut down, mut now) = (json!(NodeState::default()), health(&json!({})));
+    down["problem"] = json!("off");
+    now.nodes = Some(vec![serde_json::from_value(down).unwrap()]);
+    for (message, expected) in [("its kubelet is late", false), ("it is not Ready: off", true)] {
+        let fault = Assessment::new(Aspect::Node, Severity::Bad, message);
+        assert_eq!(planner::is_lapse(&now, &fault), expected, "{message}");
+    }
+}
+
+#[test]
 fn a_node_that_lapses_twice_is_harm_and_one_lapse_is_outlasted() {
     let ending = |is_lapsed: fn(u64) -> bool| {
         let mut verification = Verification::new(Duration::from_secs(8), RECOVERY_TIME);

@@ -370,7 +370,8 @@ fn a_kubelet_that_would_reject_its_pods_is_not_restarted() {
     let check = |project: &mut Project| {
         project.supervise(OperationSpec::RESTART, async |_, _, it| it.check_restarts())
     };
-    assert!(check(&mut project).unwrap_err().message.contains("would not keep their running pods"));
+    let failure = check(&mut project).unwrap_err();
+    assert!(failure.message.contains("would not keep their running pods"), "{failure:?}");
     project.keeps_changes = true;
     check(&mut project).unwrap();
 }
