@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use k3sup_rs_cluster::__private::MovingHostPath;
+use serde::Deserialize as _;
 
 use super::planning::Surroundings;
 use super::recovery::Workload;
-use crate::objects::{Node, Pod};
+use crate::json::items;
+use crate::objects::{Node, Pod, Selector};
 use crate::workloads::name_of;
 
 /// The host paths that every node has for itself. A device may be on one node only.
@@ -26,6 +28,9 @@ const SYSTEM_DIRECTORIES: [&str; 13] = [
     "/var/log",
     "/var/run",
 ];
+
+const ANTI_AFFINITY: &str =
+    "/spec/template/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution";
 
 /// A workload that a drain evicts, and whose next pod is known.
 pub(super) struct Move<'a> {
@@ -61,10 +66,24 @@ impl Surroundings {
         moves.filter(|it| it.workload.ready == 1 || it.places.is_empty()).collect()
     }
 
+    /// Returns whether `place` has a ready replica of `workload` beside which its next pod must not run.
+    fn is_taken(&self, workload: &Workload, place: &Node) -> bool {
+        let controller = self.controllers.get(&workload.uid);
+        let terms = controller.into_iter().flat_map(|it| items(it, ANTI_AFFINITY));
+        let mut selectors =
+            terms.filter_map(|it| Selector::deserialize(it.get("labelSelector")?).ok());
+        let is_replica = |pod: &&Pod| {
+            workload.owns(pod) && pod.is_ready() && pod.spec.node_name == place.metadata.name
+        };
+        let replica = self.neighbours.iter().find(is_replica);
+        replica.is_some_and(|pod| selectors.any(|it| it.matches(&pod.metadata.labels)))
+    }
+
     /// Returns the directories that workloads leave behind, because nothing ties their pods to `node`.
     pub(super) fn moving_host_paths(&self, node: &str) -> Vec<MovingHostPath> {
         let is_data = |path: &&String| {
-            *path != "/" && !SYSTEM_DIRECTORIES.iter().any(|it| Path::new(path).starts_with(it))
+            !["", "/dev"].contains(&path.trim_end_matches('/'))
+                && !SYSTEM_DIRECTORIES.iter().any(|it| Path::new(path).starts_with(it))
         };
         // Each pod of a StatefulSet has its own data, whatever other replicas there are.
         let mut workloads = self.workloads();
@@ -72,9 +91,11 @@ impl Surroundings {
             it.name.starts_with("StatefulSet ") || it.count_ready(&self.pods) >= it.ready
         });
         let mut all = Vec::new();
-        for Move { pod, places, .. } in
-            self.moves(node, workloads).filter(|it| !it.places.is_empty())
-        {
+        for Move { workload, pod, mut places } in self.moves(node, workloads) {
+            places.retain(|it| !self.is_taken(&workload, it));
+            if places.is_empty() {
+                continue;
+            }
             let paths = pod.spec.volumes.iter().filter_map(|it| Some(&it.host_path.as_ref()?.path));
             all.extend(paths.filter(is_data).map(|path| MovingHostPath {
                 workload: name_of(pod).unwrap_or_default(),
@@ -99,6 +120,7 @@ mod tests {
             ("/srv/db", 2, Some(json!({})), 1),
             ("/etc/localtime", 2, Some(json!({})), 0),
             ("/dev/ttyUSB0", 2, Some(json!({})), 1),
+            ("/dev", 2, Some(json!({})), 0),
             ("/srv/db", 1, Some(json!({})), 0),
             ("/srv/db", 2, Some(json!({ "nodeName": "a" })), 0),
             ("/srv/db", 2, None, 0),
@@ -116,6 +138,26 @@ mod tests {
                 ..Surroundings::default()
             };
             assert_eq!(all.moving_host_paths("a").len(), expected, "{path} {template:?}");
+        }
+    }
+
+    #[test]
+    fn a_pod_does_not_move_to_a_replica_that_it_avoids() {
+        for (avoided, expected) in [("db", 0), ("web", 1)] {
+            let term = json!({ "labelSelector": { "matchLabels": { "app": avoided } } });
+            let required = json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] });
+            let template = json!({ "spec": { "affinity": { "podAntiAffinity": required } } });
+            let mut db = pod("db-0", "a", Some("StatefulSet"));
+            db.spec.volumes = parse(json!([{ "hostPath": { "path": "/srv/db" } }]));
+            let all = Surroundings {
+                nodes: ["a", "b"].map(node).into(),
+                pods: vec![db.clone()],
+                neighbours: vec![db, pod("db-1", "b", Some("StatefulSet"))],
+                controllers: [("db".to_owned(), json!({ "spec": { "template": template } }))]
+                    .into(),
+                ..Surroundings::default()
+            };
+            assert_eq!(all.moving_host_paths("a").len(), expected, "{avoided}");
         }
     }
 
