@@ -95,11 +95,21 @@ impl Situation<'_> {
         self.pods.iter().filter(is_own).collect()
     }
 
-    /// Returns the rollouts of the workloads of a Helm release.
+    /// Returns the rollouts of the workloads of a Helm release, and of its Services that have ports to test.
+    /// Those are optional, because a chart may have a Service for a feature that is switched off.
     pub(super) fn release(&self, namespace: &str, name: &str) -> Vec<Rollout> {
         let parts =
             self.controllers.iter().filter(|(_, it)| it.metadata.is_in_release(namespace, name));
-        parts.map(|(kind, controller)| self.controller(kind, controller)).collect()
+        let mut rollouts: Vec<Rollout> =
+            parts.map(|(kind, controller)| self.controller(kind, controller)).collect();
+        for service in self.services {
+            if service.metadata.is_in_release(namespace, name) {
+                let mut rollout = self.service(service);
+                (rollout.state, rollout.is_optional) = (RolloutState::Complete, true);
+                rollouts.extend((!rollout.ports.is_empty()).then_some(rollout));
+            }
+        }
+        rollouts
     }
 
     /// Returns the most significant reason that one of `pods` is not ready.

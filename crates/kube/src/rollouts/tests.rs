@@ -162,6 +162,22 @@ fn a_service_needs_a_ready_pod_only_if_it_selects_any() {
 }
 
 #[test]
+fn the_ports_of_a_charts_service_are_tested_but_fail_no_run() {
+    let release =
+        json!({ "meta.helm.sh/release-name": "db", "meta.helm.sh/release-namespace": "shop" });
+    let ports = json!([{ "port": 80, "protocol": "TCP" }]);
+    let services: &[Service] = &[parse(json!({
+        "metadata": { "name": "db", "namespace": "shop", "annotations": release },
+        "spec": { "clusterIP": "10.43.0.9", "selector": { "app": "db" }, "ports": ports },
+    }))];
+    let (pods, nodes) = (&pods(&[("new", "ready")]), &[node("a").state()]);
+    let situation = Situation { nodes, pods, services, ..Situation::default() };
+    let rollouts = situation.release("shop", "db");
+    assert!(rollouts[0].is_optional && rollouts[0].ports.len() == 1, "{rollouts:?}");
+    assert!(situation.release("shop", "other").is_empty());
+}
+
+#[test]
 fn a_load_balancer_without_an_address_is_mentioned() {
     for (ingress, is_complete) in [(json!([]), false), (json!([{ "ip": "192.0.2.1" }]), true)] {
         let services: &[Service] = &[parse(json!({

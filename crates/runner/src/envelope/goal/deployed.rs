@@ -281,9 +281,14 @@ async fn test_ports(run: &mut Run<'_>, rollouts: &mut [Rollout]) {
         let is_down = rollout.ports.keys().all(|port| closed.contains_key(port));
         let mut suspects = rollout.ports.iter().filter(|(_, is_doubtful)| is_down || **is_doubtful);
         if let Some(text) = suspects.find_map(|(port, _)| closed.get(port)) {
-            rollout.state = RolloutState::Pending(format!(
+            let text = format!(
                 "{text}; check its `targetPort`, and that its pods listen on more than localhost"
-            ));
+            );
+            rollout.state = if rollout.is_optional {
+                RolloutState::Degraded(text)
+            } else {
+                RolloutState::Pending(text)
+            };
         }
     }
 }
