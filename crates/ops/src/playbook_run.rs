@@ -230,10 +230,13 @@ impl<'a> PlaybookRun<'a> {
         let summary = execute(job, participation, &phases, token_policy, &mut sink).await;
         watcher.abort();
         let _ = watcher.await;
+        // A run that fails on its manifests or applications has created the cluster all the same.
+        let has_run = summary.as_ref().err().is_none_or(|it| it.code == ExitCode::HostFailed);
+        let stored = policy.filter(|_| has_run).map_or(Ok(()), |policy| {
+            policy.finish(&|message| context.warning(&format!("warning: {message}")))
+        });
         let summary = summary?;
-        if let Some(policy) = policy {
-            policy.finish(&|message| context.warning(&format!("warning: {message}")))?;
-        }
+        stored?;
         // The signal came during the last task, and the command has further steps.
         if context.envelope.is_some() && interrupted.load(Ordering::Relaxed) {
             return Err(Failure::new(ExitCode::Interrupted, "interrupted")
