@@ -40,13 +40,20 @@ pub fn secret_texts(encrypted: &str, plain: &str) -> Vec<Secret> {
     texts.into_iter().filter(|text| !text.is_empty()).map(Secret::new).collect()
 }
 
-/// Returns the strings and numbers in `text`, if it is a file of variables.
+/// Returns the strings and numbers in `text`, if each of its YAML documents is a mapping.
 fn values(text: &str) -> Option<BTreeSet<String>> {
-    let (document, errors) = yaml::parse_partial("", text);
-    let document =
-        document.filter(|_| errors.iter().all(yaml::SourceDiagnostic::is_duplicate_key))?;
-    let root = Some(document.root().to_json()).filter(Json::is_object)?;
-    let (mut values, mut pending) = (BTreeSet::new(), vec![&root]);
+    let mapping = |part: &str| {
+        let (document, errors) = yaml::parse_partial("", part);
+        let document =
+            document.filter(|_| errors.iter().all(yaml::SourceDiagnostic::is_duplicate_key))?;
+        Some(document.root().to_json()).filter(Json::is_object)
+    };
+    let parts = text.split_inclusive("\n---\n").map(|it| it.strip_suffix("---\n").unwrap_or(it));
+    let roots: Vec<Json> = match mapping(text) {
+        Some(root) => vec![root],
+        None => parts.map(mapping).collect::<Option<_>>()?,
+    };
+    let (mut values, mut pending) = (BTreeSet::new(), Vec::from_iter(&roots));
     while let Some(value) = pending.pop() {
         match value {
             Json::String(text) => values.extend([text.clone()]),
@@ -76,6 +83,8 @@ mod tests {
             (variables, "aHVudGVyMg==", true),
             (variables, "the first line", true),
             ("A=hunter2\nB=\"two words\"\n", "two words", true),
+            ("host: server1\n---\nuser: hunter2\n", "server1", false),
+            ("host: server1\n---\nuser: hunter2\n", "hunter2", true),
         ] {
             let texts = secret_texts(&encrypted, plain);
             assert_eq!(texts.iter().any(|it| it.expose() == text), is_secret, "{text}");

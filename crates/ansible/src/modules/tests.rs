@@ -184,6 +184,10 @@ fn a_secret_never_gets_into_argv() {
     args.secrets.insert("cmd".to_owned());
     let error = plan_with("command", &args, |read| panic!("{read:?}")).unwrap_err();
     assert!(error.contains("stdin") && !error.contains("hunter2"), "{error}");
+    let plan = plan_with("shell", &args, |read| panic!("{read:?}")).unwrap();
+    let [Change::Run(spec)] = &plan.changes[..] else { panic!("{:?}", plan.changes) };
+    assert_eq!(spec.stdin.as_deref(), Some(&b"login hunter2"[..]));
+    assert!(!spec.argv.concat().contains("hunter2"));
 }
 
 #[test]

@@ -193,12 +193,14 @@ impl HostChecker<'_> {
         let is_changed = partial != written || partial.is_null();
         if !assignment.is_templated || !contains_template(&partial) {
             assignment.value.clone_from(&partial);
+            // A timeout reveals nothing, even in an encrypted file, and commands take it as an argument.
+            let is_harmless = is_secret && matches!(form, Form::Seconds) && partial.is_number();
             return Some(NormalValue {
                 value: partial,
-                is_secret,
+                is_secret: is_secret && !is_harmless,
                 trust: Trust::Trusted,
                 mark,
-                is_changed,
+                is_changed: is_changed || is_harmless,
             });
         }
         let normal = match self.engine.evaluate_with_trust(&partial, self.vars) {

@@ -226,6 +226,8 @@ fn variables_without_effect_cause_warnings() {
     assert_eq!(report(&resolve_valid(&held).warnings), "");
     let similar = k3s("app_port: 1\nnode_id: 1\nk9s_version: a\nfirewalld: true");
     assert_eq!(report(&resolve_valid(&similar).warnings), "");
+    let protocols = k3s("smtp_servers: [a]\nftp_servers: [a]\nhttp_servers: [a]");
+    assert_eq!(report(&resolve_valid(&protocols).warnings), "");
     let defaults = format!("{cluster}systemd_dir: /etc/systemd/system, extra_agent_args: ''}}}}");
     assert_eq!(report(&resolve_valid(&defaults).warnings), "");
     assert!(error_report("masters: {hosts: {m1: }}").contains("`masters` is probably meant"));

@@ -40,7 +40,22 @@ const RESERVED: [&str; 16] = [
 
 /// Words that resemble one in a cluster variable's name, but mean something else: `app_port` is no
 /// misspelling of `api_port`.
-const OTHER_WORDS: [&str; 8] = ["app", "firewalld", "id", "iface", "ip6", "k0s", "k3d", "k9s"];
+const OTHER_WORDS: [&str; 14] = [
+    "app",
+    "firewalld",
+    "ftp",
+    "http",
+    "id",
+    "iface",
+    "ip6",
+    "k0s",
+    "k3d",
+    "k9s",
+    "ptp",
+    "sftp",
+    "smtp",
+    "tftp",
+];
 
 /// One definition of a variable, and the cluster's hosts on which it gives the value.
 struct Usage<'a> {

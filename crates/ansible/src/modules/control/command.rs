@@ -1,7 +1,8 @@
 //! The `command`, `shell`, `raw` and `script` modules, which run a program. They always report
 //! "changed", unless `creates`, `removes` or `changed_when` overrides that.
 //!
-//! A secret in the arguments or environment is refused in a built-in playbook.
+//! A secret in the arguments or environment is refused in a built-in playbook. A shell gets a secret
+//! line through its standard input instead.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read, ReadResult};
@@ -161,13 +162,15 @@ fn plan_shell(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan,
     }
     let program = args.executable.clone().unwrap_or_else(|| "/bin/sh".to_owned());
     let cmd = line.as_str().into();
+    let is_piped = input.is_secret("cmd") && !input.is_user_playbook() && args.stdin.is_none();
+    let (line, stdin) = if is_piped {
+        (r#"eval "$(cat)""#.to_owned(), Some(Bytes::from(line)))
+    } else {
+        (line, None)
+    };
     let argv = vec![program, "-c".to_owned(), line];
-    plan(
-        input,
-        host_state,
-        args,
-        CommandInvocation { cmd, spec: CommandSpec { argv, ..CommandSpec::default() } },
-    )
+    let spec = CommandSpec { argv, stdin, ..CommandSpec::default() };
+    plan(input, host_state, args, CommandInvocation { cmd, spec })
 }
 
 fn script(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
@@ -225,8 +228,9 @@ fn plan(
     invocation: CommandInvocation,
 ) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
-    let secret =
-        ["cmd", "argv", "_raw_params", "environment"].iter().any(|key| input.is_secret(key));
+    let piped_line = invocation.spec.stdin.clone();
+    let secret = ["argv", "_raw_params", "environment"].iter().any(|key| input.is_secret(key))
+        || (input.is_secret("cmd") && piped_line.is_none());
     if secret && !input.is_user_playbook() {
         return Err(PlanError::failed(
             "a secret in a command's arguments or environment is visible to all users on \
@@ -248,6 +252,7 @@ fn plan(
     let cwd = args.chdir.as_deref().map(|path| host_state.expand_path(input, path)).transpose()?;
     let newline = args.stdin_add_newline.unwrap_or(true);
     let stdin = args.stdin.map(|text| Bytes::from(text + if newline { "\n" } else { "" }));
+    let stdin = stdin.or(piped_line);
     let reason = match &args.creates {
         Some(path) => format!("{path} does not exist"),
         None => "a command always runs".to_owned(),
