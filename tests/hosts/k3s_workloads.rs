@@ -125,6 +125,25 @@ fn manual_real_k3s_undoes_a_setting_before_its_agents_are_lost() {
     overrides::the_kubelet_gets_another_directory(cluster);
 }
 
+#[test]
+#[ignore = "needs a real K3s: run `cargo xtask k3s`"]
+fn manual_real_k3s_keeps_serving_while_an_agents_start_hangs() {
+    let cluster = &mut Cluster { fleet: fleet(&TWO_HOSTS) };
+    let mut web = application("web", WEB, 1);
+    web["items"][0]["spec"]["template"]["spec"]["nodeName"] = "agent1".into();
+    write_manifest(cluster, "web.json", &web);
+    cluster.fleet.common += "    manifests: [manifests]\n";
+    cluster.ok("up", &[]);
+    cluster.start_clients();
+    // The machines' own file system is an overlay.
+    let options = ["--limit", "agent1", "-e", "k3s_start_timeout=80"];
+    let (code, output) = harm::up_with(cluster, "{snapshotter: overlayfs}", &options);
+    assert!(code == Some(2) && output.contains("It was rolled back"), "{output}");
+    assert!(output.contains("timed out"), "{output}");
+    cluster.assert_no_call_failed("a start that hangs");
+    cluster.stop_clients();
+}
+
 fn write_manifest(cluster: &Cluster, name: &str, object: &Json) {
     std::fs::create_dir_all(cluster.file("manifests")).unwrap();
     std::fs::write(cluster.file("manifests").join(name), format!("{object:#}")).unwrap();

@@ -9,6 +9,7 @@ use k3sup_rs_cluster::protocol::{
 use serde_json::Value as Json;
 
 use crate::client::{FAILOVER_TIME, POLL_INTERVAL, retry};
+use crate::health::heartbeats;
 use crate::maintenance::withdrawal;
 use crate::objects::Node;
 use crate::watch::{PODS, Watch};
@@ -65,6 +66,10 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
         ApiQuery::Readmission(restarts) => ApiAnswer::PodRejections(
             Box::pin(workloads::readmission::rejections(client, &restarts)).await?,
         ),
+        ApiQuery::ServingSilentNodes(nodes) => {
+            let names = Box::pin(heartbeats::serving_silent(client, nodes)).await?;
+            return Ok(ReadResult::Names(Some(names)));
+        }
         ApiQuery::SandboxFailures => {
             return Ok(ReadResult::Names(pod_probe::sandbox_failures(client).await));
         }
@@ -92,6 +97,7 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
             let admitted = Box::pin(workloads::replacements::probe(client, &earlier)).await?;
             return Ok(ApiAnswer::Replacements(admitted));
         }
+        ApiAction::RenewLeases(nodes) => heartbeats::renew(client, &nodes).await?,
         ApiAction::StartMaintenance(request) => maintenance::start(client, &request).await?,
         ApiAction::FinishMaintenance { node, uncordon, timeout_ms } => {
             maintenance::finish(client, &node, uncordon, timeout_ms.map(Duration::from_millis))

@@ -57,6 +57,9 @@ causes! {
     Snapshotter ["snapshotter cannot be enabled"]
         "the file system of the data directory does not support containerd's snapshotter"
         "set `snapshotter` in `config` to one that the log suggests";
+    FlannelInterface ["unable to find interface"]
+        "the host has no interface of the name in `flannel-iface`"
+        "set `flannel-iface` in `config` to an interface that `ip address` lists on this host";
     KubeletCheckpoint ["please drain node and remove policy state file"]
         "the kubelet's checkpoint is of another `cpu-manager-policy` or `memory-manager-policy`"
         "to change the policy, drain the node and delete that manager's state file in \

@@ -140,6 +140,10 @@ pub enum ApiQuery {
     /// The running pods that these kubelets would end when they start: [`ApiAnswer::PodRejections`].
     #[doc(hidden)]
     Readmission(Vec<KubeletRestart>),
+    /// Those of these Nodes whose kubelets have missed a heartbeat, although the pods in their Services
+    /// accept connections: [`super::ReadResult::Names`].
+    #[doc(hidden)]
+    ServingSilentNodes(Vec<String>),
 }
 
 /// A change to the cluster's objects.
@@ -237,6 +241,9 @@ pub enum ApiAction {
     /// is an earlier answer, or empty.
     #[doc(hidden)]
     ProbeReplacements(BTreeMap<String, bool>),
+    /// Sends a heartbeat in the place of the kubelets of these Nodes.
+    #[doc(hidden)]
+    RenewLeases(Vec<String>),
 }
 
 impl ApiAction {

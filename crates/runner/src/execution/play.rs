@@ -371,8 +371,11 @@ impl Run<'_> {
         });
         let remaining_plays = self.remaining_plays.iter().map(|name| format!("play {name}"));
         self.context.emit(&Event::Undone { steps: steps.chain(remaining_plays).collect() });
-        Failure::new(ExitCode::Interrupted, "interrupted; the step in progress was completed")
-            .hint("run the same command again to complete the remaining steps")
+        let mut hint = "run the same command again to complete the remaining steps".to_owned();
+        if self.transactions.has_open() {
+            hint.push_str("; until then, a node may stay cordoned, and its `after` hook pending");
+        }
+        Failure::new(ExitCode::Interrupted, "interrupted").hint(hint)
     }
 
     pub(crate) fn scope<'v>(&self, vars: &'v PlayVars) -> VarScope<'v> {

@@ -7,6 +7,7 @@ use k3sup_rs_cluster::protocol::ApiAction;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::{Value as Json, json};
 
+use super::heartbeats::Heartbeats;
 use super::judge::{self, Subject, Verified};
 use super::node::{Kind, Node, Setback};
 use super::stage::{Stage, StepFailure};
@@ -371,12 +372,13 @@ pub(crate) fn drive<'a>(
             let Some(kind) = group.first().map(|node| node.kind).filter(|_| stop.is_none()) else {
                 break;
             };
+            let heartbeats = Heartbeats::of(run, &group);
             let stage = Stage { run, play_state, caller: step, is_handler };
             let mut driver = Driver { stage, kind, nodes: group, stop: None };
             if kind == Kind::Rollback {
                 driver.roll_back_repairs().await?;
             } else {
-                driver.disrupt().await?;
+                Heartbeats::accompany(heartbeats, Box::pin(driver.disrupt())).await?;
             }
             nodes.extend(driver.nodes);
             stop = driver.stop;

@@ -7,6 +7,7 @@
 //! | `node`, `steps`, `stage` | Which steps apply to a node, their tasks, and how those run |
 //! | `judge` | Records the baseline, and verifies a node against it. `planner` makes its decisions |
 //! | `canary` | The order in which the agents get new settings |
+//! | `heartbeats` | Keeps a node's pods in their Services while its start takes long |
 //! | `drains` | Refuses a drain that can never complete |
 //! | `conditions` | Waits for replicated storage and the inventory's conditions |
 //! | `drop_ins` | Undoes the edits of the user's own files on a host |
@@ -27,6 +28,7 @@ mod domain;
 pub(crate) mod drains;
 mod driver;
 mod drop_ins;
+mod heartbeats;
 mod judge;
 mod metadata;
 mod node;
@@ -112,6 +114,11 @@ impl Transactions {
     /// Returns whether a change of `host` has yet to be judged.
     pub(crate) fn is_open(&self, host: &str) -> bool {
         self.open.values().any(|it| it.record.host == host)
+    }
+
+    /// Returns whether any node is being changed.
+    pub(crate) fn has_open(&self) -> bool {
+        !self.open.is_empty()
     }
 
     /// Returns whether the open transaction of the host at `index` has changed labels or taints.

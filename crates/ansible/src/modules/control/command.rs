@@ -170,7 +170,7 @@ fn plan_shell(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan,
     };
     let argv = vec![program, "-c".to_owned(), line];
     let spec = CommandSpec { argv, stdin, ..CommandSpec::default() };
-    plan(input, host_state, args, CommandInvocation { cmd, spec })
+    plan(input, host_state, args, CommandInvocation { spec, cmd })
 }
 
 fn script(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
