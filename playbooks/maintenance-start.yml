@@ -4,6 +4,14 @@
 - name: Run the hooks
   when: hooks is defined and hooks is mapping and role != 'loadbalancer'
   block:
+    # Otherwise the mistake would show only when the `before` hook has to be undone.
+    - name: Check the syntax of the after hook
+      command:
+        argv: [sh, -n]
+        stdin: "{{ hooks.after }}"
+      changed_when: false
+      check_mode: false
+      when: hooks.after is defined and k3sup_setting('hooks.run_on') == 'node'
     # The marker outlives a killed run, so that the next run still undoes what the `before` hook did.
     - name: Schedule the after hook
       copy:

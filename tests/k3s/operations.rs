@@ -70,6 +70,26 @@ fn snapshot_monitor_jobs_follow_the_setting() {
 }
 
 #[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_known_mistake_stops_a_command_before_its_node_is_touched() {
+    let lab = lab(1, 1, "");
+    lab.up(&[]);
+    let before = cluster(&lab)["nodes"]["agent1"].clone();
+    assert!(before.is_object());
+    let missing = r#"{"config": {"resolv-conf": "/etc/missing-resolv.conf"}}"#;
+    let output = lab.refused("replace", &["agent1", "-e", missing], 2);
+    assert!(output.contains("no node has left"), "{output}");
+    assert!(output.contains("missing-resolv.conf"), "{output}");
+    let flag = lab.dir.path().join("flag");
+    let hooks = serde_json::json!({
+        "hooks": { "before": format!("touch {}", flag.display()), "after": "echo 'done" },
+    });
+    let output = lab.refused("restart", &["agent1", "-e", &hooks.to_string()], 2);
+    assert!(output.contains("syntax of the after hook") && !flag.exists(), "{output}");
+    assert_eq!(cluster(&lab)["nodes"]["agent1"], before);
+}
+
+#[test]
 fn invalid_snapshot_settings_are_refused() {
     let lab = lab_for_refusals(1);
     lab.add_vars("    snapshot: {}\n");

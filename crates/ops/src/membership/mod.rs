@@ -325,6 +325,36 @@ async fn converge(context: &Context, inventory: Inventory) -> Result<bool, Failu
     Ok(outcome.summary.changed)
 }
 
+/// Runs [`converge`] in check mode, so that a mistake in `inventory` shows before a node has left.
+///
+/// A cluster with a broken node may fail that check for reasons that end when the node leaves. Only
+/// invalid input counts then, which is so unless the check `is_strict`.
+async fn rehearse(
+    context: &Context,
+    inventory: &Inventory,
+    is_strict: bool,
+) -> Result<(), Failure> {
+    if context.options.check {
+        return Ok(());
+    }
+    let context = context.with_options(|options| {
+        (options.check, options.diff, options.verbosity) = (true, false, 0);
+    });
+    let run = PlaybookRun::new(up::PLAYBOOK, Purpose::Up).on(inventory.clone()).validation_only();
+    let result = Box::pin(run.run(&context)).await;
+    let Err(failure) = result.and_then(|it| ensure_success(&it.summary, false)) else {
+        return Ok(());
+    };
+    match failure.code {
+        ExitCode::BadInput | ExitCode::Interrupted => Err(failure),
+        ExitCode::HostFailed | ExitCode::Refused if is_strict => {
+            let situation = "no node has left, because the inventory cannot be applied";
+            Err(failures::prefixed(situation, failure))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns an error if the playbooks ran in check mode and found changes.
 fn report_pending_changes(context: &Context, changed: bool) -> Result<(), Failure> {
     if context.options.check && changed {

@@ -6,7 +6,7 @@ use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::{
-    Fate, LeavingNode, assess_all, bad_input, converge, inventory_for, refused,
+    Fate, LeavingNode, assess_all, bad_input, converge, inventory_for, refused, rehearse,
     report_pending_changes,
 };
 use crate::kubernetes::require_other_api_server;
@@ -48,6 +48,7 @@ pub async fn remove_nodes(context: &Context, names: &[&str]) -> Result<RemoveOut
             for node in &mut nodes {
                 node.announce_volumes(context, Fate::Stranded).await?;
             }
+            rehearse(context, &remaining, false).await?;
             operation.begin(&question(&nodes, &inventory.cluster_name)).await?;
             let changed = leave_in_turn(context, inventory, nodes).await?;
             let has_updated = update_remaining(context, &remaining, names).await?;

@@ -9,7 +9,7 @@ use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::{
     Fate, LeavingNode, assess, bad_input, converge, install_only_on, inventory_for, node_metadata,
-    report_pending_changes,
+    rehearse, report_pending_changes,
 };
 use crate::kubernetes::require_other_api_server;
 use crate::operation::{Expectation, Operation, OperationRequest, OperationSpec};
@@ -88,6 +88,11 @@ async fn replace_node(
     if matches!(replacement, Replacement::Address(_)) && !node.volume_paths.is_empty() {
         Box::pin(leaving::refuse_outdated_files(context, &node.inventory, &target, &node.name))
             .await?;
+    }
+    // The successor of another name joins before a working node leaves.
+    if !matches!(replacement, Replacement::Host(_)) {
+        let works = node.reachable && (node.is_ready_agent || node.impact.healthy);
+        rehearse(context, &target, works).await?;
     }
     operation.begin(&question(&node, &replacement)).await?;
     let successor = other_host.unwrap_or(&request.node);

@@ -241,7 +241,8 @@ fn targets<'a>(run: &'a Run<'_>) -> impl Iterator<Item = &'a str> {
 /// Gives the hosts that one step of a command has set up their records.
 pub(super) async fn finish_step(run: &mut Run<'_>, envelope: &Envelope, has_succeeded: bool) {
     let is_up = has_phase(run, Phase::CheckBootstrap) && has_phase(run, Phase::ReadWorkloads);
-    if has_succeeded && is_up && matches!(envelope.spec.goal, Goal::Removed | Goal::Replaced) {
+    let has_applied = has_succeeded && is_up && !run.context.options.check;
+    if has_applied && matches!(envelope.spec.goal, Goal::Removed | Goal::Replaced) {
         envelope.state.lock().converged.extend(targets(run).map(str::to_owned));
     }
     if !run.changed || !envelope.is_recorded(run) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k3sup_rs_cluster::__private::Applications;
+use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{HttpRequest, Read, ReadResult};
 use k3sup_rs_cluster::view::ClusterView;
@@ -18,6 +19,8 @@ use crate::waiter::Waiter;
 
 /// The time in which the goal must show after the command's last step.
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// The time for which the last line of a replacement waits for pods that are starting.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT_MS: u64 = 15_000;
 
@@ -109,10 +112,29 @@ pub(in crate::envelope) async fn conclude(
     envelope: &Envelope,
     parts: [Option<String>; 2],
 ) {
-    let applications = api::applications(run).await.ok();
+    let mut applications = api::applications(run).await.ok();
+    // The pods that an earlier attempt has evicted are in no baseline of this one.
+    let mut waiter = Waiter::new("the applications", START_TIMEOUT, POLL_INTERVAL);
+    while envelope.spec.goal == Goal::Replaced
+        && let Some(reason) = applications.as_ref().and_then(starting_workload)
+        && waiter.retry(&*run.context, &reason).await.unwrap_or(false)
+    {
+        applications = api::applications(run).await.ok();
+    }
     let counts = applications.as_ref().and_then(describe_applications);
     let line = conclusion(parts.into_iter().chain([counts]));
     envelope.state.lock().conclusion = Some(run.context.masker.mask(&line));
+}
+
+/// Describes a workload whose first pod is still starting.
+fn starting_workload(applications: &Applications) -> Option<String> {
+    let is_starting = |it: &&WorkloadState| {
+        it.kind() != "Service"
+            && it.desired > 0
+            && it.ready_on.is_empty()
+            && it.cause() == WorkloadCause::Starting
+    };
+    applications.workloads.iter().find(is_starting).map(ToString::to_string)
 }
 
 /// Describes the servers that are not known to reject the old token.
