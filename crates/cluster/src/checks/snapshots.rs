@@ -1,10 +1,12 @@
 //! Checks that each server has a good snapshot in the expected location.
 
+use chrono::DateTime;
 use super::cluster_facts::ClusterFacts;
 use super::finding::{Check, Finding};
 use super::remedy::Remedy;
 use super::store::best_view;
 use super::text::format_duration;
+use crate::snapshots::schedule::Schedule;
 use crate::snapshots::ServerSnapshotStatus;
 
 /// Evaluates built-in servers by their own reports, and K3s servers by the snapshots found on them.
@@ -32,6 +34,11 @@ fn check_server(cluster: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Fi
     let confirmed_status = ServerSnapshotStatus { s3_error: None, ..status.clone() };
     let mut findings: Vec<Finding> =
         confirmed_status.warnings().into_iter().map(to_failure).collect();
+    if Schedule::parse(&status.schedule).is_ok_and(|it| it.next(&DateTime::UNIX_EPOCH).is_none()) {
+        let message = format!("no day matches the snapshot schedule `{}`", status.schedule);
+        let finding = Finding::warning(Check::Snapshots, value.clone(), message);
+        findings.push(finding.with_action(Remedy::manual("correct `snapshot.schedule`").then(Remedy::up())));
+    }
     if let Some(message) = &status.s3_error {
         let finding = Finding::warning(Check::Snapshots, value.clone(), message);
         findings.push(finding.with_action(Remedy::manual(
