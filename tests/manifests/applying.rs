@@ -168,6 +168,11 @@ pub(super) fn an_edit_that_pods_do_not_see_is_announced(lab: &Lab) {
     set_status_of_pod(lab, "app=reader", &run("containerd://1"));
     let pod = kubectl(lab, "get pods -o name -l app=reader");
     assert!(!up_with(lab, &objects("info", "b", 1), &[], 0).contains(advice));
+    let mut renamed = objects("info", "b", 1);
+    renamed[0]["data"] = json!({ "log-level": "info" });
+    let output = up_with(lab, &renamed, &[], 2);
+    assert_contains(&output, "without the key level, no new pod of Deployment reader");
+    assert_eq!(get(lab, "configmap level")["data"]["level"], "info");
     let edited = objects("debug", "b", 2);
     assert_contains(&up_with(lab, &edited, &["--check"], 7), advice);
     assert_contains(&up_with(lab, &edited, &[], 0), advice);

@@ -13,7 +13,7 @@ mod jobs;
 mod moves;
 mod planning;
 mod recovery;
-mod references;
+pub(crate) mod references;
 mod replacement;
 mod shutdown;
 mod webhooks;

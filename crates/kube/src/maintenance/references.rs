@@ -39,6 +39,12 @@ fn required(spec: &Json) -> BTreeSet<Reference<'_>> {
     references
 }
 
+/// Returns the keys that the pod `spec` requires of the object of this `kind` and `name`.
+pub(crate) fn required_keys<'a>(spec: &'a Json, kind: &str, name: &str) -> Vec<&'a str> {
+    let references = required(spec).into_iter();
+    references.filter(|it| it.kind == kind && it.name == name).map(|it| it.key).collect()
+}
+
 /// Describes the first object or key that the pod `spec` needs and `namespace` is known to lack.
 pub(super) async fn missing(client: &Client, namespace: &str, spec: &Json) -> Option<String> {
     let references = Vec::from_iter(required(spec));

@@ -7,6 +7,7 @@ use k3sup_rs_cluster::protocol::{ApiError, ApiVerb, ManifestSet};
 use serde_json::Value as Json;
 
 use super::charts::{self, Installation};
+use super::consequences::has_ready_daemon;
 use super::ledger::{Entry, Ledger};
 use super::planning::{dry_run, is_partial, unknown_kind, validate_alone};
 use super::pruning::{StaleObject, stale_objects};
@@ -144,12 +145,19 @@ async fn record<'a>(
     let mut pending = BTreeSet::new();
     let managed = desired.iter().filter(|it| it.left_alone.is_none());
     for object in managed.filter(|it| rollouts::is_followed(&it.name)) {
-        let is_edited = match find(client, &mut discovery, &object.name).await? {
+        let found = find(client, &mut discovery, &object.name).await?;
+        let has_daemons = found.as_ref().is_some_and(|(_, live)| has_ready_daemon(live));
+        let is_edited = match found {
             Some((_, live)) if object.has_detached_release(&live) => true,
             Some((path, live)) => changes_specification(client, &path, &live, object).await,
             None => !ledger.has_started(object),
         };
-        pending.extend(is_edited.then(|| object.name.qualified()));
+        if is_edited {
+            let entry = object.name.qualified();
+            // Its rollout would count as complete if the edit left it no node.
+            pending.extend(rollouts::stranded_entry(&entry).filter(|_| has_daemons));
+            pending.insert(entry);
+        }
     }
     rollouts::pending::record(client, &pending, &BTreeSet::new()).await?;
     Ok((desired, ledger))

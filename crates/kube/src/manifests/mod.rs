@@ -6,6 +6,7 @@
 pub(crate) mod applying;
 mod chart_settings;
 pub(crate) mod charts;
+mod consequences;
 mod dependents;
 mod display;
 mod handover;

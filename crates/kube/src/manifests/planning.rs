@@ -9,6 +9,7 @@ use k3sup_rs_cluster::protocol::{
 use serde_json::Value as Json;
 
 use super::charts::{self, JobState};
+use super::consequences::{self, Edit};
 use super::display::{comparable, sides};
 use super::ledger::{self, Ledger};
 use super::listing::prefetch;
@@ -121,21 +122,16 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     }
     report.changes.extend(releases.changes);
     report.warnings.extend(releases.warnings);
-    report.warnings.extend(Box::pin(outdated_pods(client, &comparisons)).await);
-    Ok(report)
-}
-
-/// Returns the warnings about the running pods that would miss an edit.
-async fn outdated_pods(client: &Client, comparisons: &[Comparison<'_>]) -> Vec<String> {
-    let mut edits = Vec::new();
-    for comparison in comparisons {
-        if let (Some(live), Ok((next, _))) = (&comparison.live, &comparison.result)
-            && live != next
-        {
-            edits.push((&comparison.desired.name, live, next));
-        }
+    let edits: Vec<Edit<'_>> = comparisons.iter().filter_map(Comparison::edit).collect();
+    // The manifests may be what repairs the API, so a failure of these reads must not stop them.
+    let effects = Box::pin(consequences::report(client, &edits, &stale, installs_charts));
+    let effects = effects.await.unwrap_or_default();
+    if effects.changes.is_empty() {
+        report.warnings.extend(Box::pin(readers::predict(client, &edits)).await.unwrap_or_default());
     }
-    readers::predict(client, &edits).await.unwrap_or_default()
+    report.changes.extend(effects.changes);
+    report.warnings.extend(effects.warnings);
+    Ok(report)
 }
 
 /// Returns the records that `install_once` needs, and the warnings about entries that lack it.
@@ -183,6 +179,11 @@ pub(super) fn without_diff(object: String, kind: ObjectChangeKind) -> ObjectChan
 }
 
 impl Comparison<'_> {
+    fn edit(&self) -> Option<Edit<'_>> {
+        let (next, _) = self.result.as_ref().ok()?;
+        Some(Edit { desired: self.desired, live: self.live.as_ref()?, next })
+    }
+
     fn change(
         &self,
         ledger: &Ledger,

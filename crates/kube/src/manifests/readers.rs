@@ -10,6 +10,7 @@ use k3sup_rs_cluster::protocol::{ApiError, ManifestSet};
 use serde::Deserialize as _;
 use serde_json::Value as Json;
 
+use super::consequences::Edit;
 use super::planning::dry_run;
 use super::unchanged::is_applied;
 use super::{Desired, charts, items, text};
@@ -153,14 +154,17 @@ async fn read_pods(
     Ok((pods, all))
 }
 
-/// Returns the warnings that would follow `edits`, each a live object and its next version.
+/// Returns the warnings that would follow `edits`.
 pub(super) async fn predict(
     client: &Client,
-    edits: &[(&ObjectName, &Json, &Json)],
+    edits: &[Edit<'_>],
 ) -> Result<Vec<String>, ApiError> {
     let (mut before, mut after) = (Contents::new(), Contents::new());
     let (mut namespaces, mut replaced) = (BTreeSet::new(), BTreeSet::new());
-    for &(name, live, next) in edits {
+    for &Edit { desired: Desired { name, .. }, live, next } in edits {
+        if live == next {
+            continue;
+        }
         if is_readable(name) {
             namespaces.insert(name.effective_namespace());
             before.insert(name.qualified(), live.clone());
