@@ -71,6 +71,8 @@ struct KernelCheck<'a> {
     has_bridge: bool,
     has_ipv6_nodes: bool,
     has_ipv6_logins: bool,
+    /// The interface of the default route of the host that is being checked.
+    uplink: Option<String>,
     warnings: BTreeSet<String>,
 }
 
@@ -91,11 +93,13 @@ pub(super) fn prepare(run: &mut Run<'_>) -> Result<(), Failure> {
         has_bridge: has_kubernetes && !any_has(&["cni", "config['flannel-backend']"], "none"),
         has_ipv6_nodes: any_has(&["node_ip", "config['cluster-cidr']"], ":"),
         has_ipv6_logins: any_has(&["ansible_host"], ":"),
+        uplink: None,
         warnings: BTreeSet::new(),
     };
     let mut host_vars = Vec::new();
     for (host, vars) in hosts.iter().filter(|(host, _)| !host.is_read_only) {
         let Some(facts) = host.facts else { continue };
+        check.uplink.clone_from(&facts.default_interface);
         let settings = check.settings(vars).map_err(|(variable, reason)| {
             let inventory = run.context.participation.map(|it| &it.envelope().inventory);
             let mark = inventory.and_then(|it| it.host(host.name)?.marks.get(variable));
@@ -215,6 +219,12 @@ impl KernelCheck<'_> {
         }
         if !self.has_kubernetes {
             return Ok(());
+        }
+        let mut interfaces = self.uplink.as_deref().into_iter().chain(["cni0", "flannel.1"]);
+        if number == Some(0)
+            && interfaces.any(|it| sets(key, &format!("net.ipv4.conf.{it}.forwarding")))
+        {
+            return Err(format!("`{key}: 0` {NO_FORWARDING}"));
         }
         if let Some((_, required)) =
             KUBELET_VALUES.into_iter().find(|it| sets(key, it.0) && number != Some(it.1))

@@ -55,6 +55,7 @@ fn the_hosts_follow_the_kernel_settings_of_their_groups_without_a_restart() {
 #[test]
 fn a_value_that_would_break_the_cluster_is_refused_before_any_change() {
     for (site, expected) in [
+        ("sysctl: {net.ipv4.conf.cni0.forwarding: 0}", "would cut the pods off"),
         ("sysctl: {net.ipv4.ip_forward: 0}", "`net.ipv4.ip_forward: 0` would cut the pods off"),
         ("sysctl: {net/ipv4/conf/all/forwarding: no}", "would cut the pods off"),
         ("sysctl: {'-net.ipv4.conf.*.forwarding': '0'}", "would cut the pods off"),
