@@ -109,6 +109,12 @@ pub(super) fn render(
 ) -> Result<RenderedText, String> {
     let rendered = engine.render(&template.text, vars).map_err(|error| {
         let (name, line) = (path.display(), error.line.map(|line| format!(":{line}")).unwrap_or_default());
+        // The error would quote the part of a password that looks like an expression.
+        let error = if template.secret {
+            "this line of the decrypted file is no valid template".to_owned()
+        } else {
+            error.to_string()
+        };
         format!("{name}{line}: {error}; if the file is not a template, list it as `{{src: …, template: false}}`")
     })?;
     if let Some(trace) = vars.outside().and_then(|context| context.trace()) {
