@@ -112,7 +112,7 @@ fn a_linked_drop_in_is_undone_without_a_loss(lab: &Lab) {
     // An edit in the first second of a node does not count as one.
     let later = std::time::SystemTime::now() + std::time::Duration::from_secs(5);
     std::fs::File::open(&target).unwrap().set_modified(later).unwrap();
-    let text = lab.refused("restart", &["--limit", "agent1", "--yes"], 2);
+    let text = lab.refused("restart", &["--limit", "agent1"], 2);
     assert!(text.contains("It is ready again") && text.contains("mine.yaml.rejected.2"), "{text}");
     assert_eq!(std::fs::read_link(rejected).unwrap(), target);
     let [restored, kept, earlier] =

@@ -50,16 +50,23 @@ impl DiffSide {
     }
 }
 
+/// The argument in which the runner passes the former settings that are known to be no secrets.
+pub const FORMER_VALUES: &str = "_k3sup_former_values";
+
 impl Diff {
     /// Masks the lines of both sides that `public` lacks. A private file may hold a secret that the
-    /// inventory no longer has, and which therefore cannot be recognised.
-    pub(super) fn mask_lines(&mut self, public: &str) {
+    /// inventory no longer has, and which therefore cannot be recognised. A line of YAML also stays if its
+    /// value is a switch, or part of the text of the `former_values`.
+    pub(super) fn mask_lines(&mut self, public: &str, former_values: &str) {
         let lines: BTreeSet<&str> = public.lines().map(str::trim_end).collect();
         let keys: BTreeSet<&str> = public.lines().filter_map(key_of).collect();
         let is_yaml = matches!(self.path.rsplit('.').next(), Some("yaml" | "yml"));
         let mask = |line: &str| {
             let text = line.trim_end();
-            if text.is_empty() || lines.contains(text) {
+            let is_known =
+                |value: &str| matches!(value, "true" | "false") || former_values.contains(value);
+            let is_harmless = is_yaml && yaml_value(text).is_some_and(is_known);
+            if text.is_empty() || lines.contains(text) || is_harmless {
                 return line.to_owned();
             }
             let key =
@@ -108,6 +115,13 @@ impl Diff {
 /// Returns the start of `line` up to its first `:` or `=`, including that character.
 fn key_of(line: &str) -> Option<&str> {
     line.split_inclusive([':', '=']).next().filter(|key| key.ends_with([':', '=']))
+}
+
+/// Returns the value of a line such as `key: value` or `- value`, without its quotes.
+fn yaml_value(line: &str) -> Option<&str> {
+    let after_key = || line.strip_prefix(key_of(line).filter(|it| is_yaml_key(it))?);
+    let value = line.trim_start().strip_prefix("- ").or_else(|| after_key()?.strip_prefix(' '))?;
+    Some(value.trim_matches(['"', '\'']))
 }
 
 fn is_yaml_key(key: &str) -> bool {

@@ -11,7 +11,7 @@ mod args;
 mod cluster;
 mod coerce;
 mod control;
-mod diff;
+pub(crate) mod diff;
 mod facts;
 mod files;
 mod host_commands;

@@ -1,13 +1,13 @@
 //! Checks that each server has a good snapshot in the expected location.
 
-use chrono::DateTime;
 use super::cluster_facts::ClusterFacts;
 use super::finding::{Check, Finding};
 use super::remedy::Remedy;
 use super::store::best_view;
 use super::text::format_duration;
-use crate::snapshots::schedule::Schedule;
 use crate::snapshots::ServerSnapshotStatus;
+use crate::snapshots::schedule::Schedule;
+use chrono::DateTime;
 
 /// Evaluates built-in servers by their own reports, and K3s servers by the snapshots found on them.
 pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
@@ -37,7 +37,9 @@ fn check_server(cluster: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Fi
     if Schedule::parse(&status.schedule).is_ok_and(|it| it.next(&DateTime::UNIX_EPOCH).is_none()) {
         let message = format!("no day matches the snapshot schedule `{}`", status.schedule);
         let finding = Finding::warning(Check::Snapshots, value.clone(), message);
-        findings.push(finding.with_action(Remedy::manual("correct `snapshot.schedule`").then(Remedy::up())));
+        findings.push(
+            finding.with_action(Remedy::manual("correct `snapshot.schedule`").then(Remedy::up())),
+        );
     }
     if let Some(message) = &status.s3_error {
         let finding = Finding::warning(Check::Snapshots, value.clone(), message);

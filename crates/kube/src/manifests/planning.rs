@@ -127,7 +127,9 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     let effects = Box::pin(consequences::report(client, &edits, &stale, installs_charts));
     let effects = effects.await.unwrap_or_default();
     if effects.changes.is_empty() {
-        report.warnings.extend(Box::pin(readers::predict(client, &edits)).await.unwrap_or_default());
+        report
+            .warnings
+            .extend(Box::pin(readers::predict(client, &edits)).await.unwrap_or_default());
     }
     report.changes.extend(effects.changes);
     report.warnings.extend(effects.warnings);

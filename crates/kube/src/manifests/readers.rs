@@ -155,10 +155,7 @@ async fn read_pods(
 }
 
 /// Returns the warnings that would follow `edits`.
-pub(super) async fn predict(
-    client: &Client,
-    edits: &[Edit<'_>],
-) -> Result<Vec<String>, ApiError> {
+pub(super) async fn predict(client: &Client, edits: &[Edit<'_>]) -> Result<Vec<String>, ApiError> {
     let (mut before, mut after) = (Contents::new(), Contents::new());
     let (mut namespaces, mut replaced) = (BTreeSet::new(), BTreeSet::new());
     for &Edit { desired: Desired { name, .. }, live, next } in edits {

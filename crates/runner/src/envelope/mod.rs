@@ -198,6 +198,13 @@ impl Envelope {
         self.state.lock().conclusion.clone()
     }
 
+    /// Returns the values that the last run has applied and that are certainly no secrets, a line each.
+    pub(crate) fn former_public_values(&self) -> String {
+        let state = self.state.lock();
+        let inputs = state.history.applied.iter().flat_map(|it| &it.inputs);
+        inputs.filter_map(applied::Input::public_value).collect::<Vec<_>>().join("\n")
+    }
+
     /// Notes that `hosts` have left the run because a task for the manifests has failed.
     pub(crate) fn blame_manifests(&self, hosts: Vec<String>) {
         self.state.lock().stopped_by_manifests.extend(hosts);

@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use k3sup_rs_ansible::__private::FORMER_VALUES;
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::modules::{LocalTree, ModuleInput, TreeFile, split_script_line};
 use k3sup_rs_ansible::playbook::program::TaskStep;
@@ -164,6 +165,10 @@ pub(super) fn supply_template(
             mode.pop();
             mode.push('0');
         }
+    }
+    if let Some(participation) = context.participation.filter(|_| context.options.diff) {
+        let values = participation.envelope().former_public_values();
+        input.args.insert(FORMER_VALUES.to_owned(), values.into());
     }
     input.local_mode = tree::file_mode(Path::new(&template_file.file.name));
     let encoding = input.args.get("output_encoding").and_then(Json::as_str);

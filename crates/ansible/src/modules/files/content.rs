@@ -12,7 +12,7 @@ use k3sup_rs_core::secret::Secret;
 use sha1::Digest as _;
 
 use crate::modules::args::Attributes;
-use crate::modules::diff::{Diff, DiffSide};
+use crate::modules::diff::{Diff, DiffSide, FORMER_VALUES};
 use crate::modules::types::{
     HostState, LocalFile, ModuleInput, ModulePlan, PlanError, unexpected_response,
 };
@@ -143,7 +143,8 @@ pub(crate) fn plan_over(
             (before(host_state, &desired, existing)?, desired.content.diff_side());
         let mut diff = Diff { path: desired.path.clone(), before, after };
         if existing.is_some_and(is_private) && matches!(diff.before, DiffSide::Text(_)) {
-            diff.mask_lines(&diff.after.display_text());
+            let former = input.args.get(FORMER_VALUES).and_then(serde_json::Value::as_str);
+            diff.mask_lines(&diff.after.display_text(), former.unwrap_or_default());
         }
         plan.diffs.push(diff);
     }

@@ -238,7 +238,7 @@ fn mask_host_lines(input: &ModuleInput, diff: &mut Diff, old: String) {
     let added: Vec<&str> = new.lines().filter(|line| is_given && !kept.contains(line)).collect();
     let added = added.join("\n");
     diff.before = DiffSide::Text(old);
-    diff.mask_lines(&added);
+    diff.mask_lines(&added, "");
 }
 
 fn has_secret(input: &ModuleInput) -> bool {

@@ -73,6 +73,10 @@ impl Input {
         }
     }
 
+    pub(super) fn public_value(&self) -> Option<&str> {
+        self.value.as_deref()
+    }
+
     /// Returns the name of the variable to which the input belongs.
     fn variable(&self) -> &str {
         self.name.split(['.', '[']).next().unwrap_or_default()
