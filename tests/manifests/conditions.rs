@@ -96,6 +96,7 @@ fn check_restarts(lab: &Lab) {
         assert_contains(&refusal, problem);
     }
     let option = refusal.split("add `-e ").nth(1).and_then(|it| it.split('`').next()).unwrap();
+    assert_contains(option, "default/gate");
     assert_contains(&lab.refused("restart", &["-e", option], 0), "`maintenance_ignore` accepts");
 
     for (keys, expected) in [

@@ -64,7 +64,11 @@ pub(super) async fn problems(
         // The items of a list need not have a kind.
         let name = ObjectName { kind: kind.clone(), ..ObjectName::of(object) };
         let deviation = deviation(object, entry, &schemas)?;
-        Some(ConditionProblem::new(&name.name, format!("{name} {deviation}")))
+        let qualified = format!("{}/{}", name.namespace, name.name);
+        Some(ConditionProblem::new(
+            qualified.trim_start_matches('/'),
+            format!("{name} {deviation}"),
+        ))
     };
     Ok(objects.iter().filter_map(problem).collect())
 }

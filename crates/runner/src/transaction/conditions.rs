@@ -65,7 +65,8 @@ impl ConditionSettings {
 
     /// Returns whether the user accepts `problem` of the condition `state`.
     pub fn ignores(&self, state: &ConditionState, problem: &ConditionProblem) -> bool {
-        let names = [ALL, state.name.as_str(), problem.name.as_str()];
+        let unqualified = problem.name.rsplit('/').next().unwrap_or_default();
+        let names = [ALL, state.name.as_str(), problem.name.as_str(), unqualified];
         self.ignored.iter().any(|it| names.iter().any(|name| name.eq_ignore_ascii_case(it)))
     }
 }
