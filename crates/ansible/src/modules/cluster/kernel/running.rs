@@ -1,5 +1,7 @@
 //! Compares the running kernel with the inventory, and plans the modules to load and the values to set.
 
+use std::collections::BTreeSet;
+
 use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read};
 use k3sup_rs_core::yaml::did_you_mean;
 
@@ -91,6 +93,17 @@ fn plain_parameters(args: &Args) -> impl Iterator<Item = (&str, String)> {
 
 fn is_same_value(first: &str, second: &str) -> bool {
     first.split_whitespace().eq(second.split_whitespace())
+        || number_set(first).is_some_and(|it| number_set(second) == Some(it))
+}
+
+/// Parses a list such as `80,8080-8082`. The kernel sorts such a list, and joins its ranges.
+fn number_set(list: &str) -> Option<BTreeSet<u16>> {
+    let mut numbers = BTreeSet::new();
+    for item in list.split(',').map(str::trim) {
+        let (first, last) = item.split_once('-').unwrap_or((item, item));
+        numbers.extend(first.parse::<u16>().ok()?..=last.parse().ok()?);
+    }
+    Some(numbers)
 }
 
 /// Returns the read of the kernel's state, unless `args` ask for nothing.
@@ -225,5 +238,16 @@ fn warn_about_boot(plan: &mut ModulePlan, args: &Args, report: &Report, is_openr
         {
             plan.warn(format!("{file} gives `{name}` another value at boot; delete it there"));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_same_value;
+
+    #[test]
+    fn a_list_of_ports_equals_the_ranges_that_the_kernel_prints() {
+        assert!(is_same_value("80,8080-8082", "8080,8081,8082,80"));
+        assert!(!is_same_value("8080-8082", "8080,8082") && !is_same_value("-1", "1"));
     }
 }
