@@ -160,6 +160,14 @@ pub(super) fn the_configuration_of_a_pod_is_deleted_after_the_pod(lab: &Lab) {
     up_with(lab, &[config_map("generated"), pod.clone()], &[], 0);
     assert_contains(&up_with(lab, &[pod], &[], 0), "is not pruned: the pod reader still uses it");
     get(lab, "configmap generated");
+    let mut template = job("nightly");
+    template["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
+        json!([{ "configMapRef": { "name": "generated" } }, { "secretRef": { "name": "typo" } }]);
+    let spec = json!({ "schedule": "0 0 1 1 *", "jobTemplate": { "spec": template["spec"] } });
+    let output =
+        up_with(lab, &[object("batch/v1", "CronJob", "nightly", json!({ "spec": spec }))], &[], 0);
+    assert_contains(&output, "is not pruned: the CronJob nightly still uses it");
+    assert_contains(&output, "cannot start without the Secret typo");
     up(lab, "manifests: []", &[], 0);
     assert_absent(lab, "configmap generated");
 }

@@ -45,6 +45,11 @@ pub(crate) fn required_keys<'a>(spec: &'a Json, kind: &str, name: &str) -> Vec<&
     references.filter(|it| it.kind == kind && it.name == name).map(|it| it.key).collect()
 }
 
+/// Returns the kind and the name of each object that the pod `spec` requires.
+pub(crate) fn required_objects(spec: &Json) -> BTreeSet<(&'static str, &str)> {
+    required(spec).into_iter().map(|it| (it.kind, it.name)).collect()
+}
+
 /// Describes the first object or key that the pod `spec` needs and `namespace` is known to lack.
 pub(super) async fn missing(client: &Client, namespace: &str, spec: &Json) -> Option<String> {
     let references = Vec::from_iter(required(spec));

@@ -9,13 +9,13 @@ use super::pruning::StaleObject;
 use super::{Desired, items, readers, text};
 use crate::discovery::ObjectName;
 use crate::health::list;
-use crate::maintenance::references::required_keys;
+use crate::maintenance::references::{required_keys, required_objects};
 use crate::objects::{Node, Pod};
 use crate::workloads::CONTROLLERS;
 use crate::workloads::placement::selects;
 use crate::{Client, escape};
 
-/// An existing object of the manifests, before and after the run.
+/// An object of the manifests, before and after the run. It is null before if it is new.
 pub(super) struct Edit<'a> {
     pub(super) desired: &'a Desired<'a>,
     pub(super) live: &'a Json,
@@ -32,6 +32,7 @@ impl Edit<'_> {
 pub(super) async fn report(
     client: &Client,
     edits: &[Edit<'_>],
+    desired: &[Desired<'_>],
     stale: &[StaleObject],
     installs_charts: bool,
 ) -> Result<ManifestReport, ApiError> {
@@ -40,8 +41,12 @@ pub(super) async fn report(
         let Desired { name, .. } = edit.desired;
         let warning = match (name.group(), name.kind.as_str()) {
             ("batch", "Job") => failed_job(name, edit.live),
+            ("batch", "CronJob") if edit.changes("/spec") => {
+                report.warnings.extend(blocking_job(edit).map(|it| edit.desired.message(&it)));
+                if installs_charts { None } else { missing_object(client, edit, desired).await? }
+            }
             ("apps", "DaemonSet") => stranding(client, edit).await?,
-            ("apps", "Deployment" | "StatefulSet") => undone_scaling(client, edit).await?,
+            ("apps", "Deployment" | "StatefulSet") => unmeant_scaling(client, edit).await?,
             _ if readers::is_readable(name) => {
                 let Some(problem) = lost_key(client, edit, edits, stale).await? else { continue };
                 if installs_charts {
@@ -72,6 +77,40 @@ fn failed_job(name: &ObjectName, job: &Json) -> Option<String> {
     ))
 }
 
+/// A Job that cannot start never ends, and correcting its `CronJob` does not reach it.
+fn blocking_job(edit: &Edit<'_>) -> Option<String> {
+    let job = edit.live.pointer("/status/active/0/name")?.as_str()?;
+    (text(edit.next, "/spec/concurrencyPolicy") == "Forbid").then(|| {
+        format!(
+            "no new Job starts while the earlier one is active; if that is stuck, run `kubectl -n {} delete job {job}`",
+            edit.desired.name.effective_namespace()
+        )
+    })
+}
+
+/// No rollout shows that the pods of a `CronJob` cannot start.
+async fn missing_object(
+    client: &Client,
+    edit: &Edit<'_>,
+    desired: &[Desired<'_>],
+) -> Result<Option<String>, ApiError> {
+    let namespace = edit.desired.name.effective_namespace();
+    let spec = edit.next.pointer("/spec/jobTemplate/spec/template/spec");
+    for (kind, name) in spec.map(required_objects).unwrap_or_default() {
+        let (qualified, collection) = (format!("{kind} {namespace}/{name}"), kind.to_lowercase());
+        let path =
+            format!("/api/v1/namespaces/{}/{collection}s/{}", escape(namespace), escape(name));
+        if desired.iter().all(|it| it.name.qualified() != qualified)
+            && client.find::<Json>(&path).await?.is_none()
+        {
+            return Ok(Some(format!(
+                "its pods cannot start without the {kind} {name}, which is neither in the manifests nor in the cluster"
+            )));
+        }
+    }
+    Ok(None)
+}
+
 /// The controller of a `DaemonSet` deletes all pods at once from the nodes that it no longer selects.
 async fn stranding(client: &Client, edit: &Edit<'_>) -> Result<Option<String>, ApiError> {
     let moves = edit.changes("/spec/template/spec/nodeSelector")
@@ -88,9 +127,14 @@ pub(super) fn has_ready_daemon(object: &Json) -> bool {
     object.pointer("/status/numberReady").is_some_and(|it| it != 0)
 }
 
-async fn undone_scaling(client: &Client, edit: &Edit<'_>) -> Result<Option<String>, ApiError> {
-    if !edit.changes("/spec/replicas") || edit.desired.object.pointer("/spec/replicas").is_none() {
+async fn unmeant_scaling(client: &Client, edit: &Edit<'_>) -> Result<Option<String>, ApiError> {
+    let replicas = edit.live.pointer("/spec/replicas").and_then(Json::as_u64);
+    let Some(replicas) = replicas.filter(|_| edit.changes("/spec/replicas")) else {
         return Ok(None);
+    };
+    if edit.desired.object.pointer("/spec/replicas").is_none() {
+        let warning = format!("without `replicas`, it is scaled from {replicas} pods to 1");
+        return Ok(edit.next.pointer("/spec/replicas").map(|_| warning));
     }
     let name = &edit.desired.name;
     let namespace = escape(name.effective_namespace());

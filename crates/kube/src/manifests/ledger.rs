@@ -34,7 +34,7 @@ pub(super) struct Entry {
     pub(super) digest: Option<String>,
     /// Whether the inventory's entry had `install_once`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    install_once: bool,
+    pub(super) install_once: bool,
     /// Whether `up` has created such an object, and has yet to find its installation finished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) installing: bool,

@@ -124,7 +124,7 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     report.warnings.extend(releases.warnings);
     let edits: Vec<Edit<'_>> = comparisons.iter().filter_map(Comparison::edit).collect();
     // The manifests may be what repairs the API, so a failure of these reads must not stop them.
-    let effects = Box::pin(consequences::report(client, &edits, &stale, installs_charts));
+    let effects = Box::pin(consequences::report(client, &edits, &desired, &stale, installs_charts));
     let effects = effects.await.unwrap_or_default();
     if effects.changes.is_empty() {
         report
@@ -183,7 +183,7 @@ pub(super) fn without_diff(object: String, kind: ObjectChangeKind) -> ObjectChan
 impl Comparison<'_> {
     fn edit(&self) -> Option<Edit<'_>> {
         let (next, _) = self.result.as_ref().ok()?;
-        Some(Edit { desired: self.desired, live: self.live.as_ref()?, next })
+        Some(Edit { desired: self.desired, live: self.live.as_ref().unwrap_or(&Json::Null), next })
     }
 
     fn change(

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use super::dependents::{self, HELM_POLICY, HELM_RELEASE, Metadata, PartialObject};
 use super::ledger::Ledger;
-use super::references::pod_that_needs;
+use super::references::{pod_that_needs, workload_that_needs};
 use super::{Desired, FIELD_MANAGER, items, text, uid};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
@@ -136,7 +136,9 @@ pub(super) async fn stale_objects(
             super::find(client, &mut discovery, &entry.name).await?.unwrap_or_default();
         let fate = if live.is_null() || staying.contains(&uid(&live)) {
             Fate::Forget
-        } else if let Some(source) = ledger.possible_source(empty_sources, &entry.name) {
+        } else if let Some(source) = ledger.possible_source(empty_sources, &entry.name)
+            && !entry.install_once
+        {
             Fate::Postpone(source.message.clone())
         } else {
             let reason = entry.reason_to_keep().or_else(|| reason_to_keep(&live, &[FIELD_MANAGER]));
@@ -168,8 +170,13 @@ pub(super) async fn stale_objects(
     }
     // The old pods of a rollout keep serving until the new ones work, and may have to restart.
     for object in stale.iter_mut().filter(|object| object.is_deleted()) {
-        if let Some(pod) = pod_that_needs(client, &ObjectName::of(&object.live), &leaving).await? {
-            object.fate = Fate::Postpone(format!("the pod {pod} still uses it"));
+        let name = ObjectName::of(&object.live);
+        let user = match pod_that_needs(client, &name, &leaving).await? {
+            Some(pod) => Some(format!("pod {pod}")),
+            None => Box::pin(workload_that_needs(client, &name, &leaving, desired)).await?,
+        };
+        if let Some(user) = user {
+            object.fate = Fate::Postpone(format!("the {user} still uses it"));
         }
     }
     Ok(stale)

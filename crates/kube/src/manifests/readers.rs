@@ -159,7 +159,7 @@ pub(super) async fn predict(client: &Client, edits: &[Edit<'_>]) -> Result<Vec<S
     let (mut before, mut after) = (Contents::new(), Contents::new());
     let (mut namespaces, mut replaced) = (BTreeSet::new(), BTreeSet::new());
     for &Edit { desired: Desired { name, .. }, live, next } in edits {
-        if live == next {
+        if live == next || live.is_null() {
             continue;
         }
         if is_readable(name) {

@@ -5,9 +5,14 @@ use std::collections::BTreeSet;
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
-use super::{text, uid};
+use super::{Desired, text, uid};
 use crate::discovery::ObjectName;
+use crate::health::list;
 use crate::{Client, escape};
+
+/// The workloads that may have no pod at the moment, each with its API.
+const IDLE_KINDS: [(&str, &str); 3] =
+    [("CronJob", "batch/v1"), ("Deployment", "apps/v1"), ("StatefulSet", "apps/v1")];
 
 /// Returns a pod that refers to `object`, unless it has ended or its UID is among the `leaving`.
 pub(super) async fn pod_that_needs(
@@ -27,6 +32,36 @@ pub(super) async fn pod_that_needs(
             && pod.get("spec").is_some_and(|spec| refers_to(spec, object))
     });
     Ok(pod.map(|pod| text(pod, "/metadata/name").to_owned()))
+}
+
+/// Returns a workload whose next pod refers to `object`, as `Kind name`. For those among the `desired`
+/// objects, the manifest counts.
+pub(super) async fn workload_that_needs(
+    client: &Client,
+    object: &ObjectName,
+    leaving: &BTreeSet<String>,
+    desired: &[Desired<'_>],
+) -> Result<Option<String>, ApiError> {
+    if fields_for(&object.kind).is_empty() || !object.group().is_empty() {
+        return Ok(None);
+    }
+    for (kind, api) in IDLE_KINDS {
+        let (namespace, collection) = (escape(&object.namespace), kind.to_lowercase());
+        let path = format!("/apis/{api}/namespaces/{namespace}/{collection}s");
+        for live in list::<Json>(client, &path).await? {
+            let name = text(&live, "/metadata/name");
+            let qualified = format!("{kind} {}/{name}", object.namespace);
+            let is_its_manifest =
+                |it: &&Desired<'_>| it.left_alone.is_none() && it.name.qualified() == qualified;
+            let next = desired.iter().find(is_its_manifest).map_or(&live, |it| &it.object);
+            if !leaving.contains(&uid(&live))
+                && next.get("spec").is_some_and(|spec| refers_to(spec, object))
+            {
+                return Ok(Some(format!("{kind} {name}")));
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the fields, at any depth of a pod's specification, that name an object of `kind`.
