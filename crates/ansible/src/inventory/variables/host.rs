@@ -121,7 +121,11 @@ impl HostChecker<'_> {
             if problems.invalid.is_empty() {
                 values.extend(value.map(|value| (assignment.variable.name, value)));
             }
-            if assignment.variable.strictness == Strictness::Warning {
+            // Such hooks are meant for us, and a node must not be disrupted without them.
+            let has_command = |key: &&str| assignment.value.get(*key).is_some_and(Json::is_string);
+            let has_hook =
+                assignment.variable.name == "hooks" && ["before", "after"].iter().any(has_command);
+            if assignment.variable.strictness == Strictness::Warning && !has_hook {
                 if let Some(problem) = problems.invalid.first() {
                     let name = format!("{INVALID_PREFIX}{}", assignment.variable.name);
                     check.changed.insert(name, Var::Plain(problem.message.as_str().into()));

@@ -164,6 +164,12 @@ fn invalid_values_are_refused_at_their_position() {
 }
 
 #[test]
+fn hooks_with_a_command_are_never_skipped_for_a_mistake() {
+    let errors = error_report(&k3s("hooks: {before: a, run_on: localhost}"));
+    assert!(errors.contains("is not `node` or `control`"), "{errors}");
+}
+
+#[test]
 fn variables_without_effect_cause_warnings() {
     let cluster = "k3s_cluster: {children: {server: {hosts: {s1: }}}, vars: {";
     let cases = [
