@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::json;
 
 use super::{
-    assert_absent, assert_contains, claim, config_map, create, get, object, owned_by, send,
+    assert_absent, assert_contains, claim, config_map, create, get, job, object, owned_by, send,
     set_status_of_pod, up, up_with, workload, write,
 };
 use crate::support::kubernetes::kubectl;

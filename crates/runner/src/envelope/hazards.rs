@@ -57,7 +57,10 @@ pub(super) async fn check(
     }
     let restarting = plan.nodes.get("restart").filter(|_| is_whole && run.cluster.has_kubernetes());
     if let Some(restarting) = restarting {
-        Box::pin(arguments::check(run, restarting)).await?;
+        let workloads = applications.map_or(&[][..], |it| &it.workloads);
+        let mut ports = workloads.iter().flat_map(|it| it.ports.keys().chain(&it.local_ports));
+        let has_node_ports = ports.any(|it| it.ip().is_unspecified());
+        Box::pin(arguments::check(run, restarting, has_node_ports)).await?;
     }
     Ok(())
 }

@@ -95,9 +95,10 @@ impl Policy {
         harms
     }
 
-    /// Judges a port of a Service that was open before.
+    /// Judges a port of a Service that was open before. The rules of kube-proxy outlast its restart, so
+    /// this is an outage already.
     pub(super) fn port_harm(self, message: String) -> Harm {
-        self.harm(message, RECOVERY_TIME, Some(FAULT_TIME))
+        self.harm(message, RECOVERY_TIME, Some(SILENCE_TIME))
     }
 
     /// Judges an API server that rejects an earlier token. A second look rules out a passing error.

@@ -1,8 +1,10 @@
 //! Refuses the settings of Kubernetes components that would do their harm before a verification could
 //! notice it. It compares the inventory with the nodes' files, so it needs no record of an earlier run.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use k3sup_rs_cluster::__private::ComponentSettings;
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
@@ -24,6 +26,7 @@ const CONTROLLERS: &str = "kube-controller-manager-arg";
 
 const ROOT_DIR: &str = "root-dir";
 const PROXY_MODE: &str = "proxy-mode";
+const NODE_PORT_ADDRESSES: &str = "nodeport-addresses";
 const GRACE_PERIOD: &str = "node-monitor-grace-period";
 const LEASE_DURATION: &str = "node-lease-duration-seconds";
 const REPORT_FREQUENCY: &str = "node-status-report-frequency";
@@ -46,13 +49,16 @@ enum Hazard {
     ProxyMode,
     /// A node whose heartbeat comes after the grace period keeps leaving all Services.
     LateHeartbeats,
+    /// kube-proxy closes the node ports at once on a node that has no address in the networks.
+    NodePortAddresses,
 }
 
 /// The key of each component's arguments in `config`, one of its settings, and the hazard of that. The
 /// limits with which a kubelet would end its pods are in [`kubelet`].
-const HAZARDS: [(&str, &str, Hazard); 6] = [
+const HAZARDS: [(&str, &str, Hazard); 7] = [
     (KUBELET, ROOT_DIR, Hazard::KubeletDirectory),
     (PROXY, PROXY_MODE, Hazard::ProxyMode),
+    (PROXY, NODE_PORT_ADDRESSES, Hazard::NodePortAddresses),
     (CONTROLLERS, GRACE_PERIOD, Hazard::LateHeartbeats),
     (KUBELET, LEASE_DURATION, Hazard::LateHeartbeats),
     (KUBELET, REPORT_FREQUENCY, Hazard::LateHeartbeats),
@@ -112,7 +118,11 @@ impl NodeChange {
 }
 
 /// Fails if the new settings of the `restarting` nodes would harm the cluster.
-pub(super) async fn check(run: &mut Run<'_>, restarting: &[String]) -> Result<(), Failure> {
+pub(super) async fn check(
+    run: &mut Run<'_>,
+    restarting: &[String],
+    has_node_ports: bool,
+) -> Result<(), Failure> {
     let nodes = node_changes(run, restarting).await;
     for (key, setting, hazard) in HAZARDS {
         let is_changed = |node: &&NodeChange| {
@@ -125,6 +135,8 @@ pub(super) async fn check(run: &mut Run<'_>, restarting: &[String]) -> Result<()
             Hazard::KubeletDirectory => check_root_dir(run, &changed).await?,
             Hazard::ProxyMode => check_proxy_mode(run, &changed).await?,
             Hazard::LateHeartbeats => check_heartbeats(&nodes)?,
+            Hazard::NodePortAddresses if has_node_ports => check_node_ports(run, &changed)?,
+            Hazard::NodePortAddresses => {}
         }
     }
     let mut restarts = Vec::new();
@@ -234,6 +246,38 @@ fn check_heartbeats(nodes: &[NodeChange]) -> Result<(), Failure> {
         .into())
 }
 
+/// Fails if one of `nodes` would serve its node ports at none of its addresses.
+fn check_node_ports(run: &Run<'_>, nodes: &[&NodeChange]) -> Result<(), Failure> {
+    for node in nodes {
+        let Some(facts) = run.hosts.get(node.index).and_then(HostRun::facts) else { continue };
+        let addresses = facts.machine.nics.iter().flat_map(|it| &it.addresses).map(|it| it.address);
+        let [_, after] = node.component(PROXY);
+        let networks = after.items(NODE_PORT_ADDRESSES).unwrap_or_default();
+        if excludes_all(&networks, &addresses.collect::<Vec<_>>()) {
+            let message = format!(
+                "with `{NODE_PORT_ADDRESSES}`, the node ports of {} would close, because it has no address in {}",
+                node.name,
+                networks.join(", ")
+            );
+            let step = format!("add a network of {} to `{NODE_PORT_ADDRESSES}`", node.name);
+            let message = run.context.masker.mask(&message);
+            return Err(Refusal::new(message, Remedy::manual(step).then_again())
+                .or(Remedy::again_with("--keep-changes").to("close those ports"))
+                .nothing_changed()
+                .into());
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `networks` are all prefixes, unlike `primary`, and contain none of the `addresses`.
+fn excludes_all(networks: &[String], addresses: &[IpAddr]) -> bool {
+    let excludes = |network: &String| {
+        network.parse::<IpNet>().is_ok_and(|it| !addresses.iter().any(|own| it.contains(own)))
+    };
+    !networks.is_empty() && !addresses.is_empty() && networks.iter().all(excludes)
+}
+
 /// Fails if one of `nodes` lacks the program of its new mode of kube-proxy.
 async fn check_proxy_mode(run: &mut Run<'_>, nodes: &[&NodeChange]) -> Result<(), Failure> {
     let mut refusal = None;
@@ -300,4 +344,19 @@ async fn lacks(context: &RunContext<'_>, host: &mut HostRun, path: String) -> bo
         host.read_uncached(context, user.as_deref(), read).await,
         Ok(Ok(ReadResult::Path(None)))
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_ports_close_only_if_no_network_has_an_address_of_the_node() {
+        for (networks, expected) in
+            [("198.51.100.0/24", true), ("198.51.100.0/24,192.0.2.0/24", false), ("primary", false)]
+        {
+            let list: Vec<String> = networks.split(',').map(str::to_owned).collect();
+            assert_eq!(excludes_all(&list, &[[192, 0, 2, 1].into()]), expected, "{networks}");
+        }
+    }
 }
