@@ -64,6 +64,20 @@ pub(super) async fn report(
     Ok(report)
 }
 
+/// Returns the advice for an `object` that cannot be edited, after a semicolon.
+pub(super) fn replacement_advice(name: &ObjectName, object: &Json) -> String {
+    if items(object, "/spec/volumeClaimTemplates").is_empty() {
+        return "; to replace the object, rename it in the manifest, or delete it with kubectl"
+            .to_owned();
+    }
+    format!(
+        "; to replace it while its pods keep running, run `kubectl -n {} delete statefulset {} --cascade=orphan`. \
+         Its existing claims keep their size until you edit them. Do not rename it, which would give it new, empty claims",
+        name.effective_namespace(),
+        name.name
+    )
+}
+
 /// A Job may fail long after the run that has created it.
 fn failed_job(name: &ObjectName, job: &Json) -> Option<String> {
     let mut conditions = items(job, "/status/conditions").iter();
@@ -213,6 +227,14 @@ mod tests {
             let workload = json!({ "spec": { "replicas": replicas, "template": { "spec": pod } } });
             assert_eq!(needed_key(&workload, &name, &["a"]), expected, "{workload}");
         }
+    }
+
+    #[test]
+    fn a_stateful_set_with_claims_is_not_advised_to_take_another_name() {
+        let name = ObjectName { name: "db".to_owned(), ..ObjectName::default() };
+        let set = json!({ "spec": { "volumeClaimTemplates": [{}] } });
+        assert!(replacement_advice(&name, &set).contains("delete statefulset db --cascade=orphan"));
+        assert!(replacement_advice(&name, &json!({})).contains("rename it in the manifest"));
     }
 
     #[test]

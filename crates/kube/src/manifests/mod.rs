@@ -115,8 +115,7 @@ impl<'a> Desired<'a> {
         let predecessor =
             stale.iter().find(|old| old.is_deleted() && old.name.kind == self.name.kind);
         let advice = if is_immutable(error) {
-            "; to replace the object, rename it in the manifest, or delete it with kubectl"
-                .to_owned()
+            consequences::replacement_advice(&self.name, &self.object)
         } else if message.contains("duplicate entries for key") {
             "; remove the repeated entry, which server-side apply does not accept".to_owned()
         } else if let Some(old) = predecessor.filter(|_| error.message.contains("already")) {
