@@ -347,7 +347,7 @@ async fn rehearse(
     };
     match failure.code {
         ExitCode::BadInput | ExitCode::Interrupted => Err(failure),
-        ExitCode::HostFailed | ExitCode::Refused if is_strict => {
+        code if is_strict && (code == ExitCode::HostFailed || code == ExitCode::Refused) => {
             let situation = "no node has left, because the inventory cannot be applied";
             Err(failures::prefixed(situation, failure))
         }
