@@ -104,6 +104,10 @@ fn only_the_encrypted_variables_of_a_file_are_masked() {
     project.encrypt("host_vars/server1.yaml", "snapshot: {schedule: hush-schedule}\n");
     let output = project.run("up --check", &[], 5);
     assert!(output.contains("is not a schedule") && !output.contains("hush-"), "{output}");
+
+    project.encrypt("host_vars/server1.yaml", "login: 'k9{{hushed}}a'\ntls_san: '{{ login }}'\n");
+    let output = project.run("up --check", &[], 5);
+    assert!(output.contains("is no valid template") && !output.contains("hushed"), "{output}");
 }
 
 #[test]

@@ -296,6 +296,12 @@ impl HostChecker<'_> {
             .map(String::as_str)
             .filter(|name| self.vars.get(name).is_none() || (*name == ALL_FACTS && !self.has_facts))
             .partition(|name| is_known_later(name));
+        if let Some(variable) = missing.iter().find_map(|name| self.encrypted_variable_with(name)) {
+            let reason = format!("the encrypted variable `{variable}` is no valid template");
+            let hint = "if its braces are text, write the value as `{% raw %}…{% endraw %}`";
+            problems.invalid.push(finding(&reason).hint(hint));
+            return;
+        }
         let is_blamed = |name: &&str| {
             undefined
                 .names
@@ -333,6 +339,16 @@ impl HostChecker<'_> {
                 diagnostic
             });
         }
+    }
+
+    /// Returns a decrypted variable that contains `name`, which may be the part of a password between braces.
+    fn encrypted_variable_with(&self, name: &str) -> Option<String> {
+        let context = self.vars.outside()?;
+        self.vars.iter().find_map(|(variable, var)| {
+            let Var::Sensitive { value, template: true } = var else { return None };
+            let decrypted = context.vault_values_in(&value.to_string());
+            decrypted.iter().any(|it| it.expose().contains(name)).then(|| variable.to_owned())
+        })
     }
 
     /// Returns the cause of an undefined value, if it lies in the template of another variable.
