@@ -104,10 +104,41 @@ fn only_the_encrypted_variables_of_a_file_are_masked() {
     project.encrypt("host_vars/server1.yaml", "snapshot: {schedule: hush-schedule}\n");
     let output = project.run("up --check", &[], 5);
     assert!(output.contains("is not a schedule") && !output.contains("hush-"), "{output}");
+}
 
-    project.encrypt("host_vars/server1.yaml", "login: 'k9{{hushed}}a'\ntls_san: '{{ login }}'\n");
-    let output = project.run("up --check", &[], 5);
-    assert!(output.contains("is no valid template") && !output.contains("hushed"), "{output}");
+#[test]
+#[ignore = "needs sops: run `cargo xtask test`"]
+fn no_error_quotes_a_password_that_looks_like_a_template() {
+    let project = Project::new();
+    let refuses = |line: &str, case: &str| {
+        let mut command =
+            project.0.command(line.split(' ').chain(["-i", project.0.inventory_path()]));
+        project.with_tools(&mut command);
+        let output = command.output().unwrap();
+        let text = shown(&output);
+        assert!(!output.status.success() && text.contains("{% raw %}"), "{case}: {text}");
+        assert!(!text.contains("hushed"), "{case}: {text}");
+    };
+    project.sh("echo '- {hosts: localhost, gather_facts: false, tasks: [debug: {msg: \"{{ login }}\"}]}' >show.yaml");
+    let passwords = [
+        "k9{{hushed}}a",
+        "{{hushed}}",
+        "k9{%hushed",
+        "k9{{1|hushed}}a",
+        "k9{{1 is hushed}}",
+        "k9{{hushed()}}",
+        "k9{{lookup(\"hushed\")}}",
+        "${#k9{{hushed}}",
+    ];
+    for password in passwords {
+        project.encrypt("extra.yaml", &format!("login: '{password}'\n"));
+        refuses("play show.yaml -e @extra.yaml", password);
+    }
+    project.encrypt("a.j2", "k9{%hushed\n");
+    refuses(r#"up --check -e {"files":[{"src":"a.j2","dest":"/etc/a"}]}"#, "a file");
+    project.encrypt("host_vars/server1.yaml", "login: 'k9{{hushed}}a'\n");
+    project.0.add_vars("    tls_san: '{{ login }}'\n");
+    refuses("up --check", "a setting");
 }
 
 #[test]

@@ -26,6 +26,7 @@ pub mod __private {
     pub use crate::inventory::variables::node_settings::intended_value;
     pub use crate::inventory::variables::stages::secret_items;
     pub use crate::modules::diff::FORMER_VALUES;
+    pub use crate::template::decrypted::file_error;
 
     /// Decrypts the files that SOPS has encrypted.
     pub mod sops {

@@ -168,6 +168,14 @@ pub fn has_defined_switch(engine: &Engine, vars: &Vars, text: &str) -> bool {
         && engine.condition(&format!("{path} is defined and {path} is not none"), vars) == Ok(true)
 }
 
+/// A template that prints `{#`.
+const ESCAPED_COMMENT_START: &str = "{{ '{#' }}";
+
+/// Reverses [`escape_shell_lengths`].
+pub(super) fn unescape_shell_lengths(text: &str) -> String {
+    text.replace(ESCAPED_COMMENT_START, "{#")
+}
+
 /// Escapes the shell's `${#name}`, at which Jinja would start a comment.
 pub fn escape_shell_lengths(text: &str) -> String {
     if text.starts_with(HEADER) {
@@ -177,7 +185,7 @@ pub fn escape_shell_lengths(text: &str) -> String {
     while let Some((before, tag)) = rest.find('{').and_then(|index| rest.split_at_checked(index)) {
         escaped.push_str(before);
         if let Some(after) = tag.strip_prefix("{#").filter(|_| before.ends_with('$')) {
-            escaped.push_str("{{ '{#' }}");
+            escaped.push_str(ESCAPED_COMMENT_START);
             rest = after;
             continue;
         }

@@ -66,12 +66,14 @@ pub(crate) struct UndefinedValue {
     pub(crate) names: Vec<String>,
     /// The innermost variable whose own template failed, and the message of that failure.
     pub(crate) variable: Option<(String, String)>,
+    /// Whether a decrypted template has used the value, so that its name is secret.
+    pub(crate) is_concealed: bool,
 }
 
 impl Cause {
     fn undefined(name: Option<&str>) -> Self {
         let names = name.into_iter().map(str::to_owned).collect();
-        Self::Undefined(Box::new(UndefinedValue { names, variable: None }))
+        Self::Undefined(Box::new(UndefinedValue { names, ..UndefinedValue::default() }))
     }
 
     /// Returns the cause of a minijinja error. minijinja gives names only in its detail text.
@@ -79,7 +81,9 @@ impl Cause {
         let source = std::error::Error::source(error);
         if let Some(own) = source.and_then(|source| source.downcast_ref::<RenderError>()) {
             return match &own.cause {
-                Some(Self::Undefined(_)) if secret => Some(Self::undefined(None)),
+                Some(Self::Undefined(value)) if secret && !value.is_concealed => {
+                    Some(Self::undefined(None))
+                }
                 cause => cause.clone(),
             };
         }
@@ -135,6 +139,26 @@ impl RenderError {
         }
     }
 
+    /// Returns the error of a decrypted template, without any text or name from it.
+    pub(super) fn concealed(self) -> Self {
+        // That error names only a variable that exists.
+        if self.kind == ErrorKind::NotYetKnown {
+            return self;
+        }
+        let undefined = UndefinedValue { is_concealed: true, ..UndefinedValue::default() };
+        let cause = self.undefined_value().map(|_| Cause::Undefined(Box::new(undefined)));
+        let problem = match self.kind {
+            ErrorKind::Undefined => "uses an undefined variable",
+            ErrorKind::Syntax => "has a syntax error",
+            ErrorKind::NotYetKnown | ErrorKind::Other => "cannot be evaluated",
+        };
+        let message = format!(
+            "the decrypted text is a template that {problem}; if its braces are text, enclose them in \
+             `{{% raw %}}…{{% endraw %}}`"
+        );
+        Self { message, cause, ..self }
+    }
+
     /// Attributes the error to the template of the variable `name`.
     pub(super) fn in_variable(mut self, name: &str) -> Self {
         if let Some(Cause::Undefined(value)) = &mut self.cause {
@@ -149,6 +173,7 @@ impl RenderError {
             (&mut self.cause, earlier.undefined_value())
         {
             value.names.extend_from_slice(&origin.names);
+            value.is_concealed |= origin.is_concealed;
             value.variable = origin.variable.clone().or(value.variable.take());
             self.message = format!("{} ({earlier})", self.message);
         }

@@ -8,6 +8,7 @@ use minijinja::Error;
 use minijinja::value::{Value, ValueKind};
 use serde_json::Value as Json;
 
+use super::decrypted::conceal;
 use super::engine::OMIT;
 use super::environment::{LimitedOutput, PRINTED_VALUES};
 use super::error::{Cause, ErrorKind, RenderError};
@@ -56,7 +57,9 @@ pub(super) fn has_template(text: &str) -> bool {
 /// Evaluates the templates in `json`. An undefined part is an error.
 pub(super) fn evaluate_json(scope: &TemplateScope, json: &Json) -> Result<Value, RenderError> {
     match json {
-        Json::String(text) if has_template(text) => evaluate_text(scope, text),
+        Json::String(text) if has_template(text) => {
+            conceal(scope, text, evaluate_text(scope, text))
+        }
         Json::Array(items) => {
             let mut escaped = Vec::with_capacity(items.len());
             for item in items {

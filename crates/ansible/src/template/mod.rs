@@ -14,6 +14,7 @@
 //! Does not depend on files, hosts or playbooks.
 
 mod condition;
+pub(crate) mod decrypted;
 #[doc(hidden)]
 pub mod detection;
 mod encoding;

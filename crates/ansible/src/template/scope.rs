@@ -85,6 +85,14 @@ impl RenderState {
         self.undefined_cause.lock().take();
     }
 
+    /// Removes what the recorded errors quote from their templates.
+    pub(super) fn conceal_errors(&self) {
+        for recorded in [&self.failure, &self.undefined_cause] {
+            let mut recorded = recorded.lock();
+            *recorded = recorded.take().map(RenderError::concealed);
+        }
+    }
+
     /// Records why a value is undefined, for the error that its use causes.
     pub(super) fn add_undefined_cause(&self, cause: RenderError) {
         self.undefined_cause.lock().get_or_insert(cause);

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use k3sup_rs_ansible::__private::FORMER_VALUES;
+use k3sup_rs_ansible::__private::{FORMER_VALUES, file_error};
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::modules::{LocalTree, ModuleInput, TreeFile, split_script_line};
 use k3sup_rs_ansible::playbook::program::TaskStep;
@@ -148,6 +148,7 @@ pub(super) fn supply_template(
         context.engine.render_as(&template_file.file.text, vars, syntax)
     };
     let rendered = rendered.map_err(|error| {
+        let error = file_error(error, input.secrets.contains("content"));
         let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
         let message = format!("{}{line}: {error}", template_file.file.name);
         Box::new(ItemOutcome::from_template_error(

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::__private::sops;
+use k3sup_rs_ansible::__private::{file_error, sops};
 use k3sup_rs_ansible::template::{Engine, RenderedText, Vars};
 use k3sup_rs_core::fs::expand_home;
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
@@ -108,13 +108,8 @@ pub(super) fn render(
     template: &RenderedText,
 ) -> Result<RenderedText, String> {
     let rendered = engine.render(&template.text, vars).map_err(|error| {
+        let error = file_error(error, template.secret);
         let (name, line) = (path.display(), error.line.map(|line| format!(":{line}")).unwrap_or_default());
-        // The error would quote the part of a password that looks like an expression.
-        let error = if template.secret {
-            "this line of the decrypted file is no valid template".to_owned()
-        } else {
-            error.to_string()
-        };
         format!("{name}{line}: {error}; if the file is not a template, list it as `{{src: …, template: false}}`")
     })?;
     if let Some(trace) = vars.outside().and_then(|context| context.trace()) {

@@ -296,10 +296,12 @@ impl HostChecker<'_> {
             .map(String::as_str)
             .filter(|name| self.vars.get(name).is_none() || (*name == ALL_FACTS && !self.has_facts))
             .partition(|name| is_known_later(name));
-        if let Some(variable) = missing.iter().find_map(|name| self.encrypted_variable_with(name)) {
-            let reason = format!("the encrypted variable `{variable}` is no valid template");
-            let hint = "if its braces are text, write the value as `{% raw %}…{% endraw %}`";
-            problems.invalid.push(finding(&reason).hint(hint));
+        if undefined.is_concealed {
+            if self.has_facts || later.is_empty() {
+                problems
+                    .invalid
+                    .push(finding(&self.nested_cause(undefined).unwrap_or(error.message)));
+            }
             return;
         }
         let is_blamed = |name: &&str| {
@@ -331,24 +333,28 @@ impl HostChecker<'_> {
             let host = self.vars.host().unwrap_or_default();
             let diagnostic = finding(&format!("on {host}, {reason}"));
             problems.invalid.push(if self.has_facts {
-                diagnostic.hint(
-                    "a fact that is not available can be given with `-e`, such as \
-                     `-e '{ansible_eth1: {ipv4: {address: 192.0.2.11}}}'`",
-                )
+                diagnostic.hint(self.missing_fact_hint(&reason))
             } else {
                 diagnostic
             });
         }
     }
 
-    /// Returns a decrypted variable that contains `name`, which may be the part of a password between braces.
-    fn encrypted_variable_with(&self, name: &str) -> Option<String> {
-        let context = self.vars.outside()?;
-        self.vars.iter().find_map(|(variable, var)| {
-            let Var::Sensitive { value, template: true } = var else { return None };
-            let decrypted = context.vault_values_in(&value.to_string());
-            decrypted.iter().any(|it| it.expose().contains(name)).then(|| variable.to_owned())
-        })
+    /// Returns the advice for a template that needs a fact that the host lacks.
+    fn missing_fact_hint(&self, reason: &str) -> String {
+        let interfaces =
+            self.engine.evaluate(&"{{ ansible_interfaces | join(', ') }}".into(), self.vars);
+        match interfaces.ok().filter(|_| reason.contains("ipv4") || reason.contains("ipv6")) {
+            Some(names) => {
+                format!(
+                    "name an interface that has an address; the host has {}",
+                    names.value.as_str().unwrap_or_default()
+                )
+            }
+            None => "a fact that is not available can be given with `-e`, such as \
+                     `-e '{ansible_eth1: {ipv4: {address: 192.0.2.11}}}'`"
+                .to_owned(),
+        }
     }
 
     /// Returns the cause of an undefined value, if it lies in the template of another variable.
