@@ -193,6 +193,15 @@ impl Variable {
         Self { strictness: Strictness::Warning, ..self }
     }
 
+    /// Returns whether an invalid `value` may be meant for the user's own playbooks. A record is meant for us if it
+    /// has text in one of our keys that have no default, such as the command of a hook.
+    pub(super) fn tolerates(&self, value: &Json) -> bool {
+        let is_given =
+            |key: &Self| key.default.is_none() && value.get(key.name).is_some_and(Json::is_string);
+        let is_ours = matches!(self.form, Form::Record(keys) if keys.iter().any(is_given));
+        self.strictness == Strictness::Warning && !is_ours
+    }
+
     pub(super) const fn identity(self) -> Self {
         Self { strictness: Strictness::Identity, roles: ALL_ROLES, ..self }
     }

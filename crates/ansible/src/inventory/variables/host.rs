@@ -8,7 +8,7 @@ use serde_json::{Map, Value as Json};
 
 use super::super::k3s_ansible::GIVEN_NODE_NAME;
 use super::address::Endpoint;
-use super::description::{Form, NodeKind, Strictness, Variable, alternatives};
+use super::description::{Form, NodeKind, Variable, alternatives};
 use super::facts::ALL_FACTS;
 use super::input::{Input, contains_template, is_template};
 use super::node_settings::{CONFIG, DATASTORE_SETTING, NAME_SETTING, merge};
@@ -121,11 +121,7 @@ impl HostChecker<'_> {
             if problems.invalid.is_empty() {
                 values.extend(value.map(|value| (assignment.variable.name, value)));
             }
-            // Such hooks are meant for us, and a node must not be disrupted without them.
-            let has_command = |key: &&str| assignment.value.get(*key).is_some_and(Json::is_string);
-            let has_hook =
-                assignment.variable.name == "hooks" && ["before", "after"].iter().any(has_command);
-            if assignment.variable.strictness == Strictness::Warning && !has_hook {
+            if assignment.variable.tolerates(&assignment.value) {
                 if let Some(problem) = problems.invalid.first() {
                     let name = format!("{INVALID_PREFIX}{}", assignment.variable.name);
                     check.changed.insert(name, Var::Plain(problem.message.as_str().into()));
