@@ -56,7 +56,7 @@ pub const FORMER_VALUES: &str = "_k3sup_former_values";
 impl Diff {
     /// Masks the lines of both sides that `public` lacks. A private file may hold a secret that the
     /// inventory no longer has, and which therefore cannot be recognised. A line of YAML also stays if its
-    /// value is a switch, or part of the text of the `former_values`.
+    /// value is a switch, or one of the `former_values`.
     pub(super) fn mask_lines(&mut self, public: &str, former_values: &str) {
         let lines: BTreeSet<&str> = public.lines().map(str::trim_end).collect();
         let keys: BTreeSet<&str> = public.lines().filter_map(key_of).collect();
@@ -64,7 +64,7 @@ impl Diff {
         let mask = |line: &str| {
             let text = line.trim_end();
             let is_known =
-                |value: &str| matches!(value, "true" | "false") || former_values.contains(value);
+                |value: &str| matches!(value, "true" | "false") || has_words(former_values, value);
             let is_harmless = is_yaml && yaml_value(text).is_some_and(is_known);
             if text.is_empty() || lines.contains(text) || is_harmless {
                 return line.to_owned();
@@ -110,6 +110,16 @@ impl Diff {
             .header(&title("before", &self.before), &title("after", &self.after))
             .to_string()
     }
+}
+
+/// Returns whether `value` occurs in `text` as a whole: as a line, an item of a list, or the value of a flag.
+fn has_words(text: &str, value: &str) -> bool {
+    let is_boundary = |next: Option<char>| next.is_none_or(|it| "\n \"',=[]{}".contains(it));
+    text.match_indices(value).any(|(start, _)| {
+        let (before, rest) = text.split_at(start);
+        is_boundary(before.chars().next_back())
+            && is_boundary(rest.split_at(value.len()).1.chars().next())
+    })
 }
 
 /// Returns the start of `line` up to its first `:` or `=`, including that character.
