@@ -189,9 +189,8 @@ pub(crate) async fn token_findings(run: &mut Run<'_>, purpose: SurveyPurpose) ->
         run.context.masker.add_token(&token.password);
     }
     if let Err(failure) = survey.check_configured(&run.fleet.token) {
-        let action = "remove `token` from the inventory, or set it to what `k3sup-rs token \
-             show` prints";
-        findings.push(finding(Severity::Bad, failure.message, Remedy::manual(action)));
+        let remedy = Remedy::manual(survey::CORRECT_THE_TOKEN);
+        findings.push(finding(Severity::Bad, failure.message, remedy));
     }
     for host in &run.hosts {
         let name = host.name().to_owned();

@@ -110,6 +110,10 @@ fn conclude(servers: &[ServerTokens], reply: ServerReply) -> TokenState {
     }
 }
 
+/// The advice for an inventory whose token is not the cluster's.
+pub(super) const CORRECT_THE_TOKEN: &str =
+    "remove `token` (or k3s-ansible's `k3s_token`), or set it to what `k3sup-rs token show` prints";
+
 impl TokenSurvey {
     pub(super) fn new(servers: &[ServerTokens], reply: ServerReply) -> Self {
         let state = conclude(servers, reply);
@@ -149,14 +153,13 @@ impl TokenSurvey {
             return Err(Refusal::new(message, remedy).into());
         }
         let message = if !is_same_password {
-            "`token` in the inventory is not the token that the servers have"
+            "the token in the inventory is not the token that the servers have"
         } else if hashes.is_some_and(|(configured, actual)| configured != actual) {
-            "`token` in the inventory has the hash of another CA than the servers'"
+            "the token in the inventory has the hash of another CA than the servers'"
         } else {
             return Ok(());
         };
-        let remedy =
-            Remedy::manual("remove `token`, or set it to what `k3sup-rs token show` prints");
+        let remedy = Remedy::manual(CORRECT_THE_TOKEN);
         Err(Refusal::new(message, remedy.then_again())
             .or(Remedy::run("token rotate").to("change the cluster's token"))
             .into())
