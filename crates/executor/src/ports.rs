@@ -144,8 +144,20 @@ fn owner_of(inode: u64) -> PortListener {
         let pids = processes.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         pids.into_iter().find(holds_socket)
     });
-    let command = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/comm")).ok());
-    PortListener { pid, process: command.map(|name| name.trim().to_owned()) }
+    // Some builds of K3s run their components as child processes.
+    let is_k3s =
+        |pid: &u32| command_of(*pid).is_some_and(|name| name.starts_with("k3s-") || name == "k3s");
+    let pid = pid.map(|pid| parent_of(pid).filter(is_k3s).unwrap_or(pid));
+    PortListener { pid, process: pid.and_then(command_of) }
+}
+
+fn command_of(pid: u32) -> Option<String> {
+    Some(fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim().to_owned())
+}
+
+fn parent_of(pid: u32) -> Option<u32> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -171,6 +183,31 @@ mod tests {
         }
         assert!(!is_reachable("127.0.0.1", port, 2_000).await);
         assert!(listener("localhost", port).is_err());
+    }
+
+    #[test]
+    fn the_port_of_a_child_of_k3s_belongs_to_k3s() {
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = socket.local_addr().unwrap().port();
+        // The shell takes the name of K3s, and leaves the socket to its child.
+        let script = "printf k3s-server >/proc/$$/comm; exec 3<&0; cat <&2 >/dev/null & exec 0<&- 3<&-; echo; wait";
+        let (end, input) = std::os::unix::net::UnixStream::pair().unwrap();
+        let mut shell = Command::new("sh")
+            .args(["-c", script])
+            .stdin(std::os::fd::OwnedFd::from(socket))
+            .stdout(Stdio::piped())
+            .stderr(std::os::fd::OwnedFd::from(input))
+            .spawn()
+            .unwrap();
+        shell.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        // A process that another test is just starting may hold the socket too, for a moment.
+        let is_k3s = |_| {
+            std::thread::sleep(Duration::from_millis(10));
+            listener("127.0.0.1", port).unwrap().unwrap().pid == Some(shell.id())
+        };
+        assert!((0..500).any(is_k3s));
+        drop(end);
+        shell.wait().unwrap();
     }
 
     #[test]
