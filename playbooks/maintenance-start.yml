@@ -12,6 +12,15 @@
       changed_when: false
       check_mode: false
       when: hooks.after is defined and k3sup_setting('hooks.run_on') == 'node'
+    - name: Check the syntax of the after hook on the control node
+      command:
+        argv: [sh, -n]
+        stdin: "{{ hooks.after }}"
+      changed_when: false
+      check_mode: false
+      delegate_to: localhost
+      become: false
+      when: hooks.after is defined and k3sup_setting('hooks.run_on') == 'control'
     # The marker outlives a killed run, so that the next run still undoes what the `before` hook did.
     - name: Schedule the after hook
       copy:

@@ -81,11 +81,12 @@ fn a_known_mistake_stops_a_command_before_its_node_is_touched() {
     assert!(output.contains("no node has left"), "{output}");
     assert!(output.contains("missing-resolv.conf"), "{output}");
     let flag = lab.dir.path().join("flag");
-    let hooks = serde_json::json!({
-        "hooks": { "before": format!("touch {}", flag.display()), "after": "echo 'done" },
-    });
-    let output = lab.refused("restart", &["agent1", "-e", &hooks.to_string()], 2);
-    assert!(output.contains("syntax of the after hook") && !flag.exists(), "{output}");
+    for place in ["node", "control"] {
+        let before = format!("touch {}", flag.display());
+        let hooks = serde_json::json!({ "hooks": { "before": before, "after": "echo 'done", "run_on": place } });
+        let output = lab.refused("restart", &["agent1", "-e", &hooks.to_string()], 2);
+        assert!(output.contains("syntax of the after hook") && !flag.exists(), "{output}");
+    }
     assert_eq!(cluster(&lab)["nodes"]["agent1"], before);
 }
 
