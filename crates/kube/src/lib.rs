@@ -40,7 +40,8 @@ pub mod __private {
         Cordons, abandon_maintenance, lasting_budgets, resume_applications, stop_applications,
     };
     pub use crate::manifests::applying::rollout_entries;
-    pub use crate::node_metadata::successors::{Successor, save_node_metadata};
+    pub use crate::manifests::references::pod_spec;
+    pub use crate::node_metadata::successors::{Successor, forget_successor, save_node_metadata};
     pub use crate::rollouts::{PACKAGED_DNS, failure_entry, replacement_note, stranded_entry};
     pub use crate::workloads::readmission::part_of;
 }

@@ -249,6 +249,14 @@ pub async fn save_node_metadata(
     Ok(record.describe())
 }
 
+/// Deletes the record of the node `name`, whose replacement was given up.
+pub async fn forget_successor(client: &Client, name: &str) -> Result<(), ApiError> {
+    if retry(|| is_expected(client, name)).await? {
+        retry(|| store(client, name, None)).await?;
+    }
+    Ok(())
+}
+
 /// Returns whether a successor of the node `name` has yet to take its place.
 pub(crate) async fn is_expected(client: &Client, name: &str) -> Result<bool, ApiError> {
     Ok(read(client).await?.contains_key(name))

@@ -3,7 +3,8 @@
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_kube::__private::{Successor, save_node_metadata};
+use k3sup_rs_kube::__private::{Successor, forget_successor, save_node_metadata};
+use k3sup_rs_kube::Client;
 use k3sup_rs_runner::address::NodeLocation;
 
 use super::LeavingNode;
@@ -38,6 +39,19 @@ pub(super) async fn save(
     }
 }
 
+/// Deletes what an abandoned replacement has saved for `nodes`, so that their drains count on no successor. The
+/// removal may be what repairs the API, and without an API there is no drain.
+pub(super) async fn discard(context: &Context, inventory: &Inventory, nodes: &[LeavingNode]) {
+    if context.options.check || !kubernetes::is_enabled(inventory) {
+        return;
+    }
+    for node in nodes.iter().filter(|node| node.reachable) {
+        if let Ok(client) = connect(context, node).await {
+            drop(forget_successor(&client, &node.node).await);
+        }
+    }
+}
+
 /// Returns the name of the node of `host`, if that can differ from its name in the inventory.
 async fn node_name(context: &Context, inventory: &Inventory, host: &Host) -> Option<String> {
     let connector = context.connector(inventory).ok()?;
@@ -53,10 +67,13 @@ async fn store(
     node: &LeavingNode,
     successor: &Successor,
 ) -> Result<Vec<String>, Failure> {
-    let inventory = node.reachable_inventory();
-    let connector = context.connector(&inventory)?;
-    let client = kubernetes::connect(&inventory, &connector).await?;
+    let client = connect(context, node).await?;
     save_node_metadata(&client, &node.node, successor, context.options.check)
         .await
         .map_err(|error| Failure::new(ExitCode::HostFailed, error.to_string()))
+}
+
+async fn connect(context: &Context, node: &LeavingNode) -> Result<Client, Failure> {
+    let inventory = node.reachable_inventory();
+    kubernetes::connect(&inventory, &context.connector(&inventory)?).await
 }

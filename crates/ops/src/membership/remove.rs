@@ -6,8 +6,8 @@ use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::{
-    Fate, LeavingNode, assess_all, bad_input, converge, inventory_for, refused, rehearse,
-    report_pending_changes,
+    Fate, LeavingNode, assess_all, bad_input, converge, inventory_for, node_metadata, refused,
+    rehearse, report_pending_changes,
 };
 use crate::kubernetes::require_other_api_server;
 use crate::operation::{OperationRequest, OperationSpec};
@@ -50,6 +50,7 @@ pub async fn remove_nodes(context: &Context, names: &[&str]) -> Result<RemoveOut
             }
             rehearse(context, &remaining, false).await?;
             operation.begin(&question(&nodes, &inventory.cluster_name)).await?;
+            Box::pin(node_metadata::discard(context, inventory, &nodes)).await;
             let changed = leave_in_turn(context, inventory, nodes).await?;
             let has_updated = update_remaining(context, &remaining, names).await?;
             report_pending_changes(context, changed || has_updated)?;
