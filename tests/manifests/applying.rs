@@ -3,7 +3,7 @@
 use serde_json::{Value as Json, json};
 
 use super::{
-    assert_absent, assert_contains, config_map, create, get, job, object, owned_by, send,
+    assert_absent, assert_contains, claim, config_map, create, get, job, object, owned_by, send,
     set_pod_status, set_status_of_pod, up, up_with, workload, write,
 };
 use crate::support::Lab;
@@ -147,6 +147,56 @@ pub(super) fn ordinary_edits_succeed(lab: &Lab) {
     after[1]["spec"]["serviceName"] = "other".into();
     assert_contains(&up_with(lab, &after, &[], 2), "to replace the object, rename it");
     get(lab, "service entry");
+}
+
+pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
+    let selector = json!({ "spec": { "selector": { "app": "front" }, "ports": [{ "port": 80 }] } });
+    let mut store = workload("StatefulSet", "store");
+    store["spec"]["volumeClaimTemplates"] = json!([claim("data")]);
+    let mut objects = vec![
+        store,
+        workload("Deployment", "front"),
+        object("v1", "Service", "front", selector),
+        claim("photos"),
+    ];
+    up_with(lab, &objects, &[], 0);
+
+    let mut worker = workload("Deployment", "front");
+    worker["metadata"]["name"] = "worker".into();
+    let route = json!({ "spec": { "defaultBackend": { "service": { "name": "frnot", "port": { "number": 80 } } } } });
+    let quota = object(
+        "v1",
+        "ResourceQuota",
+        "cap",
+        json!({ "spec": { "hard": { "limits.memory": "9Gi" } } }),
+    );
+    let added = [
+        worker,
+        object("networking.k8s.io/v1", "Ingress", "front", route),
+        quota,
+        claim("pictures"),
+    ];
+    let output = up_with(lab, &[&objects[..3], &added].concat(), &["--check"], 7);
+    for expected in [
+        "will get a share of the requests for Deployment front",
+        "without the Service frnot",
+        "without `resources.limits.memory`",
+        "If it replaces PersistentVolumeClaim photos",
+    ] {
+        assert_contains(&output, expected);
+    }
+
+    // The advice for a larger claim keeps the pod.
+    let pod = || kubectl(lab, "get pod store-0 -o jsonpath={.metadata.uid}");
+    kubectl(lab, "wait --for create pod/store-0 --timeout 2m");
+    let before = pod();
+    objects[0]["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"] =
+        "2Gi".into();
+    let refusal = up_with(lab, &objects, &[], 2);
+    kubectl(lab, refusal.split('`').find_map(|it| it.strip_prefix("kubectl ")).expect(&refusal));
+    up_with(lab, &objects, &[], 0);
+    assert_eq!(pod(), before);
+    kubectl(lab, "delete statefulset/store deployment/front service/front --wait=false");
 }
 
 pub(super) fn an_edit_that_pods_do_not_see_is_announced(lab: &Lab) {

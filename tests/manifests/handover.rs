@@ -57,6 +57,12 @@ pub(super) fn marked_objects_are_only_created(lab: &Lab) {
     let output = up_marked(lab, &[coloured("added", "white")], false, &[]);
     assert_contains(&output, "owned has left the inventory, but is kept: it was installed once");
     assert_eq!([colour(lab, "owned"), colour(lab, "added")], ["green", "white"]);
+
+    // An empty file postpones no decision about an object that would be kept anyway.
+    up_marked(lab, &[coloured("added", "white")], true, &[]);
+    write(lab, "once.json", "");
+    let output = up(lab, "manifests: [{src: once.json, install_once: true}]", &[], 0);
+    assert_contains(&output, "added has left the inventory, but is kept");
 }
 
 pub(super) fn an_installation_stays_correctable_until_it_serves(lab: &Lab) {

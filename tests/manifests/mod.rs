@@ -44,6 +44,7 @@ fn the_cluster_follows_the_manifests() {
         applying::an_entry_sets_the_default_namespace(fresh()),
         applying::warnings_and_missing_namespaces_are_reported(fresh()),
         applying::ordinary_edits_succeed(fresh()),
+        applying::the_plan_names_what_valid_objects_would_do(fresh()),
         applying::a_secret_stays_masked_once_the_inventory_has_lost_it(fresh()),
         applying::an_edit_that_pods_do_not_see_is_announced(fresh()),
         applying::a_second_run_changes_nothing(fresh()),

@@ -167,7 +167,7 @@ pub(super) fn the_configuration_of_a_pod_is_deleted_after_the_pod(lab: &Lab) {
     let output =
         up_with(lab, &[object("batch/v1", "CronJob", "nightly", json!({ "spec": spec }))], &[], 0);
     assert_contains(&output, "is not pruned: the CronJob nightly still uses it");
-    assert_contains(&output, "cannot start without the Secret typo");
+    assert_contains(&output, "cannot work without the Secret typo");
     up(lab, "manifests: []", &[], 0);
     assert_absent(lab, "configmap generated");
 }

@@ -84,6 +84,17 @@ struct ResourceList {
     resources: Vec<Resource>,
 }
 
+/// Returns the path of the objects of a built-in `kind` in `namespace`. Its plural must end in a plain "s".
+pub(crate) fn collection_path(api_version: &str, kind: &str, namespace: &str) -> String {
+    let (version, collection) = (version_path(api_version), escape(&kind.to_lowercase()));
+    format!("{version}/namespaces/{}/{collection}s", escape(namespace))
+}
+
+/// Returns the path of one object of such a kind.
+pub(crate) fn object_path(api_version: &str, kind: &str, namespace: &str, name: &str) -> String {
+    format!("{}/{}", collection_path(api_version, kind, namespace), escape(name))
+}
+
 /// Returns the path below which `api_version` is served.
 pub fn version_path(api_version: &str) -> String {
     match api_version.split_once('/') {

@@ -24,6 +24,7 @@ pub fn run_scenarios(cluster: &mut Cluster, release: &str, versions: [&str; 2]) 
         a_corrected_image_replaces_the_pod_of_a_stateful_set(cluster),
         a_failure_ends_with_its_exemption_or_its_manifest(cluster),
         a_port_that_no_longer_matches_its_service_fails(cluster),
+        a_worker_that_shares_a_service_fails_until_the_selector_is_narrowed(cluster),
         a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster),
         the_advice_for_localhost_and_a_missed_edit_opens_the_service(cluster),
         the_advice_for_a_failed_job_runs_it_again(cluster),
@@ -216,6 +217,29 @@ fn a_port_that_no_longer_matches_its_service_fails(cluster: &mut Cluster) {
         let output = up(cluster, &objects("new", 9090), &IMPATIENT, 2);
         assert_has(&output, "Service default/blog accepts no connection");
     }
+}
+
+fn a_worker_that_shares_a_service_fails_until_the_selector_is_narrowed(cluster: &mut Cluster) {
+    let with_role = |role: &str, script: &str| {
+        workload("Deployment", role, |it| {
+            let labels = json!({ "app": "shop", "role": role });
+            it["selector"]["matchLabels"] = labels.clone();
+            it["template"] = json!({ "metadata": { "labels": labels }, "spec": pod(script) });
+        })
+    };
+    let mut objects = [
+        service("shop", 8080),
+        with_role("http", "httpd -f -p 8080 -h /"),
+        with_role("worker", "sleep 3600"),
+    ];
+    up(cluster, &objects[..2], &[], 0);
+    let output = up(cluster, &objects, &IMPATIENT, 2);
+    assert_has(
+        &output,
+        "Deployment default/worker refuses its share of the connections to port 80",
+    );
+    objects[0]["spec"]["selector"]["role"] = json!("http");
+    up(cluster, &objects, &[], 0);
 }
 
 fn a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster: &mut Cluster) {

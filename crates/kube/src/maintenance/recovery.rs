@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::planning::pods_in;
-use crate::discovery::{Discovery, ObjectName};
+use crate::Client;
+use crate::discovery::{Discovery, ObjectName, object_path};
 use crate::objects::Pod;
 use crate::watch::{PODS, Watch};
-use crate::{Client, escape};
 
 /// A controller that keeps a number of pods running.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,9 +72,8 @@ impl Workload {
     /// Returns the path of the controller, if its template shows its next pod. An operator's need not.
     pub(super) fn template_path(&self) -> Option<String> {
         let ObjectName { api_version, kind, namespace, name } = self.controller();
-        let (namespace, name, resource) = (escape(&namespace), escape(&name), kind.to_lowercase());
         (api_version == "apps/v1" && ["ReplicaSet", "StatefulSet"].contains(&kind.as_str()))
-            .then(|| format!("/apis/apps/v1/namespaces/{namespace}/{resource}s/{name}"))
+            .then(|| object_path(&api_version, &kind, &namespace, &name))
     }
 
     fn controller(&self) -> ObjectName {

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 
+use crate::Client;
+use crate::discovery::object_path;
 use crate::json::{items, text};
 use crate::manifests::references::fields_for;
-use crate::{Client, escape};
 
 /// An object, and a key in it unless that is empty.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +47,7 @@ pub(crate) fn required_keys<'a>(spec: &'a Json, kind: &str, name: &str) -> Vec<&
 }
 
 /// Returns the kind and the name of each object that the pod `spec` requires.
-pub(crate) fn required_objects(spec: &Json) -> BTreeSet<(&'static str, &str)> {
+pub fn required_objects(spec: &Json) -> BTreeSet<(&'static str, &str)> {
     required(spec).into_iter().map(|it| (it.kind, it.name)).collect()
 }
 
@@ -56,12 +57,7 @@ pub(super) async fn missing(client: &Client, namespace: &str, spec: &Json) -> Op
     for group in references.chunk_by(|one, other| (one.kind, one.name) == (other.kind, other.name))
     {
         let Reference { kind, name, .. } = group.first()?;
-        let path = format!(
-            "/api/v1/namespaces/{}/{}s/{}",
-            escape(namespace),
-            kind.to_lowercase(),
-            escape(name)
-        );
+        let path = object_path("v1", kind, namespace, name);
         let Some(object) = client.find::<Json>(&path).await.ok()? else {
             return Some(format!("the {kind} {name} does not exist"));
         };

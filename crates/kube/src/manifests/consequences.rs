@@ -6,12 +6,12 @@ use serde_json::{Value as Json, json};
 
 use super::planning::without_diff;
 use super::pruning::StaleObject;
-use super::{Desired, items, readers, text};
-use crate::discovery::ObjectName;
+use super::references::{NextWorkload, next_workloads, pod_spec};
+use super::{Desired, items, quotas, readers, sharing, text, uid};
+use crate::discovery::{ObjectName, object_path};
 use crate::health::list;
 use crate::maintenance::references::{required_keys, required_objects};
 use crate::objects::{Node, Pod};
-use crate::workloads::CONTROLLERS;
 use crate::workloads::placement::selects;
 use crate::{Client, escape};
 
@@ -23,45 +23,117 @@ pub(super) struct Edit<'a> {
 }
 
 impl Edit<'_> {
-    fn changes(&self, pointer: &str) -> bool {
+    pub(super) fn changes(&self, pointer: &str) -> bool {
         self.live.pointer(pointer) != self.next.pointer(pointer)
     }
 }
 
-/// Returns the warnings and refusals for `edits`. A run that `installs_charts` may adapt their workloads too.
+/// What a run applies and deletes.
+pub(super) struct Changes<'a> {
+    pub(super) desired: &'a [Desired<'a>],
+    pub(super) stale: &'a [StaleObject],
+    /// Whether it installs or upgrades charts, which may add objects and adapt workloads.
+    pub(super) installs_charts: bool,
+}
+
+impl Changes<'_> {
+    /// Returns the workloads of `namespace` that exist now and will stay.
+    pub(super) async fn staying_workloads(
+        &self,
+        client: &Client,
+        namespace: &str,
+    ) -> Result<Vec<NextWorkload>, ApiError> {
+        let deleted = self.stale.iter().filter(|it| it.is_deleted());
+        let leaving = deleted.flat_map(StaleObject::objects).map(uid).collect();
+        next_workloads(client, namespace, &leaving, self.desired).await
+    }
+}
+
+/// The effects of one edit.
+#[derive(Default)]
+struct Findings {
+    warnings: Vec<String>,
+    refusal: Option<String>,
+}
+
+/// Returns the warnings and refusals for `edits`.
 pub(super) async fn report(
     client: &Client,
     edits: &[Edit<'_>],
-    desired: &[Desired<'_>],
-    stale: &[StaleObject],
-    installs_charts: bool,
-) -> Result<ManifestReport, ApiError> {
+    changes: &Changes<'_>,
+) -> ManifestReport {
     let mut report = ManifestReport::default();
     for edit in edits {
-        let Desired { name, .. } = edit.desired;
-        let warning = match (name.group(), name.kind.as_str()) {
-            ("batch", "Job") => failed_job(name, edit.live),
-            ("batch", "CronJob") if edit.changes("/spec") => {
-                report.warnings.extend(blocking_job(edit).map(|it| edit.desired.message(&it)));
-                if installs_charts { None } else { missing_object(client, edit, desired).await? }
-            }
-            ("apps", "DaemonSet") => stranding(client, edit).await?,
-            ("apps", "Deployment" | "StatefulSet") => unmeant_scaling(client, edit).await?,
-            _ if readers::is_readable(name) => {
-                let Some(problem) = lost_key(client, edit, edits, stale).await? else { continue };
-                if installs_charts {
-                    Some(problem)
-                } else {
-                    let refusal = ObjectChangeKind::Invalid(edit.desired.message(&problem));
-                    report.changes.push(without_diff(name.to_string(), refusal));
-                    None
-                }
-            }
-            _ => None,
-        };
-        report.warnings.extend(warning.map(|it| edit.desired.message(&it)));
+        let mut findings = Findings::default();
+        // The manifests may be what repairs the API, so a failure of these reads must not stop them.
+        if let Err(error) = Box::pin(examine(client, edit, changes, &mut findings)).await {
+            findings
+                .warnings
+                .push(format!("its effect on the running workloads is unknown: {error}"));
+        }
+        report.warnings.extend(findings.warnings.iter().map(|it| edit.desired.message(it)));
+        report.changes.extend(findings.refusal.map(|reason| {
+            let refusal = ObjectChangeKind::Invalid(edit.desired.message(&reason));
+            without_diff(edit.desired.name.to_string(), refusal)
+        }));
     }
-    Ok(report)
+    report
+}
+
+async fn examine(
+    client: &Client,
+    edit: &Edit<'_>,
+    changes: &Changes<'_>,
+    Findings { warnings, refusal }: &mut Findings,
+) -> Result<(), ApiError> {
+    let Desired { name, .. } = edit.desired;
+    warnings.extend(empty_claim(name, edit.live, edit.next, changes.stale));
+    match (name.group(), name.kind.as_str()) {
+        ("batch", "Job") => warnings.extend(failed_job(name, edit.live)),
+        ("batch", "CronJob") | ("networking.k8s.io", "Ingress") if edit.changes("/spec") => {
+            warnings.extend(blocking_job(edit));
+            warnings.extend(missing_object(client, edit, changes).await?);
+        }
+        ("apps", "DaemonSet" | "Deployment" | "StatefulSet") => {
+            warnings.extend(stranding(client, edit).await?);
+            warnings.extend(unmeant_scaling(client, edit).await?);
+            warnings.extend(sharing::joined_service(client, edit, changes).await?);
+        }
+        ("", "ResourceQuota") if edit.changes("/spec") => {
+            warnings.extend(quotas::rejected_workload(client, edit, changes).await?);
+        }
+        _ if readers::is_readable(name) => match lost_key(client, edit, changes).await? {
+            problem if changes.installs_charts => warnings.extend(problem),
+            problem => *refusal = problem,
+        },
+        _ => {}
+    }
+    Ok(())
+}
+
+/// A claim does not follow its application to another name or namespace.
+fn empty_claim(
+    name: &ObjectName,
+    live: &Json,
+    next: &Json,
+    stale: &[StaleObject],
+) -> Option<String> {
+    let has_claims = |object: &Json| {
+        text(object, "/kind") == "PersistentVolumeClaim"
+            || !items(object, "/spec/volumeClaimTemplates").is_empty()
+    };
+    let has_source = ["volumeName", "dataSource", "dataSourceRef"]
+        .iter()
+        .any(|it| next.pointer(&format!("/spec/{it}")).is_some());
+    let is_predecessor = |old: &&StaleObject| old.name.kind == name.kind && has_claims(&old.live);
+    let old = stale
+        .iter()
+        .find(is_predecessor)
+        .filter(|_| live.is_null() && has_claims(next) && !has_source)?;
+    Some(format!(
+        "it gets new, empty storage. If it replaces {}, the data stays in the old volume; keep the old name and namespace to keep using it",
+        old.name
+    ))
 }
 
 /// Returns the advice for an `object` that cannot be edited, after a semicolon.
@@ -102,27 +174,37 @@ fn blocking_job(edit: &Edit<'_>) -> Option<String> {
     })
 }
 
-/// No rollout shows that the pods of a `CronJob` cannot start.
+/// No rollout shows that the pods of a `CronJob` cannot start, or that an Ingress leads nowhere.
 async fn missing_object(
     client: &Client,
     edit: &Edit<'_>,
-    desired: &[Desired<'_>],
+    changes: &Changes<'_>,
 ) -> Result<Option<String>, ApiError> {
+    if changes.installs_charts {
+        return Ok(None);
+    }
     let namespace = edit.desired.name.effective_namespace();
-    let spec = edit.next.pointer("/spec/jobTemplate/spec/template/spec");
-    for (kind, name) in spec.map(required_objects).unwrap_or_default() {
-        let (qualified, collection) = (format!("{kind} {namespace}/{name}"), kind.to_lowercase());
-        let path =
-            format!("/api/v1/namespaces/{}/{collection}s/{}", escape(namespace), escape(name));
-        if desired.iter().all(|it| it.name.qualified() != qualified)
-            && client.find::<Json>(&path).await?.is_none()
+    let mut required = pod_spec(edit.next).map(required_objects).unwrap_or_default();
+    required.extend(backends(edit.next).map(|name| ("Service", name)));
+    for (kind, name) in required {
+        let qualified = format!("{kind} {namespace}/{name}");
+        if changes.desired.iter().all(|it| it.name.qualified() != qualified)
+            && client.find::<Json>(&object_path("v1", kind, namespace, name)).await?.is_none()
         {
             return Ok(Some(format!(
-                "its pods cannot start without the {kind} {name}, which is neither in the manifests nor in the cluster"
+                "it cannot work without the {kind} {name}, which is neither in the manifests nor in the cluster"
             )));
         }
     }
     Ok(None)
+}
+
+/// Returns the names of the Services to which an Ingress leads.
+fn backends(ingress: &Json) -> impl Iterator<Item = &str> {
+    let paths = items(ingress, "/spec/rules").iter().flat_map(|rule| items(rule, "/http/paths"));
+    let backends =
+        paths.filter_map(|path| path.get("backend")).chain(ingress.pointer("/spec/defaultBackend"));
+    backends.filter_map(|backend| backend.pointer("/service/name")?.as_str())
 }
 
 /// The controller of a `DaemonSet` deletes all pods at once from the nodes that it no longer selects.
@@ -170,27 +252,21 @@ async fn unmeant_scaling(client: &Client, edit: &Edit<'_>) -> Result<Option<Stri
 async fn lost_key(
     client: &Client,
     edit: &Edit<'_>,
-    all: &[Edit<'_>],
-    stale: &[StaleObject],
+    changes: &Changes<'_>,
 ) -> Result<Option<String>, ApiError> {
     let (name, mut lost) = (&edit.desired.name, keys(edit.live));
     lost.retain(|key| !keys(edit.next).contains(key));
-    for kind in CONTROLLERS.into_iter().filter(|_| !lost.is_empty()) {
-        let (namespace, collection) = (escape(name.effective_namespace()), kind.to_lowercase());
-        let path = format!("/apis/apps/v1/namespaces/{namespace}/{collection}s");
-        for live in list::<Json>(client, &path).await? {
-            let is_same = |it: &Json| it.pointer("/metadata/uid") == live.pointer("/metadata/uid");
-            let next = all.iter().find(|it| is_same(it.live)).map_or(&live, |it| it.next);
-            let ends = stale.iter().any(|it| it.is_deleted() && is_same(&it.live));
-            if let Some(key) = needed_key(next, name, &lost).filter(|_| !ends) {
-                return Ok(Some(format!(
-                    "without the key {key}, no new pod of {kind} {} would start; keep the key until that workload no longer requires it",
-                    text(&live, "/metadata/name")
-                )));
-            }
-        }
+    if lost.is_empty() {
+        return Ok(None);
     }
-    Ok(None)
+    let workloads = changes.staying_workloads(client, name.effective_namespace()).await?;
+    Ok(workloads.iter().find_map(|workload| {
+        let key = needed_key(&workload.object, name, &lost)?;
+        Some(format!(
+            "without the key {key}, no new pod of {} would start; keep the key until that workload no longer requires it",
+            workload.name
+        ))
+    }))
 }
 
 fn keys(object: &Json) -> Vec<&str> {
@@ -200,8 +276,9 @@ fn keys(object: &Json) -> Vec<&str> {
 
 /// Returns one of the `lost` keys of the object `name` without which no pod of `workload` starts.
 fn needed_key<'a>(workload: &'a Json, name: &ObjectName, lost: &[&str]) -> Option<&'a str> {
-    let has_pods = workload.pointer("/spec/replicas") != Some(&json!(0));
-    let spec = workload.pointer("/spec/template/spec").filter(|_| has_pods)?;
+    let has_pods = workload.pointer("/spec/replicas") != Some(&json!(0))
+        && workload.pointer("/spec/suspend") != Some(&json!(true));
+    let spec = pod_spec(workload).filter(|_| has_pods)?;
     required_keys(spec, &name.kind, &name.name).into_iter().find(|key| lost.contains(key))
 }
 
@@ -226,6 +303,8 @@ mod tests {
             let pod = json!({ "containers": [{ "env": [{ "valueFrom": source }] }] });
             let workload = json!({ "spec": { "replicas": replicas, "template": { "spec": pod } } });
             assert_eq!(needed_key(&workload, &name, &["a"]), expected, "{workload}");
+            let schedule = json!({ "spec": { "suspend": replicas == 0, "jobTemplate": workload } });
+            assert_eq!(needed_key(&schedule, &name, &["a"]), expected, "{schedule}");
         }
     }
 

@@ -9,7 +9,7 @@ use k3sup_rs_cluster::protocol::{
 use serde_json::Value as Json;
 
 use super::charts::{self, JobState};
-use super::consequences::{self, Edit};
+use super::consequences::{self, Changes, Edit};
 use super::display::{comparable, sides};
 use super::ledger::{self, Ledger};
 use super::listing::prefetch;
@@ -123,9 +123,8 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     report.changes.extend(releases.changes);
     report.warnings.extend(releases.warnings);
     let edits: Vec<Edit<'_>> = comparisons.iter().filter_map(Comparison::edit).collect();
-    // The manifests may be what repairs the API, so a failure of these reads must not stop them.
-    let effects = Box::pin(consequences::report(client, &edits, &desired, &stale, installs_charts));
-    let effects = effects.await.unwrap_or_default();
+    let changes = Changes { desired: &desired, stale: &stale, installs_charts };
+    let effects = Box::pin(consequences::report(client, &edits, &changes)).await;
     if effects.changes.is_empty() {
         report
             .warnings

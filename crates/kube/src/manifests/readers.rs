@@ -14,7 +14,7 @@ use super::consequences::Edit;
 use super::planning::dry_run;
 use super::unchanged::is_applied;
 use super::{Desired, charts, items, text};
-use crate::discovery::ObjectName;
+use crate::discovery::{ObjectName, object_path};
 use crate::health::list;
 use crate::objects::Pod;
 use crate::rollouts::{outdated, pending};
@@ -41,8 +41,7 @@ impl Reader {
 
     fn path(&self) -> String {
         let ObjectName { kind, namespace, name, .. } = &self.object;
-        let collection = kind.to_lowercase();
-        format!("/api/v1/namespaces/{}/{collection}s/{}", escape(namespace), escape(name))
+        object_path("v1", kind, namespace, name)
     }
 
     /// Returns the keys and values that it reads from `object`.

@@ -6,13 +6,59 @@ use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::{Desired, text, uid};
-use crate::discovery::ObjectName;
+use crate::discovery::{ObjectName, collection_path};
 use crate::health::list;
 use crate::{Client, escape};
 
-/// The workloads that may have no pod at the moment, each with its API.
-const IDLE_KINDS: [(&str, &str); 3] =
-    [("CronJob", "batch/v1"), ("Deployment", "apps/v1"), ("StatefulSet", "apps/v1")];
+/// The kinds that create pods later, each with its API.
+const WORKLOAD_KINDS: [(&str, &str); 4] = [
+    ("CronJob", "batch/v1"),
+    ("DaemonSet", "apps/v1"),
+    ("Deployment", "apps/v1"),
+    ("StatefulSet", "apps/v1"),
+];
+
+/// A workload of the cluster, as it will be after the run.
+pub(super) struct NextWorkload {
+    /// Its kind and name, as in `Deployment web`.
+    pub(super) name: String,
+    pub(super) object: Json,
+}
+
+/// Returns the workloads of `namespace` whose UIDs are not among the `leaving`. For those among the `desired`
+/// objects, the manifest counts.
+pub(super) async fn next_workloads(
+    client: &Client,
+    namespace: &str,
+    leaving: &BTreeSet<String>,
+    desired: &[Desired<'_>],
+) -> Result<Vec<NextWorkload>, ApiError> {
+    let mut workloads = Vec::new();
+    for (kind, api) in WORKLOAD_KINDS {
+        let mut all: Vec<Json> = list(client, &collection_path(api, kind, namespace)).await?;
+        all.retain(|live| !leaving.contains(&uid(live)));
+        for live in all {
+            let name = text(&live, "/metadata/name");
+            let qualified = format!("{kind} {namespace}/{name}");
+            // A manifest without a pod only adds fields to the object.
+            let manifest = desired.iter().find(|it| {
+                it.left_alone.is_none()
+                    && it.name.qualified() == qualified
+                    && pod_spec(&it.object).is_some()
+            });
+            let name = format!("{kind} {name}");
+            workloads
+                .push(NextWorkload { name, object: manifest.map_or(live, |it| it.object.clone()) });
+        }
+    }
+    Ok(workloads)
+}
+
+/// Returns the specification of the pods that `workload` creates.
+pub fn pod_spec(workload: &Json) -> Option<&Json> {
+    let spec = workload.pointer("/spec/jobTemplate").unwrap_or(workload);
+    spec.pointer("/spec/template/spec")
+}
 
 /// Returns a pod that refers to `object`, unless it has ended or its UID is among the `leaving`.
 pub(super) async fn pod_that_needs(
@@ -34,8 +80,7 @@ pub(super) async fn pod_that_needs(
     Ok(pod.map(|pod| text(pod, "/metadata/name").to_owned()))
 }
 
-/// Returns a workload whose next pod refers to `object`, as `Kind name`. For those among the `desired`
-/// objects, the manifest counts.
+/// Returns a workload whose next pod refers to `object`, as `Kind name`.
 pub(super) async fn workload_that_needs(
     client: &Client,
     object: &ObjectName,
@@ -45,23 +90,10 @@ pub(super) async fn workload_that_needs(
     if fields_for(&object.kind).is_empty() || !object.group().is_empty() {
         return Ok(None);
     }
-    for (kind, api) in IDLE_KINDS {
-        let (namespace, collection) = (escape(&object.namespace), kind.to_lowercase());
-        let path = format!("/apis/{api}/namespaces/{namespace}/{collection}s");
-        for live in list::<Json>(client, &path).await? {
-            let name = text(&live, "/metadata/name");
-            let qualified = format!("{kind} {}/{name}", object.namespace);
-            let is_its_manifest =
-                |it: &&Desired<'_>| it.left_alone.is_none() && it.name.qualified() == qualified;
-            let next = desired.iter().find(is_its_manifest).map_or(&live, |it| &it.object);
-            if !leaving.contains(&uid(&live))
-                && next.get("spec").is_some_and(|spec| refers_to(spec, object))
-            {
-                return Ok(Some(format!("{kind} {name}")));
-            }
-        }
-    }
-    Ok(None)
+    let workloads = next_workloads(client, &object.namespace, leaving, desired).await?;
+    let needs_it =
+        |it: &NextWorkload| pod_spec(&it.object).is_some_and(|spec| refers_to(spec, object));
+    Ok(workloads.into_iter().find(needs_it).map(|it| it.name))
 }
 
 /// Returns the fields, at any depth of a pod's specification, that name an object of `kind`.

@@ -3,27 +3,24 @@
 
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
 use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::{Value as Json, json};
-use tokio::net::TcpStream;
 
 use super::pruning::{StaleObject, postpone_deletions};
 use super::{Desired, text};
 use crate::client::retry;
 use crate::discovery::ObjectName;
-use crate::objects::{Pod, ServicePort};
+use crate::objects::Pod;
+use crate::rollouts::backends;
 use crate::watch::{PODS, Watch};
 use crate::{Client, escape, workloads};
 
 /// The time that a successor gets despite a known cause.
 const FAILURE_TIME: Duration = Duration::from_secs(30);
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
 const SELECTOR: &str = "/spec/selector";
-const POD_LABELS: &str = "/spec/template/metadata/labels";
+pub(super) const POD_LABELS: &str = "/spec/template/metadata/labels";
 
 /// Waits up to `timeout` for the successors of the `stale` workloads. Unless they become ready,
 /// nothing is deleted.
@@ -91,27 +88,14 @@ async fn closed_port(
         let (old, new): (Vec<_>, Vec<_>) =
             service.pods(&pods).into_iter().flatten().partition(is_old);
         let Some(successor) = new.iter().find_map(|pod| workloads::name_of(pod)) else { continue };
-        for port in service.spec.ports.iter().filter(|port| port.protocol == "TCP") {
-            if accepts(&old, port).await && !accepts(&new, port).await {
-                return Ok(Some(format!(
-                    "the new {successor} accepts no connection for port {} of Service {}",
-                    port.port,
-                    service.metadata.qualified_name()
-                )));
-            }
+        if let Some(port) = backends::closed_port(service, &old, &new).await {
+            return Ok(Some(format!(
+                "the new {successor} accepts no connection for port {port} of Service {}",
+                service.metadata.qualified_name()
+            )));
         }
     }
     Ok(None)
-}
-
-async fn accepts(pods: &[&Pod], port: &ServicePort) -> bool {
-    let connect = async |address| {
-        matches!(
-            tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await,
-            Ok(Ok(_))
-        )
-    };
-    join_all(pods.iter().filter_map(|pod| port.target(pod)).map(connect)).await.contains(&true)
 }
 
 /// Fails while the new selector of `service` would leave it without the ready pods that it has. The
@@ -149,7 +133,8 @@ pub(super) async fn check_selector(
     )))
 }
 
-fn selects(service: &Json, workload: &Json) -> bool {
+/// Returns whether `service` selects the pods of `workload`.
+pub(super) fn selects(service: &Json, workload: &Json) -> bool {
     workload.pointer(POD_LABELS).is_some_and(|labels| matches(service, labels))
 }
 

@@ -4,6 +4,7 @@
 //! loses it. The control node removes the entry once it has seen the object serve.
 
 mod assessment;
+pub(crate) mod backends;
 pub(crate) mod outdated;
 pub(crate) mod pending;
 #[cfg(test)]
@@ -14,7 +15,7 @@ use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
 use self::assessment::Situation;
-use crate::discovery::ObjectName;
+use crate::discovery::{ObjectName, object_path};
 use crate::health::list;
 use crate::manifests::charts;
 use crate::objects::{Controller, Job, Node, Pod};
@@ -62,8 +63,7 @@ fn split(entry: &str) -> (&str, &str, &str) {
 
 fn path(entry: &str, api: &str) -> String {
     let (kind, namespace, name) = split(entry);
-    let collection = escape(&kind.to_lowercase());
-    format!("/apis/{api}/namespaces/{}/{collection}s/{}", escape(namespace), escape(name))
+    object_path(api, kind, namespace, name)
 }
 
 /// Reads the applications and their pending rollouts.
@@ -89,6 +89,17 @@ pub(crate) async fn read(client: &Client) -> Result<Applications, ApiError> {
             rollouts.resize_with(rollouts.len().max(1), Rollout::default);
             for mut rollout in rollouts {
                 rollout.entry.clone_from(&entry);
+                if rollout.state == RolloutState::Complete
+                    && let Some(problem) = backends::failed_share(&situation, &rollout.object).await
+                {
+                    // A chart may select pods that it does not mean to reach, which its user cannot correct.
+                    let is_own = rollout.object == entry;
+                    rollout.state = if is_own {
+                        RolloutState::Pending(problem)
+                    } else {
+                        RolloutState::Degraded(problem)
+                    };
+                }
                 applications.rollouts.push(rollout);
             }
         }

@@ -1,0 +1,50 @@
+//! Finds a Service that would send a part of its requests to one more workload.
+
+use k3sup_rs_cluster::protocol::ApiError;
+use serde_json::Value as Json;
+
+use super::consequences::{Changes, Edit};
+use super::successors::{POD_LABELS, selects};
+use super::text;
+use crate::Client;
+use crate::discovery::collection_path;
+use crate::health::list;
+
+/// Returns the warning for a workload whose new labels match the Service of another workload. That may be a canary,
+/// or a worker whose manifest was copied together with its labels.
+pub(super) async fn joined_service(
+    client: &Client,
+    edit: &Edit<'_>,
+    changes: &Changes<'_>,
+) -> Result<Option<String>, ApiError> {
+    if !edit.changes(POD_LABELS) {
+        return Ok(None);
+    }
+    let namespace = edit.desired.name.effective_namespace();
+    let live: Vec<Json> = list(client, &collection_path("v1", "Service", namespace)).await?;
+    let joined =
+        live.iter().filter(|it| text(it, "/spec/clusterIP") != "None" && !selects(it, edit.live));
+    let next = joined.map(|service| {
+        let qualified = format!("Service {namespace}/{}", text(service, "/metadata/name"));
+        changes
+            .desired
+            .iter()
+            .find(|it| it.name.qualified() == qualified)
+            .map_or(service, |it| &it.object)
+    });
+    let services: Vec<&Json> = next.filter(|service| selects(service, edit.next)).collect();
+    if services.is_empty() {
+        return Ok(None);
+    }
+    let own_name = format!("{} {}", edit.desired.name.kind, edit.desired.name.name);
+    let workloads = changes.staying_workloads(client, namespace).await?;
+    Ok(services.iter().find_map(|service| {
+        let other = workloads.iter().find(|it| it.name != own_name && selects(service, &it.object))?;
+        Some(format!(
+            "its pods match the selector of the Service {}, and will get a share of the requests for {}; unless they \
+             serve these too, give them other labels",
+            text(service, "/metadata/name"),
+            other.name
+        ))
+    }))
+}
