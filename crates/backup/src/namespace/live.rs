@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_kube::__private::{pod_spec, required_objects};
 use k3sup_rs_kube::discovery::{Discovery, ObjectName, version_path};
 use k3sup_rs_kube::{Client, escape};
 use serde_json::Value as Json;
@@ -80,6 +81,8 @@ pub async fn observe(
     for candidate in &selection.candidates {
         let name = ObjectName::of(&candidate.object);
         kinds.insert((name.api_version, name.kind), definition_name(&candidate.source));
+        let required = pod_spec(&candidate.object).map(required_objects).unwrap_or_default();
+        kinds.extend(required.into_iter().map(|(kind, _)| (core_kind(kind), None)));
         let policy = candidate.dependent.as_ref().and_then(|it| it.policy.as_ref());
         kinds.extend(policy.map(|it| (core_kind(&it.kind), None)));
     }

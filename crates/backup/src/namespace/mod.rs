@@ -18,6 +18,7 @@ mod live;
 mod order;
 mod plan;
 mod selection;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod volumes;

@@ -12,6 +12,7 @@ use super::selection::{Candidate, RECREATED, is_being_deleted};
 use super::volumes::{self, Volume, VolumeChange};
 use super::{
     LeftOut, LiveState, Scope, Selection, UNFINISHED, admission, copies, dependents, helm, order,
+    settings,
 };
 use crate::{StoredObject, json};
 
@@ -85,7 +86,7 @@ impl Step {
         }
     }
 
-    fn writes_object(&self) -> bool {
+    pub(super) fn writes_object(&self) -> bool {
         matches!(self.action, Action::Create | Action::Overwrite)
     }
 }
@@ -199,6 +200,7 @@ pub fn plan(
         problems.dedup();
         return Err(problems);
     }
+    settings::add_notes(&mut steps, live, scope);
     let namespaces = live.collection("v1", "Namespace");
     order::arrange(&mut steps, namespaces.and_then(|it| it.objects.get(scope.target())));
     Ok(Plan { steps, left_out, notes })

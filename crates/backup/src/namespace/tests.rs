@@ -75,6 +75,28 @@ fn what_controllers_recreate_is_left_out_and_dependents_precede_their_operator()
 }
 
 #[test]
+fn the_plan_says_which_settings_pods_would_lack_or_miss() {
+    let pod = json!({ "containers": [{ "envFrom": [{ "configMapRef": { "name": "mode" } }] }] });
+    let settings =
+        |mode: &str| object("v1", "ConfigMap", "mode", json!({ "data": { "mode": mode } }));
+    let web =
+        object("apps/v1", "Deployment", "web", json!({ "spec": { "template": { "spec": pod } } }));
+    let stored = [settings("old"), web];
+    let notes = |existing: &[Json], scope: &Scope| {
+        let plan = planned(&stored, &cluster(&stored, existing), scope).unwrap();
+        plan.steps.iter().flat_map(|step| step.notes.clone()).collect::<String>()
+    };
+    let only = Scope { only: vec!["deployment/web".parse().unwrap()], ..scope() };
+    assert!(notes(&[], &only).contains("without ConfigMap/mode"));
+    assert_eq!(notes(&[settings("new")], &only), "");
+    assert_eq!(notes(&[], &scope()), "");
+    assert!(
+        notes(&[settings("new")], &Scope { overwrite: true, ..scope() })
+            .contains("rollout restart")
+    );
+}
+
+#[test]
 fn a_claim_gets_its_volume_only_if_that_is_safe() {
     let claim =
         object("v1", "PersistentVolumeClaim", "data", json!({ "spec": { "volumeName": "pv" } }));
