@@ -45,7 +45,9 @@ pub(super) fn deleted_objects_are_named(lab: &Lab) {
         let expected = format!(
             "Deployment billing has left the inventory, and {verb} deleted with ConfigMap default/invoices"
         );
-        assert_contains(&up(lab, "manifests: []", options, code), &expected);
+        let output = up(lab, "manifests: []", options, code);
+        assert_contains(&output, &expected);
+        assert!(code != 0 || !output.contains("would be deleted"), "{output}");
     }
     assert_absent(lab, "deployment billing");
 }

@@ -20,6 +20,7 @@ use super::perform::{execute_job, plan_job};
 use super::play::PlayState;
 use super::serial_restart::{can_run_serially, execute_serially};
 use crate::event::Event;
+use crate::hosts::host::HostRun;
 use crate::hosts::invalidation::written_path;
 use crate::phases::api_servers::check_spare;
 use crate::phases::bootstrap::bootstrap_plan_changed;
@@ -48,6 +49,13 @@ impl Run<'_> {
         let run_once = self.is_run_once(step, vars, &host_indices);
         let all_hosts = self.hosts_sharing_result(play_state, step, &host_indices);
         if run_once {
+            // A result about the cluster's objects should not carry the name of an agent.
+            if !self.context.library.is_user_playbook()
+                && step.task.module.name.starts_with("kube_")
+            {
+                host_indices
+                    .sort_by_key(|index| !self.hosts.get(*index).is_some_and(HostRun::is_server));
+            }
             host_indices.truncate(1);
         }
         let name = self.display_name(step, vars, &host_indices);

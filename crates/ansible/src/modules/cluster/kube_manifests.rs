@@ -80,7 +80,15 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         State::Applied => Some(timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT).saturating_mul(1000)),
     };
     if state == State::Applied {
-        plan.set_result("warnings", report.warnings.clone());
+        // A real run names each object once it has deleted it.
+        let deleted =
+            || changes.iter().filter(|it| it.kind == ObjectChangeKind::Delete && !input.check);
+        let is_repeated = |warning: &&String| {
+            deleted().any(|it| warning.starts_with(&format!("{} has left", it.object)))
+        };
+        let warnings: Vec<String> =
+            report.warnings.iter().filter(|it| !is_repeated(it)).cloned().collect();
+        plan.set_result("warnings", warnings);
     }
     if !changes.is_empty() {
         describe_changes(&mut plan, &changes, input.diff);

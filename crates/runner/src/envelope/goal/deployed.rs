@@ -20,6 +20,7 @@ use super::{advice, conclusion, count, describe_applications, dns};
 use crate::Run;
 use crate::envelope::Envelope;
 use crate::event::Event;
+use crate::hosts::fleet::FleetHost;
 use crate::transaction::{
     Comparison, POLL_INTERVAL, api, compare, ports, report_losses, report_unknown,
 };
@@ -160,7 +161,17 @@ fn warn_of_missed_edits(run: &Run<'_>, applications: &Applications) {
 
 fn describe_hosts(run: &Run<'_>) -> String {
     if let Some(limit) = &run.context.options.limit {
-        return format!("The hosts that match `{limit}` are up");
+        let mut servers = run.fleet.hosts.iter().filter(|host| host.role == Some(Role::Server));
+        let has_objects =
+            |host: &FleetHost| ["manifests", "charts"].iter().any(|it| host.vars.get(it).is_some());
+        let skips_objects =
+            servers.clone().any(has_objects) && !servers.any(|host| run.limit.contains(&host.name));
+        let note = if skips_objects {
+            "; the manifests and charts were not applied, because no server matches"
+        } else {
+            ""
+        };
+        return format!("The hosts that match `{limit}` are up{note}");
     }
     let roles =
         [(Role::Server, "server"), (Role::Agent, "agent"), (Role::LoadBalancer, "load balancer")];
