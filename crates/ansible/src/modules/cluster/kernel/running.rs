@@ -204,8 +204,9 @@ fn obstacle(name: &str, state: &str, detail: &str) -> PlanError {
     let problem = if state == "missing" {
         let last = name.rsplit(['.', '/']).next().unwrap_or_default();
         let parent = name.strip_suffix(last).unwrap_or_default();
-        let advice = match did_you_mean(last, detail.split(' ')) {
-            Some(meant) => format!("Did you mean `{parent}{meant}`?"),
+        let similar = did_you_mean(last, detail.split(' ')).map(|it| format!("{parent}{it}"));
+        let advice = match with_dotted_interface(name).or(similar) {
+            Some(meant) => format!("Did you mean `{meant}`?"),
             None => "Correct the name, or add its module to `kernel_modules`.".to_owned(),
         };
         format!("the kernel has no parameter `{name}`. {advice}")
@@ -216,6 +217,18 @@ fn obstacle(name: &str, state: &str, detail: &str) -> PlanError {
         )
     };
     PlanError::failed(format!("`sysctl`: {problem} To skip it on such hosts, write `-{name}`"))
+}
+
+/// Returns `name` with a slash for each dot in its interface, such as `eth0.10`, if that has any.
+fn with_dotted_interface(name: &str) -> Option<String> {
+    match name.split('.').collect::<Vec<_>>().as_slice() {
+        ["net", family, group @ ("conf" | "neigh"), interface @ .., setting]
+            if interface.len() > 1 =>
+        {
+            Some(format!("net.{family}.{group}.{}.{setting}", interface.join("/")))
+        }
+        _ => None,
+    }
 }
 
 /// Warns of what would keep the settings from being in effect after a reboot.

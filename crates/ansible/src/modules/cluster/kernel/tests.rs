@@ -126,6 +126,10 @@ fn a_misspelt_entry_fails_and_leaves_the_previous_values() {
     let kernel = FakeKernel::new();
     for (args, expected) in [
         (json!({"sysctl": {"vm.swapiness": 1}}), "Did you mean `vm.swappiness`?"),
+        (
+            json!({"sysctl": {"net.ipv4.conf.eth0.10.rp_filter": 0}}),
+            "`net.ipv4.conf.eth0/10.rp_filter`?",
+        ),
         (json!({"modules": ["br_netfiltr"]}), "no module `br_netfiltr`"),
         (json!({"modules": ["sctp"]}), "no module `sctp`"),
         (
