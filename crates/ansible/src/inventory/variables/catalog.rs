@@ -430,7 +430,7 @@ const CONDITION_KEYS: &[Variable] = &[
     variable("namespace", WORD, "The objects' namespace").default("All namespaces"),
     variable("name", WORD, "The name of one object").default("All objects"),
     variable("selector", LINE, "A label selector for the objects"),
-    variable("condition", LINE,
+    variable("condition", Text(Syntax::Condition),
         "A type in `status.conditions`, such as `Ready`, or a field and its value, such as `.status.phase=Bound`")
         .required(),
 ];

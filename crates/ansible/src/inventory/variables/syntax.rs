@@ -27,6 +27,8 @@ pub(super) enum Syntax {
     /// The name of a package or a kernel module.
     Package,
     KernelParameter,
+    /// A condition on a Kubernetes object.
+    Condition,
     IpAddress,
     VirtualIp,
     Cidr,
@@ -65,6 +67,9 @@ impl Syntax {
             Self::Interface => "the name of a network interface",
             Self::Package => "a name without a version or options",
             Self::KernelParameter => "a kernel parameter such as `vm.swappiness`",
+            Self::Condition => {
+                "a condition such as `Ready`, `Degraded=False` or `.status.phase=Bound`"
+            }
             Self::IpAddress => "an IP address",
             Self::VirtualIp => "an IP address with an optional prefix length",
             Self::Cidr => "a network with a prefix length, such as `10.42.0.0/16`",
@@ -92,7 +97,13 @@ impl Syntax {
     pub(super) fn allows_spaces(self) -> bool {
         matches!(
             self,
-            Self::Any | Self::Line | Self::Label | Self::NodeLabel | Self::Taint | Self::Argument
+            Self::Any
+                | Self::Line
+                | Self::Condition
+                | Self::Label
+                | Self::NodeLabel
+                | Self::Taint
+                | Self::Argument
         )
     }
 
@@ -117,6 +128,12 @@ impl Syntax {
                 is_word
                     && !text.contains(['=', '#', ';', '|'])
                     && !text.split(['.', '/']).any(str::is_empty),
+            ),
+            // Other operators and JSONPath would be read as part of a name that no object has.
+            Self::Condition => unchanged(
+                text.split('=')
+                    .next()
+                    .is_some_and(|name| !name.contains(['!', '<', '>', '[', '{', '$', '|'])),
             ),
             Self::IpAddress => host.parse::<IpAddr>().is_ok().then(|| host.to_owned()),
             Self::VirtualIp => address_with_prefix(text),

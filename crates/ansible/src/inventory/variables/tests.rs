@@ -164,6 +164,19 @@ fn invalid_values_are_refused_at_their_position() {
 }
 
 #[test]
+fn a_condition_that_could_never_hold_is_refused() {
+    for condition in
+        [".spec.unschedulable!=true", ".status.ready>=2", ".status.conditions[0].status=True"]
+    {
+        let entry = format!(
+            "maintenance_conditions: [{{api_version: v1, kind: Node, condition: '{condition}'}}]"
+        );
+        let errors = error_report(&k3s(&entry));
+        assert!(errors.contains("is not a condition such as `Ready`"), "{errors}");
+    }
+}
+
+#[test]
 fn hooks_with_a_command_are_never_skipped_for_a_mistake() {
     let errors = error_report(&k3s("hooks: {before: a, run_on: localhost}"));
     assert!(errors.contains("is not `node` or `control`"), "{errors}");
