@@ -29,7 +29,8 @@ fn shorten_finding(finding: &str) -> Option<String> {
     if message.len() <= LENGTH_MAX {
         return None;
     }
-    let mut spaces = message.match_indices(' ').map(|(index, _)| index);
+    // A quoted object is JSON without spaces.
+    let mut spaces = message.match_indices([' ', ',']).map(|(index, _)| index);
     let head = message.get(..spaces.clone().take_while(|index| *index <= KEPT_LENGTH).last()?)?;
     let tail = message.get(spaces.find(|index| message.len() - index <= KEPT_LENGTH)?..)?;
     Some(format!("{subject}{head} …{tail}"))
@@ -44,7 +45,9 @@ fn ends_with_reason(text: &str) -> bool {
     let has_suffix = |suffix: &str| word.len() > suffix.len() && word.ends_with(suffix);
     ["Err", "Failed"].into_iter().any(has_prefix)
         || ["BackOff", "ContainerError", "ConfigError", "StartError"].into_iter().any(has_suffix)
-        || ["probe failed", "denied the request"].iter().any(|it| text.ends_with(it))
+        || ["probe failed", "denied the request", "Invalid value"]
+            .iter()
+            .any(|it| text.ends_with(it))
 }
 
 #[cfg(test)]
@@ -60,6 +63,12 @@ mod tests {
         let end = "no such host); db is starting (-v shows the whole message)";
         assert!(short.starts_with(start) && short.ends_with(end), "{short}");
         assert!(short.contains(" … ") && short.len() < long.len(), "{short}");
+        let immutable =
+            shorten(&format!("spec.template: Invalid value: {chain}field is immutable"));
+        assert!(
+            immutable.contains(" … ") && immutable.contains("field is immutable"),
+            "{immutable}"
+        );
         for kept in [format!("server1: {chain}"), "web: ErrImagePull: not found\n".to_owned()] {
             assert_eq!(shorten(&kept), kept);
         }
