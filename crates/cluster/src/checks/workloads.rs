@@ -176,8 +176,12 @@ fn check_services(node: &NodeLoss) -> Finding {
         return Finding::passed(Check::Workloads, "redundant");
     }
     let value = format!("{} at risk", node.services.len() + node.unmanaged_pods.len());
-    let step = "run two or more replicas, and spread them with `topologySpreadConstraints` or \
-                `podAntiAffinity`";
+    let mut step = "run two or more replicas, and spread them with `topologySpreadConstraints` or \
+                `podAntiAffinity`"
+        .to_owned();
+    if !node.claims.is_empty() {
+        step += ". Do not add replicas to a Deployment with a local volume: they would all write to the same files";
+    }
     Finding::warning(Check::Workloads, value, format!("if this node dies, {}", effects.join("; ")))
         .with_action(Remedy::manual(step))
 }

@@ -138,7 +138,7 @@ fn outage(workload: &WorkloadState) -> Assessment {
     let (message, events) = (workload.to_string(), format!("`kubectl -n {namespace} get events`"));
     let assessment = match workload.cause() {
         WorkloadCause::Cluster => Assessment::bad(Aspect::Workloads, message).advise(format!(
-            "remove what keeps its pods from being created or placed; see {events}"
+            "remove what keeps its pods from being created or placed; see {events}. Kubernetes may take some minutes to try again"
         )),
         WorkloadCause::Application => Assessment::warning(Aspect::Workloads, message)
             .advise(format!("correct the application; see its logs and {events}")),
