@@ -186,6 +186,24 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
         assert_contains(&output, expected);
     }
 
+    // An Ingress keeps its Service, and the port.
+    let backend = json!({ "service": { "name": "front", "port": { "number": 80 } } });
+    objects.push(object(
+        "networking.k8s.io/v1",
+        "Ingress",
+        "front",
+        json!({ "spec": { "defaultBackend": backend } }),
+    ));
+    up_with(lab, &objects, &[], 0);
+    let mut edited = objects.clone();
+    edited[2]["spec"]["ports"][0]["port"] = 8080.into();
+    assert_contains(&up_with(lab, &edited, &[], 2), "the port to which the Ingress front leads");
+    edited.remove(2);
+    assert_contains(
+        &up_with(lab, &edited, &[], 0),
+        "Service front is not pruned: the Ingress front still uses it",
+    );
+
     // The advice for a larger claim keeps the pod.
     let pod = || kubectl(lab, "get pod store-0 -o jsonpath={.metadata.uid}");
     kubectl(lab, "wait --for create pod/store-0 --timeout 2m");
@@ -196,7 +214,10 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
     kubectl(lab, refusal.split('`').find_map(|it| it.strip_prefix("kubectl ")).expect(&refusal));
     up_with(lab, &objects, &[], 0);
     assert_eq!(pod(), before);
-    kubectl(lab, "delete statefulset/store deployment/front service/front --wait=false");
+    kubectl(
+        lab,
+        "delete statefulset/store deployment/front service/front ingress/front --wait=false",
+    );
 }
 
 pub(super) fn an_edit_that_pods_do_not_see_is_announced(lab: &Lab) {

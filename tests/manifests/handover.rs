@@ -49,7 +49,8 @@ pub(super) fn marked_objects_are_only_created(lab: &Lab) {
     up_marked(lab, &maps("red"), true, &[]);
     assert_eq!([colour(lab, "owned"), colour(lab, "added")], ["blue", "red"]);
     let output = up_marked(lab, &maps("green"), true, &["--check"]);
-    assert!(!output.contains("Flux"), "{output}");
+    assert!(!output.contains("Flux") && !output.contains("delete configmap owned"), "{output}");
+    assert_contains(&output, "to apply it, run `kubectl -n default delete configmap added`");
     kubectl(lab, "delete configmap owned");
     up_marked(lab, &maps("green"), true, &[]);
     assert_eq!([colour(lab, "owned"), colour(lab, "added")], ["green", "red"]);

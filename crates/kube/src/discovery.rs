@@ -84,10 +84,11 @@ struct ResourceList {
     resources: Vec<Resource>,
 }
 
-/// Returns the path of the objects of a built-in `kind` in `namespace`. Its plural must end in a plain "s".
+/// Returns the path of the objects of a built-in `kind` in `namespace`.
 pub(crate) fn collection_path(api_version: &str, kind: &str, namespace: &str) -> String {
     let (version, collection) = (version_path(api_version), escape(&kind.to_lowercase()));
-    format!("{version}/namespaces/{}/{collection}s", escape(namespace))
+    let plural = if collection.ends_with('s') { "es" } else { "s" };
+    format!("{version}/namespaces/{}/{collection}{plural}", escape(namespace))
 }
 
 /// Returns the path of one object of such a kind.

@@ -6,7 +6,9 @@ use serde_json::{Value as Json, json};
 
 use super::planning::without_diff;
 use super::pruning::StaleObject;
-use super::references::{NextWorkload, next_workloads, pod_spec};
+use super::references::{
+    INGRESSES, Kinds, NextObject, WORKLOADS, backends, next_objects, pod_spec,
+};
 use super::{Desired, items, quotas, readers, sharing, text, uid};
 use crate::discovery::{ObjectName, object_path};
 use crate::health::list;
@@ -37,15 +39,16 @@ pub(super) struct Changes<'a> {
 }
 
 impl Changes<'_> {
-    /// Returns the workloads of `namespace` that exist now and will stay.
-    pub(super) async fn staying_workloads(
+    /// Returns the objects of `kinds` in `namespace` that exist now and will stay.
+    pub(super) async fn staying(
         &self,
         client: &Client,
+        kinds: Kinds,
         namespace: &str,
-    ) -> Result<Vec<NextWorkload>, ApiError> {
+    ) -> Result<Vec<NextObject>, ApiError> {
         let deleted = self.stale.iter().filter(|it| it.is_deleted());
         let leaving = deleted.flat_map(StaleObject::objects).map(uid).collect();
-        next_workloads(client, namespace, &leaving, self.desired).await
+        next_objects(client, kinds, namespace, &leaving, self.desired).await
     }
 }
 
@@ -53,7 +56,8 @@ impl Changes<'_> {
 #[derive(Default)]
 struct Findings {
     warnings: Vec<String>,
-    refusal: Option<String>,
+    /// What the edit would break, unless a chart adapts to it.
+    harm: Option<String>,
 }
 
 /// Returns the warnings and refusals for `edits`.
@@ -71,8 +75,9 @@ pub(super) async fn report(
                 .warnings
                 .push(format!("its effect on the running workloads is unknown: {error}"));
         }
+        findings.warnings.extend(findings.harm.take_if(|_| changes.installs_charts));
         report.warnings.extend(findings.warnings.iter().map(|it| edit.desired.message(it)));
-        report.changes.extend(findings.refusal.map(|reason| {
+        report.changes.extend(findings.harm.map(|reason| {
             let refusal = ObjectChangeKind::Invalid(edit.desired.message(&reason));
             without_diff(edit.desired.name.to_string(), refusal)
         }));
@@ -84,7 +89,7 @@ async fn examine(
     client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
-    Findings { warnings, refusal }: &mut Findings,
+    Findings { warnings, harm }: &mut Findings,
 ) -> Result<(), ApiError> {
     let Desired { name, .. } = edit.desired;
     warnings.extend(empty_claim(name, edit.live, edit.next, changes.stale));
@@ -102,10 +107,10 @@ async fn examine(
         ("", "ResourceQuota") if edit.changes("/spec") => {
             warnings.extend(quotas::rejected_workload(client, edit, changes).await?);
         }
-        _ if readers::is_readable(name) => match lost_key(client, edit, changes).await? {
-            problem if changes.installs_charts => warnings.extend(problem),
-            problem => *refusal = problem,
-        },
+        ("", "Service") if edit.changes("/spec/ports") && !edit.live.is_null() => {
+            *harm = lost_port(client, edit, changes).await?;
+        }
+        _ if readers::is_readable(name) => *harm = lost_key(client, edit, changes).await?,
         _ => {}
     }
     Ok(())
@@ -185,7 +190,7 @@ async fn missing_object(
     }
     let namespace = edit.desired.name.effective_namespace();
     let mut required = pod_spec(edit.next).map(required_objects).unwrap_or_default();
-    required.extend(backends(edit.next).map(|name| ("Service", name)));
+    required.extend(backends(edit.next).map(|it| ("Service", text(it, "/name"))));
     for (kind, name) in required {
         let qualified = format!("{kind} {namespace}/{name}");
         if changes.desired.iter().all(|it| it.name.qualified() != qualified)
@@ -199,12 +204,30 @@ async fn missing_object(
     Ok(None)
 }
 
-/// Returns the names of the Services to which an Ingress leads.
-fn backends(ingress: &Json) -> impl Iterator<Item = &str> {
-    let paths = items(ingress, "/spec/rules").iter().flat_map(|rule| items(rule, "/http/paths"));
-    let backends =
-        paths.filter_map(|path| path.get("backend")).chain(ingress.pointer("/spec/defaultBackend"));
-    backends.filter_map(|backend| backend.pointer("/service/name")?.as_str())
+/// Describes an Ingress that would lead to a port which `edit` removes from its Service.
+async fn lost_port(
+    client: &Client,
+    edit: &Edit<'_>,
+    changes: &Changes<'_>,
+) -> Result<Option<String>, ApiError> {
+    let name = &edit.desired.name;
+    let has_port = |service: &Json, backend: &Json| {
+        let is_named = |port: &Json, own: &str, field: &str| {
+            port.get(own).is_some_and(|it| backend.pointer(field) == Some(it))
+        };
+        items(service, "/spec/ports")
+            .iter()
+            .any(|it| is_named(it, "name", "/port/name") || is_named(it, "port", "/port/number"))
+    };
+    let is_lost = |backend: &Json| {
+        text(backend, "/name") == name.name
+            && has_port(edit.live, backend)
+            && !has_port(edit.next, backend)
+    };
+    let ingresses = changes.staying(client, INGRESSES, name.effective_namespace()).await?;
+    Ok(ingresses.iter().find(|it| backends(&it.object).any(is_lost)).map(|ingress| {
+        format!("it would lose the port to which the {} leads; change that in the same run, or keep the port", ingress.name)
+    }))
 }
 
 /// The controller of a `DaemonSet` deletes all pods at once from the nodes that it no longer selects.
@@ -259,7 +282,7 @@ async fn lost_key(
     if lost.is_empty() {
         return Ok(None);
     }
-    let workloads = changes.staying_workloads(client, name.effective_namespace()).await?;
+    let workloads = changes.staying(client, WORKLOADS, name.effective_namespace()).await?;
     Ok(workloads.iter().find_map(|workload| {
         let key = needed_key(&workload.object, name, &lost)?;
         Some(format!(

@@ -3,6 +3,8 @@
 //! Such an object is applied while it is missing. The objects that were created together stay
 //! correctable until their rollouts have finished, because a mistake in one may be what stops another.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
@@ -12,7 +14,7 @@ use super::ledger::{Entry, Ledger};
 use super::pruning::{Fate, StaleObject};
 use super::releases::history::History;
 use super::takeover::{Takeovers, release_warning, tool_of};
-use super::{CHARTS_ORIGIN, Desired, FIELD_MANAGER, find, items, text};
+use super::{CHARTS_ORIGIN, Desired, FIELD_MANAGER, find, items, readers, text};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
 use crate::rollouts::pending;
@@ -49,6 +51,31 @@ pub(super) async fn decide(
         }
     }
     Ok(())
+}
+
+/// Returns the warning for a `ConfigMap` or Secret whose entry was edited after the installation. If somebody else has
+/// written the object, a difference is expected.
+pub(super) fn unapplied_edit(desired: &Desired<'_>) -> Option<String> {
+    let live = desired.left_alone.as_ref().filter(|_| readers::is_readable(&desired.name))?;
+    let writers = items(live, "/metadata/managedFields");
+    let is_ours =
+        !writers.is_empty() && writers.iter().all(|it| text(it, "/manager") == FIELD_MANAGER);
+    let entries = |object: &Json, field: &str| {
+        object.get(field).and_then(Json::as_object).cloned().unwrap_or_default()
+    };
+    let mut data = entries(&desired.object, "data");
+    for (key, value) in entries(&desired.object, "stringData") {
+        data.insert(key, STANDARD.encode(value.as_str().unwrap_or_default()).into());
+    }
+    let ObjectName { kind, name, .. } = &desired.name;
+    (is_ours && data != entries(live, "data")).then(|| {
+        desired.message(&format!(
+            "its new data is not applied, because of `install_once`; to apply it, run `kubectl -n {} delete {} {name}` \
+             and then `k3sup-rs up`",
+            desired.name.effective_namespace(),
+            kind.to_lowercase()
+        ))
+    })
 }
 
 /// Reads the takeovers that matter to the charts among `objects`.

@@ -118,6 +118,8 @@ impl<'a> Desired<'a> {
             stale.iter().find(|old| old.is_deleted() && old.name.kind == self.name.kind);
         let advice = if is_immutable(error) {
             consequences::replacement_advice(&self.name, &self.object)
+        } else if cannot_grow(error) {
+            "; restore its former size in the manifest".to_owned()
         } else if message.contains("duplicate entries for key") {
             "; remove the repeated entry, which server-side apply does not accept".to_owned()
         } else if let Some(old) = predecessor.filter(|_| error.message.contains("already")) {
@@ -217,6 +219,11 @@ fn is_invalid(error: &ApiError) -> bool {
 fn is_immutable(error: &ApiError) -> bool {
     let phrases = ["is immutable", "may not change", "cannot change", "Forbidden: updates to"];
     phrases.iter().any(|phrase| error.message.contains(phrase))
+}
+
+/// Returns whether `error` says that the class of a claim does not let it grow.
+fn cannot_grow(error: &ApiError) -> bool {
+    error.message.contains("must support resize")
 }
 
 /// Returns the path and the contents of the object `name`, if it exists.

@@ -19,8 +19,8 @@ use super::resolving::resolve;
 use super::takeover::SharedObjects;
 use super::unchanged::is_applied;
 use super::{
-    Desired, apply_path, handover, is_immutable, is_invalid, ownership, readers, services, text,
-    uid,
+    Desired, apply_path, cannot_grow, handover, is_immutable, is_invalid, ownership, readers,
+    services, text, uid,
 };
 use crate::discovery::Discovery;
 use crate::{Client, escape};
@@ -58,7 +58,7 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     let stale = stale_objects(client, &ledger, &desired, &set.empty_sources, uids).await?;
 
     let mut report = Box::pin(plan_handovers(client, &desired, &comparisons, &ledger)).await?;
-    let mut changing_groups = BTreeSet::new();
+    let (mut changing_groups, mut changes_classes) = (BTreeSet::new(), false);
     let mut may_create_namespaces = set.has_other_sources || installs_charts;
     for comparison in &mut comparisons {
         let Desired { name, object, .. } = comparison.desired;
@@ -69,11 +69,14 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
             comparison.result = result.map(|(_, warnings)| (object.clone(), warnings));
         }
         let is_custom = name.group().contains('.') && !name.group().ends_with(".k8s.io");
-        // An object cannot be validated before its definition has been applied.
-        let is_checked =
-            !(changing_groups.contains(name.group()) || (is_custom && installs_charts));
+        // An object cannot be validated before its definition or its class has been applied.
+        let is_checked = match &comparison.result {
+            Err(error) if cannot_grow(error) => !(changes_classes || installs_charts),
+            _ => !(changing_groups.contains(name.group()) || (is_custom && installs_charts)),
+        };
         let change = comparison.change(&ledger, &stale, is_checked);
         if change.as_ref().is_some_and(|change| change.kind != ObjectChangeKind::Record) {
+            changes_classes |= name.kind == "StorageClass";
             if name.kind == "CustomResourceDefinition" {
                 changing_groups.insert(text(object, "/spec/group"));
             }
@@ -149,6 +152,7 @@ async fn plan_handovers(
         }
     }
     report.warnings.extend(desired.iter().filter_map(|it| it.takeover.clone()));
+    report.warnings.extend(desired.iter().filter_map(handover::unapplied_edit));
     report.warnings.extend(shared.warnings());
     let mut marked = ledger.clone();
     handover::mark(&mut marked, desired);
@@ -196,7 +200,7 @@ impl Comparison<'_> {
             .filter(|_| self.needs_preparation)
             .and_then(|live| ownership::replaced_manifest(live, &desired.object));
         let kind = match (live, &self.result) {
-            (_, Err(error)) if is_checked && is_invalid(error) => {
+            (_, Err(error)) if is_checked && (is_invalid(error) || cannot_grow(error)) => {
                 ObjectChangeKind::Invalid(desired.describe(error, stale))
             }
             (None, _) if ledger.has_started(desired) => return None,

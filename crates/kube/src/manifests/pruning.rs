@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use super::dependents::{self, HELM_POLICY, HELM_RELEASE, Metadata, PartialObject};
 use super::ledger::Ledger;
-use super::references::{pod_that_needs, workload_that_needs};
+use super::references::{object_that_needs, pod_that_needs};
 use super::{Desired, FIELD_MANAGER, items, text, uid};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
@@ -173,7 +173,7 @@ pub(super) async fn stale_objects(
         let name = ObjectName::of(&object.live);
         let user = match pod_that_needs(client, &name, &leaving).await? {
             Some(pod) => Some(format!("pod {pod}")),
-            None => Box::pin(workload_that_needs(client, &name, &leaving, desired)).await?,
+            None => Box::pin(object_that_needs(client, &name, &leaving, desired)).await?,
         };
         if let Some(user) = user {
             object.fate = Fate::Postpone(format!("the {user} still uses it"));

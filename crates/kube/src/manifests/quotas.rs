@@ -5,7 +5,7 @@ use serde_json::Value as Json;
 
 use super::consequences::{Changes, Edit};
 use super::items;
-use super::references::pod_spec;
+use super::references::{WORKLOADS, pod_spec};
 use crate::Client;
 use crate::discovery::collection_path;
 use crate::health::list;
@@ -34,7 +34,7 @@ pub(super) async fn rejected_workload(
     {
         return Ok(None);
     }
-    let workloads = changes.staying_workloads(client, namespace).await?;
+    let workloads = changes.staying(client, WORKLOADS, namespace).await?;
     Ok(workloads.iter().find_map(|workload| {
         let field = missing_field(edit.next, pod_spec(&workload.object)?)?;
         Some(format!(

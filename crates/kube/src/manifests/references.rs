@@ -1,57 +1,70 @@
-//! Finds the pods that need an object to start their containers again.
+//! Finds the pods, workloads and Ingresses that need an object.
 
 use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
-use super::{Desired, text, uid};
+use super::{Desired, items, text, uid};
 use crate::discovery::{ObjectName, collection_path};
 use crate::health::list;
 use crate::{Client, escape};
 
-/// The kinds that create pods later, each with its API.
-const WORKLOAD_KINDS: [(&str, &str); 4] = [
+/// Kinds, each with its API.
+pub(super) type Kinds = &'static [(&'static str, &'static str)];
+
+/// The kinds that create pods later.
+pub(super) const WORKLOADS: Kinds = &[
     ("CronJob", "batch/v1"),
     ("DaemonSet", "apps/v1"),
     ("Deployment", "apps/v1"),
     ("StatefulSet", "apps/v1"),
 ];
 
-/// A workload of the cluster, as it will be after the run.
-pub(super) struct NextWorkload {
+pub(super) const INGRESSES: Kinds = &[("Ingress", "networking.k8s.io/v1")];
+
+/// An object of the cluster, as it will be after the run.
+pub(super) struct NextObject {
     /// Its kind and name, as in `Deployment web`.
     pub(super) name: String,
     pub(super) object: Json,
 }
 
-/// Returns the workloads of `namespace` whose UIDs are not among the `leaving`. For those among the `desired`
-/// objects, the manifest counts.
-pub(super) async fn next_workloads(
+/// Returns the objects of `kinds` in `namespace` whose UIDs are not among the `leaving`. For those among the
+/// `desired` objects, the manifest counts.
+pub(super) async fn next_objects(
     client: &Client,
+    kinds: Kinds,
     namespace: &str,
     leaving: &BTreeSet<String>,
     desired: &[Desired<'_>],
-) -> Result<Vec<NextWorkload>, ApiError> {
-    let mut workloads = Vec::new();
-    for (kind, api) in WORKLOAD_KINDS {
+) -> Result<Vec<NextObject>, ApiError> {
+    // Any other manifest only adds fields to its object.
+    let is_whole = |object: &Json| pod_spec(object).is_some() || backends(object).next().is_some();
+    let mut objects = Vec::new();
+    for (kind, api) in kinds {
         let mut all: Vec<Json> = list(client, &collection_path(api, kind, namespace)).await?;
         all.retain(|live| !leaving.contains(&uid(live)));
         for live in all {
             let name = text(&live, "/metadata/name");
             let qualified = format!("{kind} {namespace}/{name}");
-            // A manifest without a pod only adds fields to the object.
             let manifest = desired.iter().find(|it| {
-                it.left_alone.is_none()
-                    && it.name.qualified() == qualified
-                    && pod_spec(&it.object).is_some()
+                it.left_alone.is_none() && it.name.qualified() == qualified && is_whole(&it.object)
             });
             let name = format!("{kind} {name}");
-            workloads
-                .push(NextWorkload { name, object: manifest.map_or(live, |it| it.object.clone()) });
+            objects
+                .push(NextObject { name, object: manifest.map_or(live, |it| it.object.clone()) });
         }
     }
-    Ok(workloads)
+    Ok(objects)
+}
+
+/// Returns the name and the `port` of each Service to which an Ingress leads.
+pub(super) fn backends(ingress: &Json) -> impl Iterator<Item = &Json> {
+    let paths = items(ingress, "/spec/rules").iter().flat_map(|rule| items(rule, "/http/paths"));
+    let backends =
+        paths.filter_map(|path| path.get("backend")).chain(ingress.pointer("/spec/defaultBackend"));
+    backends.filter_map(|backend| backend.get("service"))
 }
 
 /// Returns the specification of the pods that `workload` creates.
@@ -80,20 +93,24 @@ pub(super) async fn pod_that_needs(
     Ok(pod.map(|pod| text(pod, "/metadata/name").to_owned()))
 }
 
-/// Returns a workload whose next pod refers to `object`, as `Kind name`.
-pub(super) async fn workload_that_needs(
+/// Returns a workload whose next pod refers to `object`, or an Ingress that leads to it, as `Kind name`.
+pub(super) async fn object_that_needs(
     client: &Client,
     object: &ObjectName,
     leaving: &BTreeSet<String>,
     desired: &[Desired<'_>],
 ) -> Result<Option<String>, ApiError> {
-    if fields_for(&object.kind).is_empty() || !object.group().is_empty() {
-        return Ok(None);
-    }
-    let workloads = next_workloads(client, &object.namespace, leaving, desired).await?;
-    let needs_it =
-        |it: &NextWorkload| pod_spec(&it.object).is_some_and(|spec| refers_to(spec, object));
-    Ok(workloads.into_iter().find(needs_it).map(|it| it.name))
+    let kinds = match (object.group(), object.kind.as_str()) {
+        ("", "Service") => INGRESSES,
+        ("", kind) if !fields_for(kind).is_empty() => WORKLOADS,
+        _ => return Ok(None),
+    };
+    let users = next_objects(client, kinds, &object.namespace, leaving, desired).await?;
+    let needs_it = |user: &NextObject| {
+        pod_spec(&user.object).is_some_and(|spec| refers_to(spec, object))
+            || backends(&user.object).any(|it| text(it, "/name") == object.name)
+    };
+    Ok(users.into_iter().find(needs_it).map(|it| it.name))
 }
 
 /// Returns the fields, at any depth of a pod's specification, that name an object of `kind`.

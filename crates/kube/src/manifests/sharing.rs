@@ -4,6 +4,7 @@ use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Edit};
+use super::references::WORKLOADS;
 use super::successors::{POD_LABELS, selects};
 use super::text;
 use crate::Client;
@@ -37,7 +38,7 @@ pub(super) async fn joined_service(
         return Ok(None);
     }
     let own_name = format!("{} {}", edit.desired.name.kind, edit.desired.name.name);
-    let workloads = changes.staying_workloads(client, namespace).await?;
+    let workloads = changes.staying(client, WORKLOADS, namespace).await?;
     Ok(services.iter().find_map(|service| {
         let other = workloads.iter().find(|it| it.name != own_name && selects(service, &it.object))?;
         Some(format!(
