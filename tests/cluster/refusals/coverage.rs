@@ -88,7 +88,13 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("runner/src/envelope/hazards.rs", &[NeedsK3s]),
     (
         "runner/src/envelope/hazards/arguments.rs",
-        &[NeedsPods, NeedsPods, NeedsPods, FollowedIn("the_kubelet_gets_another_directory")],
+        &[
+            NeedsPods,
+            NeedsPods,
+            NeedsPods,
+            FollowedIn("the_kubelet_gets_another_directory"),
+            NeedsPods,
+        ],
     ),
     ("runner/src/envelope/hazards/kubelet.rs", &[NeedsPods]),
     ("runner/src/envelope/identify.rs", &[NeedsAnotherCluster; 3]),

@@ -51,12 +51,16 @@ enum Hazard {
     LateHeartbeats,
     /// kube-proxy closes the node ports at once on a node that has no address in the networks.
     NodePortAddresses,
+    /// A kubelet does not start with this state file of another policy, and so could not be rolled back either.
+    StateFile(&'static str),
 }
 
 /// The key of each component's arguments in `config`, one of its settings, and the hazard of that. The
 /// limits with which a kubelet would end its pods are in [`kubelet`].
-const HAZARDS: [(&str, &str, Hazard); 7] = [
+const HAZARDS: [(&str, &str, Hazard); 9] = [
     (KUBELET, ROOT_DIR, Hazard::KubeletDirectory),
+    (KUBELET, "cpu-manager-policy", Hazard::StateFile("cpu_manager_state")),
+    (KUBELET, "memory-manager-policy", Hazard::StateFile("memory_manager_state")),
     (PROXY, PROXY_MODE, Hazard::ProxyMode),
     (PROXY, NODE_PORT_ADDRESSES, Hazard::NodePortAddresses),
     (CONTROLLERS, GRACE_PERIOD, Hazard::LateHeartbeats),
@@ -133,6 +137,7 @@ pub(super) async fn check(
         match hazard {
             _ if changed.is_empty() => {}
             Hazard::KubeletDirectory => check_root_dir(run, &changed).await?,
+            Hazard::StateFile(file) => check_state_file(run, &changed, setting, file).await?,
             Hazard::ProxyMode => check_proxy_mode(run, &changed).await?,
             Hazard::LateHeartbeats => check_heartbeats(&nodes)?,
             Hazard::NodePortAddresses if has_node_ports => check_node_ports(run, &changed)?,
@@ -332,6 +337,43 @@ async fn check_root_dir(run: &mut Run<'_>, nodes: &[&NodeChange]) -> Result<(), 
                 .to("change the directory");
             let message = run.context.masker.mask(&message);
             return Err(Refusal::new(message, mount).or(change).nothing_changed().into());
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the state `file` of one of `nodes` has another policy than the kubelet's `setting` is to have.
+async fn check_state_file(
+    run: &mut Run<'_>,
+    nodes: &[&NodeChange],
+    setting: &str,
+    file: &str,
+) -> Result<(), Failure> {
+    for node in nodes {
+        let Some(host) = run.hosts.get_mut(node.index) else { continue };
+        let ([_, directory], [_, policy]) =
+            (node.values(KUBELET, ROOT_DIR), node.values(KUBELET, setting));
+        let path = format!("{}/{file}", directory.as_deref().unwrap_or(DEFAULT_ROOT_DIR));
+        let (user, read) =
+            (host.observing_user(), Read::File { path: path.clone(), bytes_max: FILE_BYTES_MAX });
+        let Ok(Ok(ReadResult::File(Some(text)))) =
+            host.read_uncached(&run.context, user.as_deref(), read).await
+        else {
+            continue;
+        };
+        let state: Json = serde_json::from_slice(&text).unwrap_or_default();
+        let stored = state.get("policyName").and_then(Json::as_str);
+        if stored.is_some_and(|it| !it.eq_ignore_ascii_case(policy.as_deref().unwrap_or("none"))) {
+            let (name, node) = (&node.name, run.cluster.node_name(&node.name));
+            let message = format!(
+                "with another `{setting}`, the kubelet of {name} would not start while {path} exists"
+            );
+            let remedy = Remedy::manual(format!("run `kubectl drain {node} --ignore-daemonsets`"))
+                .then(Remedy::manual(format!("delete {path} on {name}")))
+                .then(Remedy::run(&format!("up --limit {name}")))
+                .then(Remedy::manual(format!("run `kubectl uncordon {node}`")))
+                .to("change the policy on one node at a time");
+            return Err(Refusal::new(message, remedy).nothing_changed().into());
         }
     }
     Ok(())

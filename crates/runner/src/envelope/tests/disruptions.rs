@@ -532,6 +532,19 @@ fn another_directory_for_a_running_kubelet_needs_consent() {
 }
 
 #[test]
+fn another_cpu_policy_is_refused_while_a_node_has_the_state_of_the_former() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2", "a1"]);
+    let path = "/var/lib/kubelet/cpu_manager_state";
+    let state =
+        crate::fake::FakeFile { content: Some(r#"{"policyName":"none"}"#.into()), mode: 0o600 };
+    project.world().host("a1").files.insert(path.to_owned(), state);
+    project.write(SITE, "kubelet_config: {cpuManagerPolicy: static}");
+    project.assert_refused("the kubelet of a1 would not start while");
+    project.world().host("a1").files.remove(path);
+    project.up().unwrap();
+}
+
+#[test]
 fn a_mode_of_kube_proxy_needs_its_program() {
     let mut project = serving(Distribution::K3s, &["s1", "a1"]);
     project.write(SITE, "config: {kube-proxy-arg: [proxy-mode=nftables]}");
