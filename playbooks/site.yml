@@ -257,6 +257,9 @@
     - name: Apply the inventory's objects
       import_tasks: workloads.yml
       tags: [workloads]
+    - name: Finish the maintenance of an earlier run
+      import_tasks: maintenance-finish.yml
+      when: hooks is defined and hooks is mapping and hooks.after is defined and not run.past_fence and k3sup_joining_hosts is not defined
     # With `cni: none`, nodes stay NotReady until the user has installed a plugin.
     - name: Check the nodes
       when:

@@ -303,6 +303,9 @@
     - name: Apply the inventory's objects
       import_tasks: workloads.yml
       tags: [workloads]
+    - name: Finish the maintenance of an earlier run
+      import_tasks: maintenance-finish.yml
+      when: hooks is defined and hooks is mapping and hooks.after is defined and not run.past_fence and k3sup_joining_hosts is not defined
     # A restore runs this playbook on a few hosts at a time, and must finish even if pods cannot start.
     - name: Check that pods can start
       import_tasks: pod-check.yml

@@ -61,6 +61,12 @@ fn files_and_hooks_work_without_kubernetes() {
     assert!(lab.up(&["-e", "site=two"]).contains("Restart"));
     assert_eq!(policy(), "site two\n");
     assert_eq!(std::fs::read_to_string(&log).unwrap(), "before server1\nafter server1\n");
+    lab.refused("restart", &["-e", r#"{"hooks": {"after": "false"}}"#], 2);
+    lab.up(&["-e", "site=two"]);
+    assert_eq!(
+        std::fs::read_to_string(&log).unwrap(),
+        "before server1\nafter server1\nafter server1\n"
+    );
     let foreign = lab.operate(&["up", "-e", r#"{"files": ["a.txt", "b.txt"]}"#]);
     let text = crate::support::shown(&foreign);
     assert!(foreign.status.success() && text.contains("`files`"), "{text}");
