@@ -366,7 +366,9 @@ impl Run<'_> {
     /// failure.
     pub(crate) fn report_interruption(&self, program: &PlayProgram, next: usize) -> Failure {
         let steps = program.steps.iter().skip(next).filter_map(|step| match step {
-            ProgramStep::Task(step) => Some(step.task.name.clone()),
+            // The variables of a built-in task mean nothing to the user.
+            ProgramStep::Task(step) => Some(step.task.name.clone())
+                .filter(|name| self.context.library.is_user_playbook() || !name.contains("{{")),
             ProgramStep::Flush => None,
         });
         let remaining_plays = self.remaining_plays.iter().map(|name| format!("play {name}"));
