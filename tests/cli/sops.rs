@@ -139,6 +139,13 @@ fn no_error_quotes_a_password_that_looks_like_a_template() {
     project.encrypt("host_vars/server1.yaml", "login: 'k9{{hushed}}a'\n");
     project.0.add_vars("    tls_san: '{{ login }}'\n");
     refuses("up --check", "a setting");
+    project.encrypt("extra.yaml", "tls_san: 'k9{{hushed}}a'\n");
+    refuses("up --check -e @extra.yaml", "an encrypted setting");
+    // The other name is the first that is undefined.
+    project.encrypt("extra.yaml", "first: a\n");
+    let output =
+        project.run("up --check -e @extra.yaml -e tls_san={{first}}{{typo}}{{login}}", &[], 5);
+    assert!(output.contains("`typo` is undefined") && !output.contains("hushed"), "{output}");
 }
 
 #[test]

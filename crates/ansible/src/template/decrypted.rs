@@ -7,6 +7,7 @@ use super::detection::unescape_shell_lengths;
 use super::error::{RenderError, TemplateError};
 use super::evaluate::has_template;
 use super::scope::TemplateScope;
+use super::vars::Vars;
 
 /// Returns `result`, the outcome of evaluating `text`. If `text` has a decrypted template, errors quote nothing.
 pub(super) fn conceal<T>(
@@ -15,7 +16,7 @@ pub(super) fn conceal<T>(
     result: Result<T, RenderError>,
 ) -> Result<T, RenderError> {
     let has_failed = result.is_err() || scope.state.failure().is_some();
-    if !has_failed || !has_decrypted_template(scope, text) {
+    if !has_failed || !has_decrypted_template(&scope.vars, text) {
         return result;
     }
     scope.state.conceal_errors();
@@ -27,8 +28,9 @@ pub fn file_error(error: TemplateError, is_decrypted: bool) -> TemplateError {
     if is_decrypted { RenderError::from(error).concealed().into() } else { error }
 }
 
-fn has_decrypted_template(scope: &TemplateScope, text: &str) -> bool {
-    let Some(context) = scope.vars.outside() else { return false };
+/// Returns whether `text` is or contains a decrypted value that has template syntax.
+pub(crate) fn has_decrypted_template(vars: &Vars, text: &str) -> bool {
+    let Some(context) = vars.outside() else { return false };
     let values = context.vault_values_in(&unescape_shell_lengths(text));
     values.iter().any(|value| has_template(value.expose()))
 }

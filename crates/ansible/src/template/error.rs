@@ -66,14 +66,12 @@ pub(crate) struct UndefinedValue {
     pub(crate) names: Vec<String>,
     /// The innermost variable whose own template failed, and the message of that failure.
     pub(crate) variable: Option<(String, String)>,
-    /// Whether a decrypted template has used the value, so that its name is secret.
-    pub(crate) is_concealed: bool,
 }
 
 impl Cause {
     fn undefined(name: Option<&str>) -> Self {
         let names = name.into_iter().map(str::to_owned).collect();
-        Self::Undefined(Box::new(UndefinedValue { names, ..UndefinedValue::default() }))
+        Self::Undefined(Box::new(UndefinedValue { names, variable: None }))
     }
 
     /// Returns the cause of a minijinja error. minijinja gives names only in its detail text.
@@ -81,9 +79,7 @@ impl Cause {
         let source = std::error::Error::source(error);
         if let Some(own) = source.and_then(|source| source.downcast_ref::<RenderError>()) {
             return match &own.cause {
-                Some(Self::Undefined(value)) if secret && !value.is_concealed => {
-                    Some(Self::undefined(None))
-                }
+                Some(Self::Undefined(_)) if secret => Some(Self::undefined(None)),
                 cause => cause.clone(),
             };
         }
@@ -145,8 +141,7 @@ impl RenderError {
         if self.kind == ErrorKind::NotYetKnown {
             return self;
         }
-        let undefined = UndefinedValue { is_concealed: true, ..UndefinedValue::default() };
-        let cause = self.undefined_value().map(|_| Cause::Undefined(Box::new(undefined)));
+        let cause = self.undefined_value().map(|_| Cause::undefined(None));
         let problem = match self.kind {
             ErrorKind::Undefined => "uses an undefined variable",
             ErrorKind::Syntax => "has a syntax error",
@@ -173,7 +168,6 @@ impl RenderError {
             (&mut self.cause, earlier.undefined_value())
         {
             value.names.extend_from_slice(&origin.names);
-            value.is_concealed |= origin.is_concealed;
             value.variable = origin.variable.clone().or(value.variable.take());
             self.message = format!("{} ({earlier})", self.message);
         }

@@ -292,14 +292,6 @@ impl HostChecker<'_> {
             .map(String::as_str)
             .filter(|name| self.vars.get(name).is_none() || (*name == ALL_FACTS && !self.has_facts))
             .partition(|name| is_known_later(name));
-        if undefined.is_concealed {
-            if self.has_facts || later.is_empty() {
-                problems
-                    .invalid
-                    .push(finding(&self.nested_cause(undefined).unwrap_or(error.message)));
-            }
-            return;
-        }
         let is_blamed = |name: &&str| {
             undefined
                 .names
@@ -340,13 +332,9 @@ impl HostChecker<'_> {
     fn missing_fact_hint(&self, reason: &str) -> String {
         let interfaces =
             self.engine.evaluate(&"{{ ansible_interfaces | join(', ') }}".into(), self.vars);
-        match interfaces.ok().filter(|_| reason.contains("ipv4") || reason.contains("ipv6")) {
-            Some(names) => {
-                format!(
-                    "name an interface that has an address; the host has {}",
-                    names.value.as_str().unwrap_or_default()
-                )
-            }
+        let names = interfaces.ok().filter(|_| reason.contains("ipv4") || reason.contains("ipv6"));
+        match names.as_ref().and_then(|it| it.value.as_str()) {
+            Some(names) => format!("name an interface that has an address; the host has {names}"),
             None => "a fact that is not available can be given with `-e`, such as \
                      `-e '{ansible_eth1: {ipv4: {address: 192.0.2.11}}}'`"
                 .to_owned(),

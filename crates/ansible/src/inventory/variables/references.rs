@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value as Json;
 
 use super::input::is_template;
+use crate::template::decrypted::has_decrypted_template;
 use crate::template::{Var, Vars};
 
 /// The variables that a run provides once it has contacted the hosts, other than facts.
@@ -57,14 +58,31 @@ pub(super) fn direct_references(value: &Json) -> BTreeSet<String> {
     }
 }
 
+/// Like [`direct_references`], without the unknown names in decrypted text, which may be parts of a password.
+fn public_references(value: &Json, vars: &Vars) -> BTreeSet<String> {
+    match value {
+        Json::Array(items) => items.iter().flat_map(|it| public_references(it, vars)).collect(),
+        Json::Object(map) => map.values().flat_map(|it| public_references(it, vars)).collect(),
+        _ => {
+            let mut names = direct_references(value);
+            if !names.is_empty()
+                && value.as_str().is_some_and(|it| has_decrypted_template(vars, it))
+            {
+                names.retain(|name| vars.get(name).is_some() || is_known_later(name));
+            }
+            names
+        }
+    }
+}
+
 /// Returns the variables that the templates in `value` name, directly or through others in `vars`.
 pub(super) fn references(value: &Json, vars: &Vars) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    let mut waiting = Vec::from_iter(direct_references(value));
+    let mut waiting = Vec::from_iter(public_references(value, vars));
     while let Some(name) = waiting.pop() {
         let template = vars.get(&name).and_then(template_of);
         if found.insert(name) {
-            waiting.extend(template.into_iter().flat_map(direct_references));
+            waiting.extend(template.into_iter().flat_map(|it| public_references(it, vars)));
         }
     }
     found

@@ -315,4 +315,11 @@ fn templates_that_need_facts_are_checked_with_them() {
         missing.contains("i.yml:8:5: `extra_server_args`") && missing.contains("ansible_eth1"),
         "{missing}"
     );
+
+    let text = "ip: \"{{ ansible_facts[flannel_iface]['ipv4']['address'] }}\"\nflannel_iface: eth1\nextra_server_args: --node-ip {{ ip }}";
+    let mut vars = resolve_valid(&k3s(text)).host("s1").unwrap().vars.clone();
+    vars.set("ansible_facts", Var::Plain(json!({ "ens18": {} })));
+    vars.set("ansible_interfaces", Var::Plain(json!(["ens18", "lo"])));
+    let missing = report(&complete(&Engine::new(), &vars).unwrap_err());
+    assert!(missing.contains("the host has ens18, lo"), "{missing}");
 }
