@@ -170,12 +170,13 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
         "cap",
         json!({ "spec": { "hard": { "limits.memory": "9Gi" } } }),
     );
-    let added = [
+    let mut added = [
         worker,
         object("networking.k8s.io/v1", "Ingress", "front", route),
         quota,
         claim("pictures"),
     ];
+    added[3]["metadata"]["namespace"] = "gallery".into();
     let output = up_with(lab, &[&objects[..3], &added].concat(), &["--check"], 7);
     for expected in [
         "will get a share of the requests for Deployment front",

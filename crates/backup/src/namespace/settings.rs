@@ -19,7 +19,7 @@ pub(super) fn add_notes(steps: &mut [Step], live: &LiveState, scope: &Scope) {
         if is_setting && step.action == Action::Overwrite {
             step.notes.push(format!(
                 "does not reach the pods that read it only at their start; restart their workloads with \
-                 `kubectl -n {} rollout restart`",
+                 `kubectl -n {} rollout restart KIND/NAME`",
                 scope.target()
             ));
         }

@@ -185,7 +185,11 @@ pub(super) fn without_diff(object: String, kind: ObjectChangeKind) -> ObjectChan
 
 impl Comparison<'_> {
     fn edit(&self) -> Option<Edit<'_>> {
-        let (next, _) = self.result.as_ref().ok()?;
+        let next = match &self.result {
+            Ok((next, _)) => next,
+            Err(_) if self.lacks_namespace => &self.desired.object,
+            Err(_) => return None,
+        };
         Some(Edit { desired: self.desired, live: self.live.as_ref().unwrap_or(&Json::Null), next })
     }
 
