@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value as Json;
 
-use crate::support::k3s::{Release, fake, kubectl, lab, lab_for_refusals, state};
+use crate::support::k3s::{Release, fake, kubectl, kubectl_command, lab, lab_for_refusals, state};
 use crate::support::{Lab, shown, wait_for};
 
 /// Writes a fake K3s of this version and returns its path.
@@ -88,6 +88,26 @@ fn a_known_mistake_stops_a_command_before_its_node_is_touched() {
         assert!(output.contains("syntax of the after hook") && !flag.exists(), "{output}");
     }
     assert_eq!(cluster(&lab)["nodes"]["agent1"], before);
+
+    let output = lab.up(&["--limit", "agent1", "-e", r#"{"manifests": []}"#]);
+    assert!(output.contains("the manifests and charts were not applied"), "{output}");
+    removal_forgets_an_abandoned_replacement(&lab);
+}
+
+fn removal_forgets_an_abandoned_replacement(lab: &Lab) {
+    let (name, path) = ("k3sup-rs-replaced-nodes", lab.dir.path().join("record.json"));
+    let data = serde_json::json!({ "agent1": r#"{"successor": ["agent2"]}"# });
+    std::fs::write(
+        &path,
+        serde_json::json!({ "metadata": { "name": name }, "data": data }).to_string(),
+    )
+    .unwrap();
+    let create = ["create", "--raw", "/api/v1/namespaces/kube-system/configmaps", "--filename=-"];
+    let mut command = kubectl_command(lab, "server1", &create);
+    assert!(command.stdin(std::fs::File::open(path).unwrap()).output().unwrap().status.success());
+    assert!(cluster(lab)[name].is_object());
+    lab.operate_ok(&["remove", "agent1"]);
+    assert!(cluster(lab)[name].is_null());
 }
 
 #[test]

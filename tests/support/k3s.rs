@@ -98,16 +98,21 @@ pub fn beside(lab: &Lab, name: &str) -> PathBuf {
     lab.dir.path().join("labs").join(&lab.name).join(name)
 }
 
-/// Runs `kubectl` on a server, and returns its output or a description of the failure.
-pub fn kubectl(lab: &Lab, host: &str, args: &[&str]) -> Result<String, String> {
+/// Returns the command that runs `kubectl` on a server.
+pub fn kubectl_command(lab: &Lab, host: &str, args: &[&str]) -> Command {
     let root = lab.host_dir(host);
-    let output = Command::new(root.join("usr/local/bin/k3s"))
+    let mut command = Command::new(root.join("usr/local/bin/k3s"));
+    command
         .args(["kubectl", "--cache-dir=/dev/null", "--kubeconfig"])
         .arg(root.join("etc/rancher/k3s/k3s.yaml"))
         .args(args)
-        .env("K3SUP_LAB_ROOT", &root)
-        .output()
-        .expect("the fake runs");
+        .env("K3SUP_LAB_ROOT", &root);
+    command
+}
+
+/// Runs `kubectl` on a server, and returns its output or a description of the failure.
+pub fn kubectl(lab: &Lab, host: &str, args: &[&str]) -> Result<String, String> {
+    let output = kubectl_command(lab, host, args).output().expect("the fake runs");
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() { Ok(stdout) } else { Err(super::shown(&output)) }
 }
