@@ -3,6 +3,7 @@
 use serde_json::{Value as Json, json};
 
 use super::cluster::{Cluster, HOSTS};
+use super::volumes::{apply, host_volume};
 use crate::pods::IMAGE;
 use crate::support::kubernetes::{self, OLDER_VERSION, VERSION};
 
@@ -29,6 +30,7 @@ pub fn run_scenarios(cluster: &mut Cluster, release: &str, versions: [&str; 2]) 
         the_advice_for_localhost_and_a_missed_edit_opens_the_service(cluster),
         the_advice_for_a_failed_job_runs_it_again(cluster),
         a_later_failure_is_only_counted(cluster),
+        the_disks_of_local_volumes_are_required_at_boot(cluster),
         the_advice_for_a_downgrade_undoes_the_upgrade(cluster, release, versions),
     ];
 }
@@ -292,6 +294,34 @@ fn a_later_failure_is_only_counted(cluster: &mut Cluster) {
     assert_has(&up(cluster, &objects, &[], 0), "(not StatefulSet default/db).");
     cluster.kubectl("exec db-0 -- /busybox mv /tmp/index.html /");
     cluster.wait_for_output("get statefulset db -o jsonpath={.status.readyReplicas}", "1");
+}
+
+fn the_disks_of_local_volumes_are_required_at_boot(cluster: &mut Cluster) {
+    let attach = "for disk in listed used other; do mkdir -p /srv/$disk /mnt/$disk
+        echo /srv/$disk /mnt/$disk none bind,nofail 0 0 >>/etc/fstab; mount /mnt/$disk; done";
+    cluster.fleet.on("server1", attach);
+    let mut used = host_volume("used", "server1", "");
+    used["spec"]["hostPath"] = Json::Null;
+    used["spec"]["local"] = json!({ "path": "/mnt/used" });
+    apply(cluster, &[used]);
+    let resources = json!({ "requests": { "storage": "1Mi" } });
+    let claim = json!({ "accessModes": ["ReadWriteOnce"], "storageClassName": "", "volumeName": "used", "resources": resources });
+    let objects = [
+        host_volume("listed", "server1", "/mnt/listed/files"),
+        object("v1", "PersistentVolumeClaim", "used", claim),
+        workload("Deployment", "writer", |it| {
+            it["template"]["spec"]["volumes"] =
+                json!([{ "name": "data", "persistentVolumeClaim": { "claimName": "used" } }]);
+            container(it)["volumeMounts"] = json!([{ "name": "data", "mountPath": "/data" }]);
+        }),
+    ];
+    let required = |cluster: &Cluster| {
+        cluster.fleet.on("server1", "grep -h '^# /' /etc/systemd/system/*.d/k3sup-mounts.sh")
+    };
+    up(cluster, &objects, &[], 0);
+    assert_has(&required(cluster), "# /mnt/listed");
+    up(cluster, &objects, &[], 0);
+    assert_eq!(required(cluster), "# /mnt/listed\n# /mnt/used");
 }
 
 fn the_advice_for_a_downgrade_undoes_the_upgrade(

@@ -138,7 +138,7 @@ fn phases_of_variable(run: &Run<'_>, reference: &Reference, assigned: &Assigned)
         }
         "cluster" | "k3sup_cluster" if attribute.as_deref() == Some("name") => &[],
         "cluster" | "k3sup_cluster" | "cluster_token" => &[Phase::RequireToken],
-        "k3sup_files" | "k3sup_public_files" => &[Phase::ReadWorkloads],
+        "k3sup_files" | "k3sup_public_files" | "k3sup_host_paths" => &[Phase::ReadWorkloads],
         "k3sup_node" => &[],
         "layout" | "node_ip" | "node_name" if matches!(reference, Reference::HostVariable(..)) => {
             &[]

@@ -5,6 +5,7 @@ mod charts;
 mod files;
 mod helm;
 mod helmignore;
+mod host_paths;
 mod kernel;
 mod kustomize;
 mod manifests;
@@ -36,7 +37,7 @@ pub(crate) struct Workloads {
 }
 
 /// Renders and validates everything, and sets each node's variables `k3sup_kernel_settings`,
-/// `k3sup_files`, `k3sup_public_files` and `k3sup_helm`.
+/// `k3sup_files`, `k3sup_public_files`, `k3sup_host_paths` and `k3sup_helm`.
 pub(crate) async fn prepare_workloads(run: &mut Run<'_>) -> Result<(), Failure> {
     kernel::prepare(run)?;
     let refusal = |reason: String| {
@@ -80,7 +81,12 @@ pub(crate) async fn prepare_workloads(run: &mut Run<'_>) -> Result<(), Failure> 
         let uses_helm = workloads.objects.helm.is_some()
             && servers.iter().any(|vars| vars.get("charts").is_some());
         let may_download = !workloads.objects.releases().is_empty() && !run.is_check_mode();
+        let paths = host_paths::of(&workloads.objects.manifests);
         for (host, vars) in &hosts {
+            let own = host_paths::on(&paths, run.cluster.node_name(host.name));
+            if !own.is_empty() && run.cluster.has_kubelet(host.name) {
+                host_vars.push((host.name.to_owned(), "k3sup_host_paths", Var::Plain(json!(own))));
+            }
             let needs_helm = uses_helm && host.role == Some(Role::Server) && !host.is_read_only;
             if let Some(facts) = host.facts.filter(|_| needs_helm)
                 && let Some(path) =
