@@ -63,6 +63,12 @@
             argv: [sh, -s, "{{ k3sup_setting('stop_timeout') }}"]
             stdin: "{% include 'stop-containers.sh.j2' %}"
           when: not ansible_facts.lab_root
+        # A host that never got its node has nothing to enable.
+        - name: Let the node start at the next boot
+          service:
+            name: "{{ layout.service }}"
+            enabled: true
+          failed_when: false
       rescue:
         - name: Report the failure at the end
           set_fact:

@@ -343,6 +343,9 @@ impl Site {
         assert_eq!(self.cluster.kubectl(cordons), "server3");
         assert_eq!(describe(&self.cluster, "shop"), self.files);
 
+        self.cluster
+            .fleet
+            .on("server2", "systemctl disable k3sup 2>/dev/null || systemctl disable k3s");
         self.cluster.fleet.ok("stop", &["--power-off", "--yes"]);
         self.assert_stopped_gracefully();
         // Each of these waits until its machine is off.
@@ -351,6 +354,7 @@ impl Site {
         }
         self.wait_until_serving();
         self.cluster.wait_for_output(cordons, "server3");
+        self.cluster.fleet.on("server2", "systemctl is-enabled k3sup || systemctl is-enabled k3s");
         self.wait_for_services();
         wait_for("the end of the service that lifts the cordons", || {
             let state =
