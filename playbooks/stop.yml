@@ -63,6 +63,13 @@
             argv: [sh, -s, "{{ k3sup_setting('stop_timeout') }}"]
             stdin: "{% include 'stop-containers.sh.j2' %}"
           when: not ansible_facts.lab_root
+        # A disk may be swapped while the cluster is stopped.
+        - name: Let the next start wait for the node's disks
+          file:
+            path: "/run/k3sup-mounts-{{ item }}"
+            state: absent
+          loop: [passed, waiting]
+          when: not ansible_facts.lab_root
         # A host that never got its node has nothing to enable.
         - name: Let the node start at the next boot
           service:

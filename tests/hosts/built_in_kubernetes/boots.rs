@@ -339,6 +339,7 @@ impl Site {
                 "{left}"
             );
         }
+        self.cluster.fleet.on("server1", "test ! -e /run/k3sup-mounts-passed");
         expect(&mut self.cluster, "start", 0, "(not server3)");
         assert_eq!(self.cluster.kubectl(cordons), "server3");
         assert_eq!(describe(&self.cluster, "shop"), self.files);

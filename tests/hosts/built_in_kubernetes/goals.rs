@@ -297,8 +297,10 @@ fn a_later_failure_is_only_counted(cluster: &mut Cluster) {
 }
 
 fn the_disks_of_local_volumes_are_required_at_boot(cluster: &mut Cluster) {
+    up(cluster, &[settings("")], &[], 0);
     let attach = "for disk in listed/files/below used other; do mkdir -p /srv/$disk /mnt/$disk
         echo /srv/$disk /mnt/$disk none bind,nofail 0 0 >>/etc/fstab; mount /mnt/$disk; done";
+    cluster.fleet.on("server1", "mkdir -p /big /srv/used; echo /big /srv/used none bind,nofail >>/etc/fstab; mount /srv/used");
     cluster.fleet.on("server1", attach);
     let mut used = host_volume("used", "server1", "");
     used["spec"]["hostPath"] = Json::Null;
@@ -321,7 +323,7 @@ fn the_disks_of_local_volumes_are_required_at_boot(cluster: &mut Cluster) {
     up(cluster, &objects, &[], 0);
     assert_has(&required(cluster), "# /mnt/listed/files/below");
     up(cluster, &objects, &[], 0);
-    assert_eq!(required(cluster), "# /mnt/listed/files/below\n# /mnt/used");
+    assert_eq!(required(cluster), "# /mnt/listed/files/below\n# /srv/used\n# /mnt/used");
 }
 
 fn the_advice_for_a_downgrade_undoes_the_upgrade(
