@@ -71,7 +71,9 @@ xflags::xflags! {
         cmd vm {
             /// Also test the containerd 2 whose programs are in this directory.
             optional --containerd dir: PathBuf
-            /// Run only the tests whose names start with this, such as manual_pods.
+            /// Test this K3s binary instead of the built-in node. It has its release's files beside it.
+            optional --k3s binary: PathBuf
+            /// Run only the tests whose names start with this, such as manual_pods or clock.
             optional --only name: String
             /// The program to test. Default: the result of `cargo xtask install`.
             optional --program path: PathBuf

@@ -8,9 +8,10 @@ use crate::{install, process, tools};
 
 /// Builds the images and runs the tests. The default program is optimised, because emulation is slow.
 pub(crate) fn run(sh: &Shell, options: Vm) -> Result<()> {
-    let Vm { containerd, only, program } = options;
+    let Vm { containerd, k3s, only, program } = options;
     ensure!(process::is_root(sh)?, "the virtual machine's network needs root");
-    let filter = format!("vm::{}", only.unwrap_or_default());
+    let for_k3s = k3s.as_ref().map(|_| "clock::manual_k3s".to_owned());
+    let filter = format!("vm::{}", only.or(for_k3s).unwrap_or_default());
     let mut tests =
         cmd!(sh, "cargo test --locked --test hosts {filter} -- --ignored --test-threads=1");
     if let Some(dir) = containerd {
@@ -20,6 +21,13 @@ pub(crate) fn run(sh: &Shell, options: Vm) -> Result<()> {
         eprintln!("note: without --containerd, only Debian's containerd is tested");
         tests = tests.args(["--skip", "containerd_2"]);
     }
+    let hosts = if let Some(binary) = k3s {
+        tests = tests.env("K3SUP_TEST_K3S", crate::k3s::release(sh, &binary)?);
+        crate::k3s::host_image(sh)?
+    } else {
+        tests = tests.args(["--skip", "manual_k3s"]);
+        tools::kubernetes::install_hosts(sh)?
+    };
     let program = if let Some(path) = program {
         path.canonicalize().with_context(|| format!("cannot find {}", path.display()))?
     } else {
@@ -28,7 +36,7 @@ pub(crate) fn run(sh: &Shell, options: Vm) -> Result<()> {
     };
     tools::install(sh, &["kubernetes".to_owned()])?;
     Ok(tests
-        .env("K3SUP_TEST_HOSTS", tools::kubernetes::install_hosts(sh)?)
+        .env("K3SUP_TEST_HOSTS", hosts)
         .env("K3SUP_TEST_VM", tools::vm_image::install(sh)?)
         .env("K3SUP_TEST_VM_PROGRAM", program)
         .run()?)

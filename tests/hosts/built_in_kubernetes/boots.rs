@@ -1,6 +1,6 @@
 //! The boot table: all hosts lose power and boot with something wrong, and no command is run.
 //!
-//! It has no row for a wrong clock: the machines share the kernel's, and Kubernetes ignores libfaketime.
+//! The rows for a wrong clock are in `vm::clock`: these machines share the kernel's, and Kubernetes ignores libfaketime.
 
 mod services;
 

@@ -2,6 +2,7 @@
 //!
 //! Each test declares its virtual machine first, so that it outlives the pause of a failed fleet.
 
+mod clock;
 mod qemu;
 
 use serde_json::json;
