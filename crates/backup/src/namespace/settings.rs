@@ -1,5 +1,7 @@
 //! Notes how the restored `ConfigMap`s and Secrets, or their absence, affect pods.
 
+use std::collections::BTreeMap;
+
 use k3sup_rs_kube::__private::{pod_spec, required_objects};
 
 use super::plan::{Action, Step};
@@ -14,13 +16,19 @@ pub(super) fn add_notes(steps: &mut [Step], live: &LiveState, scope: &Scope) {
             && !restored.iter().any(|restored| restored.0 == *kind && restored.1 == *name)
     };
     let is_partial = !scope.only.is_empty() || !scope.exclude.is_empty();
+    let readers = readers(steps);
     for step in steps {
         let is_setting = step.object.kind.is("ConfigMap") || step.object.kind.is("Secret");
         if is_setting && step.action == Action::Overwrite {
+            let workloads = readers.get(&(step.object.kind.to_string(), step.object.name.clone()));
+            let advice = workloads.map_or_else(
+                || "restart their workloads".to_owned(),
+                |all| {
+                    format!("run `kubectl -n {} rollout restart {}`", scope.target(), all.join(" "))
+                },
+            );
             step.notes.push(format!(
-                "does not reach the pods that read it only at their start; restart their workloads with \
-                 `kubectl -n {} rollout restart KIND/NAME`",
-                scope.target()
+                "does not reach the pods that read it only at their start; {advice}"
             ));
         }
         let spec = pod_spec(&step.body).filter(|_| is_partial && step.writes_object());
@@ -32,4 +40,18 @@ pub(super) fn add_notes(steps: &mut [Step], live: &LiveState, scope: &Scope) {
             ));
         }
     }
+}
+
+/// Returns the workloads among `steps` that require each object, by that object's kind and name.
+fn readers(steps: &[Step]) -> BTreeMap<(String, String), Vec<String>> {
+    let mut readers: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for step in steps {
+        let kinds = ["DaemonSet", "Deployment", "StatefulSet"];
+        let Some(own_kind) = kinds.into_iter().find(|it| step.object.kind.is(it)) else { continue };
+        for (kind, name) in pod_spec(&step.body).map(required_objects).unwrap_or_default() {
+            let workload = format!("{}/{}", own_kind.to_lowercase(), step.object.name);
+            readers.entry((kind.to_owned(), name.to_owned())).or_default().push(workload);
+        }
+    }
+    readers
 }

@@ -92,7 +92,7 @@ fn the_plan_says_which_settings_pods_would_lack_or_miss() {
     assert_eq!(notes(&[], &scope()), "");
     assert!(
         notes(&[settings("new")], &Scope { overwrite: true, ..scope() })
-            .contains("rollout restart")
+            .contains("rollout restart deployment/web`")
     );
 }
 
