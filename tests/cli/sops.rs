@@ -150,6 +150,24 @@ fn no_error_quotes_a_password_that_looks_like_a_template() {
 
 #[test]
 #[ignore = "needs sops: run `cargo xtask test`"]
+fn the_result_of_a_decrypted_template_is_masked() {
+    let project = Project::new();
+    project.sh("echo '- {hosts: server1, gather_facts: false, tasks: [debug: {msg: \"{{ login }} on {{ site }}\"}]}' >show.yaml");
+    project
+        .0
+        .add_vars("    tls_san: readable.example\n    config: {node-label: ['a={{ login }}']}\n");
+    for password in ["{% raw %}k9{{hushed}}a{% endraw %}", "hushed@{{ inventory_hostname }}"] {
+        let variables = format!("login: '{password}'\nsite: '{{{{ tls_san }}}}'\n");
+        project.encrypt("host_vars/server1.yaml", &variables);
+        for line in ["play show.yaml", "render config"] {
+            let output = project.run(line, &[], 0);
+            assert!(output.contains("readable.example") && !output.contains("hushed"), "{output}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs sops: run `cargo xtask test`"]
 fn ciphertext_is_never_a_value_and_a_token_of_ciphertext_is_rotated() {
     let project = Project::new();
     let secrets = "group_vars/all/secrets.sops.yaml";
