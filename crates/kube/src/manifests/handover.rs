@@ -3,6 +3,8 @@
 //! Such an object is applied while it is missing. The objects that were created together stay
 //! correctable until their rollouts have finished, because a mistake in one may be what stops another.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k3sup_rs_cluster::protocol::ApiError;
@@ -60,15 +62,8 @@ pub(super) fn unapplied_edit(desired: &Desired<'_>) -> Option<String> {
     let writers = items(live, "/metadata/managedFields");
     let is_ours =
         !writers.is_empty() && writers.iter().all(|it| text(it, "/manager") == FIELD_MANAGER);
-    let entries = |object: &Json, field: &str| {
-        object.get(field).and_then(Json::as_object).cloned().unwrap_or_default()
-    };
-    let mut data = entries(&desired.object, "data");
-    for (key, value) in entries(&desired.object, "stringData") {
-        data.insert(key, STANDARD.encode(value.as_str().unwrap_or_default()).into());
-    }
     let ObjectName { kind, name, .. } = &desired.name;
-    (is_ours && data != entries(live, "data")).then(|| {
+    (is_ours && contents(&desired.object) != contents(live)).then(|| {
         desired.message(&format!(
             "its new data is not applied, because of `install_once`; to apply it, run `kubectl -n {} delete {} {name}` \
              and then `k3sup-rs up`",
@@ -76,6 +71,21 @@ pub(super) fn unapplied_edit(desired: &Desired<'_>) -> Option<String> {
             kind.to_lowercase()
         ))
     })
+}
+
+/// Returns the decoded entries of a `ConfigMap` or Secret. Kubernetes ignores line breaks in base64.
+fn contents(object: &Json) -> BTreeMap<&str, Vec<u8>> {
+    let is_secret = text(object, "/kind") == "Secret";
+    let mut contents = BTreeMap::new();
+    for (field, is_encoded) in [("data", is_secret), ("binaryData", true), ("stringData", false)] {
+        for (key, value) in object.get(field).and_then(Json::as_object).into_iter().flatten() {
+            let value = value.as_str().unwrap_or_default();
+            let decoded = is_encoded.then(|| STANDARD.decode(value.replace(['\r', '\n'], "")));
+            let bytes = decoded.and_then(Result::ok).unwrap_or_else(|| value.into());
+            contents.insert(key.as_str(), bytes);
+        }
+    }
+    contents
 }
 
 /// Reads the takeovers that matter to the charts among `objects`.
@@ -194,4 +204,24 @@ pub(super) async fn spare_charts(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn entries_are_compared_by_their_bytes() {
+        let forms = [
+            json!({ "kind": "Secret", "data": { "a": "aHVu\ndGVy\n" } }),
+            json!({ "kind": "Secret", "data": { "a": "b2xk" }, "stringData": { "a": "hunter" } }),
+            json!({ "kind": "ConfigMap", "data": { "a": "hunter" } }),
+            json!({ "kind": "ConfigMap", "binaryData": { "a": "aHVudGVy" } }),
+        ];
+        for form in &forms {
+            assert_eq!(contents(form), [("a", b"hunter".to_vec())].into(), "{form}");
+        }
+    }
 }
