@@ -1,6 +1,6 @@
 //! Evaluates and normalizes the cluster variables of one host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::yaml::{Document, Node, SourceDiagnostic, SourcePosition, did_you_mean};
@@ -20,6 +20,9 @@ use crate::template::{Engine, ErrorKind, Trust, UndefinedValue, Var, Vars, detec
 /// The variables that are merged into `config`, from the lowest precedence to the highest.
 pub(super) const SETTINGS: [&str; 5] =
     ["server_config_yaml", "agent_config_yaml", "extra_server_args", "extra_agent_args", CONFIG];
+
+/// The variable by which inventories of k3s-ansible select the facts of an interface.
+const INTERFACE: &str = "flannel_iface";
 
 /// The variables that a run reads before its first task, taking one that fails for unset.
 const READ_BY_RUN: [&str; 8] = [
@@ -321,20 +324,22 @@ impl HostChecker<'_> {
             let host = self.vars.host().unwrap_or_default();
             let diagnostic = finding(&format!("on {host}, {reason}"));
             problems.invalid.push(if self.has_facts {
-                diagnostic.hint(self.missing_fact_hint(&reason))
+                diagnostic.hint(self.missing_fact_hint(&names))
             } else {
                 diagnostic
             });
         }
     }
 
-    /// Returns the advice for a template that needs a fact that the host lacks.
-    fn missing_fact_hint(&self, reason: &str) -> String {
+    /// Returns the advice for a template that needs a fact that the host lacks. It refers to the variables `names`.
+    fn missing_fact_hint(&self, names: &BTreeSet<String>) -> String {
         let interfaces =
             self.engine.evaluate(&"{{ ansible_interfaces | join(', ') }}".into(), self.vars);
-        let names = interfaces.ok().filter(|_| reason.contains("ipv4") || reason.contains("ipv6"));
-        match names.as_ref().and_then(|it| it.value.as_str()) {
-            Some(names) => format!("name an interface that has an address; the host has {names}"),
+        let interfaces = interfaces.ok().filter(|_| names.contains(INTERFACE));
+        match interfaces.as_ref().and_then(|it| it.value.as_str()) {
+            Some(all) => {
+                format!("set `{INTERFACE}` to an interface that has an address; the host has {all}")
+            }
             None => "a fact that is not available can be given with `-e`, such as \
                      `-e '{ansible_eth1: {ipv4: {address: 192.0.2.11}}}'`"
                 .to_owned(),
