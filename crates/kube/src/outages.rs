@@ -13,6 +13,12 @@ pub(crate) const DNS_SERVICE: &str = "kube-system/kube-dns";
 
 /// Reads the cluster's workloads, and returns what depends on each node.
 pub async fn survey(client: &Client) -> Result<WorkloadFacts, ApiError> {
+    Ok(survey_with_data(client).await?.0)
+}
+
+/// Like [`survey`], but also returns the Services whose pods have their data on their only node.
+#[doc(hidden)]
+pub async fn survey_with_data(client: &Client) -> Result<(WorkloadFacts, Vec<String>), ApiError> {
     let nodes = client.list("/api/v1/nodes").await?;
     let pods = client.list("/api/v1/pods").await?;
     let services = client.list("/api/v1/services").await?;
@@ -25,8 +31,10 @@ fn analyze(
     pods: &[Pod],
     services: &[Service],
     volumes: &[PersistentVolume],
-) -> WorkloadFacts {
-    let mut facts = WorkloadFacts::default();
+) -> (WorkloadFacts, Vec<String>) {
+    let tied_claims: Vec<(&str, String)> =
+        volumes.iter().filter_map(|volume| tied_claim(volume, nodes)).collect();
+    let (mut facts, mut stateful) = (WorkloadFacts::default(), Vec::new());
     let mut single_node_services = Vec::new();
     for service in services.iter().filter(|service| !service.spec.selector.is_empty()) {
         let serves = |pod: &&Pod| {
@@ -40,11 +48,12 @@ fn analyze(
         if name == DNS_SERVICE {
             facts.dns_nodes = Some(hosts.into_iter().map(str::to_owned).collect());
         } else if let (Some(node), 1) = (hosts.first(), hosts.len()) {
+            if pods.iter().filter(serves).any(|pod| has_local_data(pod, &tied_claims)) {
+                stateful.push(name.clone());
+            }
             single_node_services.push((*node, name));
         }
     }
-    let tied_claims: Vec<(&str, String)> =
-        volumes.iter().filter_map(|volume| tied_claim(volume, nodes)).collect();
     for node in nodes {
         let name = node.metadata.name.as_str();
         let on_node = |pairs: &[(&str, String)]| {
@@ -71,7 +80,15 @@ fn analyze(
                 .collect(),
         });
     }
-    facts
+    (facts, stateful)
+}
+
+fn has_local_data(pod: &Pod, tied_claims: &[(&str, String)]) -> bool {
+    pod.spec.volumes.iter().any(|volume| {
+        let claim =
+            format!("{}/{}", pod.metadata.namespace, volume.persistent_volume_claim.claim_name);
+        volume.host_path.is_some() || tied_claims.iter().any(|(_, tied)| *tied == claim)
+    })
 }
 
 /// Returns the only node from which a claimed volume can be used, and the claim.
@@ -104,23 +121,27 @@ mod tests {
             } }))
         };
         let replica = |name, node| pod(name, node, Some("ReplicaSet"));
+        let mut db = replica("db-1", "b");
+        db.spec.volumes = parse(json!([{ "persistentVolumeClaim": { "claimName": "local" } }]));
         let pods = [
+            db,
             replica("web-1", "a"),
             replica("web-2", "b"),
             replica("api-1", "a"),
             replica("api-2", "a"),
             pod("debug", "b", None),
         ];
-        let services = [service("web"), service("api"), service("idle")];
+        let services = [service("web"), service("api"), service("idle"), service("db")];
         let volumes = [volume("local", &["b"]), volume("shared", &["a", "b"])];
-        let facts = analyze(&[node("a"), node("b")], &pods, &services, &volumes);
+        let (facts, stateful) = analyze(&[node("a"), node("b")], &pods, &services, &volumes);
+        assert_eq!(stateful, ["shop/db"]);
         let [a, b] = facts.nodes.as_slice() else { panic!("{facts:?}") };
         assert_eq!(
             (a.services.join(","), a.claims.len(), a.unmanaged_pods.len()),
             ("shop/api".to_owned(), 0, 0)
         );
         assert!(
-            b.services.is_empty()
+            b.services == ["shop/db"]
                 && b.claims == ["shop/local"]
                 && b.unmanaged_pods == ["shop/debug"],
             "{b:?}"

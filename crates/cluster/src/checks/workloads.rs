@@ -62,10 +62,16 @@ pub fn check(facts: &WorkloadFacts) -> Vec<Finding> {
 
 /// Like [`check`], but leaves the Nodes and the cluster's DNS to [`crate::health`].
 pub fn check_applications(facts: &WorkloadFacts) -> Vec<Finding> {
+    check_applications_with(facts, &[])
+}
+
+/// Like [`check_applications`], given the Services whose pods have their data on their node.
+#[doc(hidden)]
+pub fn check_applications_with(facts: &WorkloadFacts, stateful: &[String]) -> Vec<Finding> {
     let mut findings = Vec::new();
     // That everything depends on the only node is no news.
     for node in facts.nodes.iter().filter(|_| facts.nodes.len() > 1) {
-        let found = [check_services(node), check_volumes(node)];
+        let found = [check_services(node, stateful), check_volumes(node)];
         findings.extend(found.map(|finding| finding.for_host(&node.node)));
     }
     let has_dns = facts.dns_nodes.is_some();
@@ -162,7 +168,7 @@ fn check_scheduling(node: &NodeLoss) -> Option<Finding> {
     })
 }
 
-fn check_services(node: &NodeLoss) -> Finding {
+fn check_services(node: &NodeLoss, stateful: &[String]) -> Finding {
     let mut effects = Vec::new();
     if !node.services.is_empty() {
         effects
@@ -176,14 +182,29 @@ fn check_services(node: &NodeLoss) -> Finding {
         return Finding::passed(Check::Workloads, "redundant");
     }
     let value = format!("{} at risk", node.services.len() + node.unmanaged_pods.len());
-    let mut step = "run two or more replicas, and spread them with `topologySpreadConstraints` or \
-                `podAntiAffinity`"
-        .to_owned();
-    if !node.claims.is_empty() {
-        step += ". Do not add replicas to a Deployment with a local volume: they would all write to the same files";
-    }
     Finding::warning(Check::Workloads, value, format!("if this node dies, {}", effects.join("; ")))
-        .with_action(Remedy::manual(step))
+        .with_action(redundancy_remedy(node, stateful))
+}
+
+/// Returns one sentence for each kind of application that depends on `node`.
+fn redundancy_remedy(node: &NodeLoss, stateful: &[String]) -> Remedy {
+    let (with_data, without_data): (Vec<String>, Vec<String>) =
+        node.services.iter().cloned().partition(|service| stateful.contains(service));
+    let advice = [
+        (
+            &without_data,
+            "run two or more replicas, and spread them with `topologySpreadConstraints`",
+        ),
+        (
+            &with_data,
+            "add no replica, because the data is on this node; back it up, or move it to replicated storage",
+        ),
+        (&node.unmanaged_pods, "create a Deployment in the place of the pod"),
+    ];
+    let advice = advice.into_iter().filter(|(objects, _)| !objects.is_empty());
+    let remedies =
+        advice.map(|(objects, step)| Remedy::manual(format!("for {}, {step}", names(objects))));
+    remedies.reduce(Remedy::or).unwrap_or_default()
 }
 
 fn check_volumes(node: &NodeLoss) -> Finding {
@@ -296,6 +317,19 @@ mod tests {
         assert!(unready.contains("add `db` to the list `maintenance_ignore`"), "{unready}");
         let unknown = advice(ConditionProblem::lasting("Cluster", String::new()));
         assert!(unknown.contains("the entry with `kind: Cluster`"), "{unknown}");
+    }
+
+    #[test]
+    fn only_an_application_without_local_data_is_advised_to_add_replicas() {
+        let advice = |services: &[&str]| {
+            let services = services.iter().map(|it| (*it).to_owned()).collect();
+            let node = NodeLoss { services, ..NodeLoss::default() };
+            check_services(&node, &["shop/db".to_owned()]).action.unwrap()
+        };
+        let both = advice(&["shop/db", "shop/web"]);
+        assert!(both.starts_with("for shop/web, run two or more replicas"), "{both}");
+        assert!(both.contains(". For shop/db, add no replica"), "{both}");
+        assert!(!advice(&["shop/db"]).contains("two or more"));
     }
 
     #[test]

@@ -24,8 +24,8 @@ pub(crate) async fn examine(inventory: &Inventory, connector: &InventoryConnecto
             return findings;
         }
     };
-    let mut facts = match outages::survey(&client).await {
-        Ok(facts) => facts,
+    let (mut facts, stateful) = match outages::survey_with_data(&client).await {
+        Ok(survey) => survey,
         Err(error) => {
             findings.push(workloads::unreadable(Check::Workloads, &error.to_string()));
             return findings;
@@ -41,7 +41,7 @@ pub(crate) async fn examine(inventory: &Inventory, connector: &InventoryConnecto
             }
         }
     }
-    findings.extend(workloads::check_applications(&facts));
+    findings.extend(workloads::check_applications_with(&facts, &stateful));
     findings.extend(Box::pin(examine_conditions(inventory, &client)).await);
     // The only node is never drained.
     if facts.nodes.len() > 1 {
