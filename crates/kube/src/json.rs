@@ -8,6 +8,6 @@ pub(crate) fn text<'a>(object: &'a Json, pointer: &str) -> &'a str {
 }
 
 /// Returns the list at `pointer`, which is empty if there is none.
-pub(crate) fn items<'a>(object: &'a Json, pointer: &str) -> &'a [Json] {
+pub fn items<'a>(object: &'a Json, pointer: &str) -> &'a [Json] {
     object.pointer(pointer).and_then(Json::as_array).map_or(&[], Vec::as_slice)
 }

@@ -36,6 +36,7 @@ pub use local::{DirectConnection, LocalTransport};
 #[doc(hidden)]
 pub mod __private {
     pub use crate::conditions::check_conditions;
+    pub use crate::json::items;
     pub use crate::maintenance::references::required_objects;
     pub use crate::maintenance::{
         Cordons, abandon_maintenance, lasting_budgets, resume_applications, stop_applications,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::protocol::Manifest;
-use k3sup_rs_kube::__private::pod_spec;
+use k3sup_rs_kube::__private::{items, pod_spec};
 use serde_json::Value as Json;
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -13,10 +13,6 @@ pub(super) struct HostPath {
     path: String,
     /// The nodes that its object names. Without any, it may be on all.
     nodes: Vec<Json>,
-}
-
-fn items<'a>(object: &'a Json, pointer: &str) -> impl Iterator<Item = &'a Json> + use<'a> {
-    object.pointer(pointer).and_then(Json::as_array).into_iter().flatten()
 }
 
 /// Returns the directories that `manifests` use.
@@ -29,7 +25,7 @@ pub(super) fn of(manifests: &[Manifest]) -> Vec<HostPath> {
 fn of_object(object: &Json) -> Vec<HostPath> {
     let Some(spec) = pod_spec(object).or(object.get("spec")) else { return Vec::new() };
     let terms = items(spec, "/nodeAffinity/required/nodeSelectorTerms");
-    let conditions = terms.flat_map(|it| items(it, "/matchExpressions"));
+    let conditions = terms.iter().flat_map(|it| items(it, "/matchExpressions"));
     let is_list_of_names = |it: &&Json| {
         it.get("key").is_some_and(|key| key == HOSTNAME)
             && it.get("operator").is_some_and(|it| it == "In")
@@ -37,7 +33,7 @@ fn of_object(object: &Json) -> Vec<HostPath> {
     let named = conditions.filter(is_list_of_names).flat_map(|it| items(it, "/values"));
     let selected = spec.get("nodeSelector").and_then(|it| it.get(HOSTNAME));
     let nodes: Vec<Json> = named.chain(selected).chain(spec.get("nodeName")).cloned().collect();
-    let volumes = items(spec, "/volumes").chain([spec]);
+    let volumes = items(spec, "/volumes").iter().chain([spec]);
     let paths = volumes
         .filter_map(|it| it.pointer("/hostPath/path").or(it.pointer("/local/path"))?.as_str());
     paths.map(|path| HostPath { path: path.to_owned(), nodes: nodes.clone() }).collect()
