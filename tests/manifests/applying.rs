@@ -163,7 +163,10 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
 
     let mut worker = workload("Deployment", "front");
     worker["metadata"]["name"] = "worker".into();
-    let route = json!({ "spec": { "defaultBackend": { "service": { "name": "frnot", "port": { "number": 80 } } } } });
+    let class = json!({ "spec": { "controller": "traefik.io/ingress-controller" } });
+    create(lab, &object("networking.k8s.io/v1", "IngressClass", "traefik", class));
+    let backend = json!({ "service": { "name": "frnot", "port": { "number": 80 } } });
+    let route = json!({ "spec": { "ingressClassName": "nginx", "defaultBackend": backend } });
     let quota = object(
         "v1",
         "ResourceQuota",
@@ -178,14 +181,25 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
     ];
     added[3]["metadata"]["namespace"] = "gallery".into();
     let output = up_with(lab, &[&objects[..3], &added].concat(), &["--check"], 7);
-    for expected in [
+    let warnings = [
         "will get a share of the requests for Deployment front",
         "without the Service frnot",
         "without `resources.limits.memory`",
-        "If it replaces PersistentVolumeClaim photos",
-    ] {
-        assert_contains(&output, expected);
+        "the data of PersistentVolumeClaim photos stays in the old volume",
+        "set `ingressClassName` to traefik",
+    ];
+    for warning in warnings {
+        assert_contains(&output, warning);
     }
+    // Each piece of advice removes its warning.
+    added[0] = workload("Deployment", "worker");
+    added[1]["spec"]["defaultBackend"]["service"]["name"] = "front".into();
+    added[1]["spec"]["ingressClassName"] = "traefik".into();
+    added[3] = claim("photos");
+    let limits = json!({ "limits": [{ "type": "Container", "default": { "memory": "9Mi" } }] });
+    let range = object("v1", "LimitRange", "defaults", json!({ "spec": limits }));
+    let output = up_with(lab, &[&objects[..3], &added, &[range]].concat(), &["--check"], 7);
+    assert!(!warnings.iter().any(|warning| output.contains(warning)), "{output}");
 
     // An Ingress keeps its Service, and the port.
     let backend = json!({ "service": { "name": "front", "port": { "number": 80 } } });
@@ -199,11 +213,23 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
     let mut edited = objects.clone();
     edited[2]["spec"]["ports"][0]["port"] = 8080.into();
     assert_contains(&up_with(lab, &edited, &[], 2), "the port to which the Ingress front leads");
+    edited[4]["spec"]["defaultBackend"]["service"]["port"]["number"] = 8080.into();
+    up_with(lab, &edited, &[], 0);
     edited.remove(2);
     assert_contains(
         &up_with(lab, &edited, &[], 0),
         "Service front is not pruned: the Ingress front still uses it",
     );
+
+    // A claim keeps its size and its class, and is not advised to give up its data.
+    let mut edited = objects.clone();
+    edited[3]["spec"]["resources"]["requests"]["storage"] = "2Gi".into();
+    assert_contains(&up_with(lab, &edited, &[], 2), "set its size back to 1Gi");
+    kubectl(lab, r#"patch pvc photos --subresource status -p '{"status":{"phase":"Bound"}}'"#);
+    assert_contains(&up_with(lab, &edited, &[], 2), "set its size back to 1Gi");
+    edited[3] = claim("photos");
+    edited[3]["spec"]["accessModes"] = json!(["ReadWriteMany"]);
+    assert_contains(&up_with(lab, &edited, &[], 2), "undo the edit of that field");
 
     // The advice for a larger claim keeps the pod.
     let pod = || kubectl(lab, "get pod store-0 -o jsonpath={.metadata.uid}");
@@ -217,7 +243,7 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
     assert_eq!(pod(), before);
     kubectl(
         lab,
-        "delete statefulset/store deployment/front service/front ingress/front --wait=false",
+        "delete statefulset/store deployment/front service/front ingress/front ingressclass/traefik --wait=false",
     );
 }
 

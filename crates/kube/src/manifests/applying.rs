@@ -12,6 +12,7 @@ use super::ledger::{Entry, Ledger};
 use super::planning::{dry_run, is_partial, unknown_kind, validate_alone};
 use super::pruning::{StaleObject, stale_objects};
 use super::readers::Readings;
+use super::rejections::predecessor_remedy;
 use super::releases::{Releases, name_of};
 use super::resolving::resolve;
 use super::takeover::SharedObjects;
@@ -88,8 +89,10 @@ async fn apply_recorded(
         failures = applier.replace_services(failures, &mut stale).await?;
     }
     if !failures.is_empty() {
-        let lines: Vec<String> =
-            failures.iter().map(|(new, error)| new.describe(error, &stale)).collect();
+        let describe = |(new, error): &(&Desired<'_>, ApiError)| {
+            new.describe(error, predecessor_remedy(&new.object, error, &stale))
+        };
+        let lines: Vec<String> = failures.iter().map(describe).collect();
         return Err(ApiError::other(lines.join("\n")));
     }
     let Applier { mut ledger, warnings, charts, uids, .. } = applier;

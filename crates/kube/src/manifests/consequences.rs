@@ -1,15 +1,16 @@
 //! Names what the manifests would do to running workloads, although each object is valid.
 
+use std::fmt;
+
 use k3sup_rs_cluster::protocol::{ApiError, ManifestReport, ObjectChangeKind};
+use k3sup_rs_core::__private::Remedy;
 use serde::Deserialize as _;
 use serde_json::{Value as Json, json};
 
 use super::planning::without_diff;
 use super::pruning::StaleObject;
-use super::references::{
-    INGRESSES, Kinds, NextObject, WORKLOADS, backends, next_objects, pod_spec,
-};
-use super::{Desired, items, quotas, readers, sharing, text, uid};
+use super::references::{Kinds, NextObject, WORKLOADS, backends, next_objects, pod_spec};
+use super::{Desired, ingresses, items, quotas, readers, sharing, text, uid};
 use crate::discovery::{ObjectName, object_path};
 use crate::health::list;
 use crate::maintenance::references::{required_keys, required_objects};
@@ -52,12 +53,25 @@ impl Changes<'_> {
     }
 }
 
+/// An effect of an edit that its author is unlikely to want, and the steps that avoid it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Consequence {
+    pub(super) effect: String,
+    pub(super) remedy: Remedy,
+}
+
+impl fmt::Display for Consequence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.effect, self.remedy)
+    }
+}
+
 /// The effects of one edit.
 #[derive(Default)]
 struct Findings {
-    warnings: Vec<String>,
+    warnings: Vec<Consequence>,
     /// What the edit would break, unless a chart adapts to it.
-    harm: Option<String>,
+    harm: Option<Consequence>,
 }
 
 /// Returns the warnings and refusals for `edits`.
@@ -71,14 +85,14 @@ pub(super) async fn report(
         let mut findings = Findings::default();
         // The manifests may be what repairs the API, so a failure of these reads must not stop them.
         if let Err(error) = Box::pin(examine(client, edit, changes, &mut findings)).await {
-            findings
-                .warnings
-                .push(format!("its effect on the running workloads is unknown: {error}"));
+            let warning = format!("its effect on the running workloads is unknown: {error}");
+            report.warnings.push(edit.desired.message(&warning));
         }
+        let message = |consequence: &Consequence| edit.desired.message(&consequence.to_string());
         findings.warnings.extend(findings.harm.take_if(|_| changes.installs_charts));
-        report.warnings.extend(findings.warnings.iter().map(|it| edit.desired.message(it)));
-        report.changes.extend(findings.harm.map(|reason| {
-            let refusal = ObjectChangeKind::Invalid(edit.desired.message(&reason));
+        report.warnings.extend(findings.warnings.iter().map(message));
+        report.changes.extend(findings.harm.map(|harm| {
+            let refusal = ObjectChangeKind::Invalid(message(&harm));
             without_diff(edit.desired.name.to_string(), refusal)
         }));
     }
@@ -98,6 +112,7 @@ async fn examine(
         ("batch", "CronJob") | ("networking.k8s.io", "Ingress") if edit.changes("/spec") => {
             warnings.extend(blocking_job(edit));
             warnings.extend(missing_object(client, edit, changes).await?);
+            warnings.extend(ingresses::missing_class(client, edit, changes).await?);
         }
         ("apps", "DaemonSet" | "Deployment" | "StatefulSet") => {
             warnings.extend(stranding(client, edit).await?);
@@ -108,7 +123,7 @@ async fn examine(
             warnings.extend(quotas::rejected_workload(client, edit, changes).await?);
         }
         ("", "Service") if edit.changes("/spec/ports") && !edit.live.is_null() => {
-            *harm = lost_port(client, edit, changes).await?;
+            *harm = ingresses::lost_port(client, edit, changes).await?;
         }
         _ if readers::is_readable(name) => *harm = lost_key(client, edit, changes).await?,
         _ => {}
@@ -122,7 +137,7 @@ fn empty_claim(
     live: &Json,
     next: &Json,
     stale: &[StaleObject],
-) -> Option<String> {
+) -> Option<Consequence> {
     let has_claims = |object: &Json| {
         text(object, "/kind") == "PersistentVolumeClaim"
             || !items(object, "/spec/volumeClaimTemplates").is_empty()
@@ -135,47 +150,39 @@ fn empty_claim(
         .iter()
         .find(is_predecessor)
         .filter(|_| live.is_null() && has_claims(next) && !has_source)?;
-    Some(format!(
-        "it gets new, empty storage. If it replaces {}, the data stays in the old volume; keep the old name and namespace to keep using it",
-        old.name
-    ))
-}
-
-/// Returns the advice for an `object` that cannot be edited, after a semicolon.
-pub(super) fn replacement_advice(name: &ObjectName, object: &Json) -> String {
-    if items(object, "/spec/volumeClaimTemplates").is_empty() {
-        return "; to replace the object, rename it in the manifest, or delete it with kubectl"
-            .to_owned();
-    }
-    format!(
-        "; to replace it while its pods keep running, run `kubectl -n {} delete statefulset {} --cascade=orphan`. \
-         Its existing claims keep their size until you edit them. Do not rename it, which would give it new, empty claims",
-        name.effective_namespace(),
-        name.name
-    )
+    Some(Consequence {
+        effect: format!(
+            "it gets new, empty storage, and the data of {} stays in the old volume",
+            old.name
+        ),
+        remedy: Remedy::manual("keep the old name and namespace")
+            .when("it is meant to have that data"),
+    })
 }
 
 /// A Job may fail long after the run that has created it.
-fn failed_job(name: &ObjectName, job: &Json) -> Option<String> {
+fn failed_job(name: &ObjectName, job: &Json) -> Option<Consequence> {
     let mut conditions = items(job, "/status/conditions").iter();
     let failure =
         conditions.find(|it| text(it, "/type") == "Failed" && text(it, "/status") == "True")?;
-    Some(format!(
-        "it has failed ({}); to run it again, run `kubectl -n {} delete job {}` and then `k3sup-rs up`",
-        text(failure, "/reason"),
-        name.effective_namespace(),
-        name.name
-    ))
+    Some(Consequence {
+        effect: format!("it has failed ({})", text(failure, "/reason")),
+        remedy: delete_job(name.effective_namespace(), &name.name)
+            .to("run it again")
+            .then(Remedy::up()),
+    })
+}
+
+fn delete_job(namespace: &str, name: &str) -> Remedy {
+    Remedy::manual(format!("run `kubectl -n {namespace} delete job {name}`"))
 }
 
 /// A Job that cannot start never ends, and correcting its `CronJob` does not reach it.
-fn blocking_job(edit: &Edit<'_>) -> Option<String> {
+fn blocking_job(edit: &Edit<'_>) -> Option<Consequence> {
     let job = edit.live.pointer("/status/active/0/name")?.as_str()?;
-    (text(edit.next, "/spec/concurrencyPolicy") == "Forbid").then(|| {
-        format!(
-            "no new Job starts while the earlier one is active; if that is stuck, run `kubectl -n {} delete job {job}`",
-            edit.desired.name.effective_namespace()
-        )
+    (text(edit.next, "/spec/concurrencyPolicy") == "Forbid").then(|| Consequence {
+        effect: "no new Job starts while the earlier one is active".to_owned(),
+        remedy: delete_job(edit.desired.name.effective_namespace(), job).when("that is stuck"),
     })
 }
 
@@ -184,7 +191,7 @@ async fn missing_object(
     client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
-) -> Result<Option<String>, ApiError> {
+) -> Result<Option<Consequence>, ApiError> {
     if changes.installs_charts {
         return Ok(None);
     }
@@ -196,49 +203,30 @@ async fn missing_object(
         if changes.desired.iter().all(|it| it.name.qualified() != qualified)
             && client.find::<Json>(&object_path("v1", kind, namespace, name)).await?.is_none()
         {
-            return Ok(Some(format!(
-                "it cannot work without the {kind} {name}, which is neither in the manifests nor in the cluster"
-            )));
+            return Ok(Some(Consequence {
+                effect: format!(
+                    "it cannot work without the {kind} {name}, which is neither in the manifests nor in the cluster"
+                ),
+                remedy: Remedy::manual(format!(
+                    "correct that name, or add the {kind} to the manifests"
+                )),
+            }));
         }
     }
     Ok(None)
 }
 
-/// Describes an Ingress that would lead to a port which `edit` removes from its Service.
-async fn lost_port(
-    client: &Client,
-    edit: &Edit<'_>,
-    changes: &Changes<'_>,
-) -> Result<Option<String>, ApiError> {
-    let name = &edit.desired.name;
-    let has_port = |service: &Json, backend: &Json| {
-        let is_named = |port: &Json, own: &str, field: &str| {
-            port.get(own).is_some_and(|it| backend.pointer(field) == Some(it))
-        };
-        items(service, "/spec/ports")
-            .iter()
-            .any(|it| is_named(it, "name", "/port/name") || is_named(it, "port", "/port/number"))
-    };
-    let is_lost = |backend: &Json| {
-        text(backend, "/name") == name.name
-            && has_port(edit.live, backend)
-            && !has_port(edit.next, backend)
-    };
-    let ingresses = changes.staying(client, INGRESSES, name.effective_namespace()).await?;
-    Ok(ingresses.iter().find(|it| backends(&it.object).any(is_lost)).map(|ingress| {
-        format!("it would lose the port to which the {} leads; change that in the same run, or keep the port", ingress.name)
-    }))
-}
-
 /// The controller of a `DaemonSet` deletes all pods at once from the nodes that it no longer selects.
-async fn stranding(client: &Client, edit: &Edit<'_>) -> Result<Option<String>, ApiError> {
+async fn stranding(client: &Client, edit: &Edit<'_>) -> Result<Option<Consequence>, ApiError> {
     let moves = edit.changes("/spec/template/spec/nodeSelector")
         || edit.changes("/spec/template/spec/affinity");
     let pod = edit.next.pointer("/spec/template").and_then(|it| Pod::deserialize(it).ok());
     let Some(pod) = pod.filter(|_| moves && has_ready_daemon(edit.live)) else { return Ok(None) };
     let nodes: Vec<Node> = list(client, "/api/v1/nodes").await?;
-    let warning = "no node has the labels that it selects now, so it loses all its pods unless `node_labels` adds them";
-    Ok((!nodes.iter().any(|node| selects(&pod, node))).then(|| warning.to_owned()))
+    Ok((!nodes.iter().any(|node| selects(&pod, node))).then(|| Consequence {
+        effect: "no node has the labels that it selects now, so it loses all its pods".to_owned(),
+        remedy: Remedy::manual("correct its selector, or add those labels to `node_labels`"),
+    }))
 }
 
 /// Returns whether `object` is a `DaemonSet` with a ready pod.
@@ -246,14 +234,20 @@ pub(super) fn has_ready_daemon(object: &Json) -> bool {
     object.pointer("/status/numberReady").is_some_and(|it| it != 0)
 }
 
-async fn unmeant_scaling(client: &Client, edit: &Edit<'_>) -> Result<Option<String>, ApiError> {
+async fn unmeant_scaling(
+    client: &Client,
+    edit: &Edit<'_>,
+) -> Result<Option<Consequence>, ApiError> {
     let replicas = edit.live.pointer("/spec/replicas").and_then(Json::as_u64);
     let Some(replicas) = replicas.filter(|_| edit.changes("/spec/replicas")) else {
         return Ok(None);
     };
     if edit.desired.object.pointer("/spec/replicas").is_none() {
-        let warning = format!("without `replicas`, it is scaled from {replicas} pods to 1");
-        return Ok(edit.next.pointer("/spec/replicas").map(|_| warning));
+        return Ok(edit.next.pointer("/spec/replicas").map(|_| Consequence {
+            effect: format!("without `replicas`, it is scaled from {replicas} pods to 1"),
+            remedy: Remedy::manual(format!("set `replicas: {replicas}`"))
+                .when("no autoscaler takes over"),
+        }));
     }
     let name = &edit.desired.name;
     let namespace = escape(name.effective_namespace());
@@ -263,11 +257,12 @@ async fn unmeant_scaling(client: &Client, edit: &Edit<'_>) -> Result<Option<Stri
         text(it, "/spec/scaleTargetRef/kind") == name.kind
             && text(it, "/spec/scaleTargetRef/name") == name.name
     });
-    Ok(scaler.map(|it| {
-        format!(
-            "its `replicas` undoes the scaling of the HorizontalPodAutoscaler {} at every run; remove that field",
+    Ok(scaler.map(|it| Consequence {
+        effect: format!(
+            "its `replicas` undoes the scaling of the HorizontalPodAutoscaler {} at every run",
             text(it, "/metadata/name")
-        )
+        ),
+        remedy: Remedy::manual("remove that field"),
     }))
 }
 
@@ -276,7 +271,7 @@ async fn lost_key(
     client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
-) -> Result<Option<String>, ApiError> {
+) -> Result<Option<Consequence>, ApiError> {
     let (name, mut lost) = (&edit.desired.name, keys(edit.live));
     lost.retain(|key| !keys(edit.next).contains(key));
     if lost.is_empty() {
@@ -285,10 +280,10 @@ async fn lost_key(
     let workloads = changes.staying(client, WORKLOADS, name.effective_namespace()).await?;
     Ok(workloads.iter().find_map(|workload| {
         let key = needed_key(&workload.object, name, &lost)?;
-        Some(format!(
-            "without the key {key}, no new pod of {} would start; keep the key until that workload no longer requires it",
-            workload.name
-        ))
+        Some(Consequence {
+            effect: format!("without the key {key}, no new pod of {} would start", workload.name),
+            remedy: Remedy::manual("keep the key until that workload no longer requires it"),
+        })
     }))
 }
 
@@ -332,21 +327,13 @@ mod tests {
     }
 
     #[test]
-    fn a_stateful_set_with_claims_is_not_advised_to_take_another_name() {
-        let name = ObjectName { name: "db".to_owned(), ..ObjectName::default() };
-        let set = json!({ "spec": { "volumeClaimTemplates": [{}] } });
-        assert!(replacement_advice(&name, &set).contains("delete statefulset db --cascade=orphan"));
-        assert!(replacement_advice(&name, &json!({})).contains("rename it in the manifest"));
-    }
-
-    #[test]
     fn a_failed_job_is_named_with_its_reason() {
         let job = |kind: &str| {
             let condition = json!({ "type": kind, "status": "True", "reason": "Limit" });
             json!({ "status": { "conditions": [condition] } })
         };
         let name = ObjectName { name: "migrate".to_owned(), ..ObjectName::default() };
-        let warning = failed_job(&name, &job("Failed")).unwrap();
+        let warning = failed_job(&name, &job("Failed")).unwrap().to_string();
         assert!(warning.contains("(Limit)") && warning.contains("-n default delete job migrate"));
         assert_eq!(failed_job(&name, &job("Complete")), None);
     }

@@ -10,6 +10,7 @@ mod consequences;
 mod dependents;
 mod display;
 mod handover;
+mod ingresses;
 mod ledger;
 mod listing;
 mod normalizing;
@@ -20,6 +21,7 @@ mod pruning;
 mod quotas;
 mod readers;
 pub(crate) mod references;
+mod rejections;
 mod releases;
 mod resolving;
 mod services;
@@ -31,6 +33,7 @@ mod unchanged;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k3sup_rs_cluster::protocol::{ApiError, Manifest, ManifestSet, ObjectChange, ObjectChangeKind};
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::secret::MASK;
 use serde_json::Value as Json;
@@ -39,7 +42,6 @@ pub(crate) use self::applying::apply;
 pub use self::display::{mask_secret, to_yaml};
 pub use self::parsing::{check_unique, parse, parse_as_kubectl, set_default_namespace};
 pub(crate) use self::planning::plan;
-use self::pruning::StaleObject;
 pub use self::releases::{encode_chart_file, release_digest};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
@@ -109,25 +111,12 @@ impl<'a> Desired<'a> {
     }
 
     /// Returns the message of an error about this object. The API server may quote its values.
-    fn describe(&self, error: &ApiError, stale: &[StaleObject]) -> String {
+    fn describe(&self, error: &ApiError, remedy: Option<Remedy>) -> String {
         let message = match error.message.split_once("Invalid value") {
             Some((start, _)) if self.manifest.is_secret => format!("{start}Invalid value"),
             _ => error.message.clone(),
         };
-        let predecessor =
-            stale.iter().find(|old| old.is_deleted() && old.name.kind == self.name.kind);
-        let advice = if is_immutable(error) {
-            consequences::replacement_advice(&self.name, &self.object)
-        } else if cannot_grow(error) {
-            "; restore its former size in the manifest".to_owned()
-        } else if message.contains("duplicate entries for key") {
-            "; remove the repeated entry, which server-side apply does not accept".to_owned()
-        } else if let Some(old) = predecessor.filter(|_| error.message.contains("already")) {
-            format!("; if it replaces {}, delete that first", old.name)
-        } else {
-            String::new()
-        };
-        self.message(&(message + &advice))
+        self.message(&remedy.map_or_else(|| message.clone(), |it| format!("{message}; {it}")))
     }
 
     /// Returns the object's own warnings and those of the API server, which may quote its values.
@@ -213,17 +202,6 @@ fn is_invalid(error: &ApiError) -> bool {
         || error.is("BadRequest")
         || error.message.contains("failed to create typed patch object")
         || error.message.contains("error decoding from json")
-}
-
-/// Returns whether `error` says that a field cannot be changed in an existing object.
-fn is_immutable(error: &ApiError) -> bool {
-    let phrases = ["is immutable", "may not change", "cannot change", "Forbidden: updates to"];
-    phrases.iter().any(|phrase| error.message.contains(phrase))
-}
-
-/// Returns whether `error` says that the class of a claim does not let it grow.
-fn cannot_grow(error: &ApiError) -> bool {
-    error.message.contains("must support resize")
 }
 
 /// Returns the path and the contents of the object `name`, if it exists.

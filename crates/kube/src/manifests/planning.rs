@@ -14,14 +14,12 @@ use super::display::{comparable, sides};
 use super::ledger::{self, Ledger};
 use super::listing::prefetch;
 use super::pruning::{StaleObject, stale_objects};
+use super::rejections::{Rejection, predecessor_remedy};
 use super::releases::Releases;
 use super::resolving::resolve;
 use super::takeover::SharedObjects;
 use super::unchanged::is_applied;
-use super::{
-    Desired, apply_path, cannot_grow, handover, is_immutable, is_invalid, ownership, readers,
-    services, text, uid,
-};
+use super::{Desired, apply_path, handover, is_invalid, ownership, readers, services, text, uid};
 use crate::discovery::Discovery;
 use crate::{Client, escape};
 
@@ -41,6 +39,8 @@ struct Comparison<'a> {
     live: Option<Json>,
     /// The object and the warnings that the dry run returned.
     result: Result<(Json, Vec<String>), ApiError>,
+    /// The reason why the dry run has failed, if that lies in the live object.
+    rejection: Option<Rejection>,
     /// Whether the edits of [`ownership::prepared`] are due.
     needs_preparation: bool,
     lacks_namespace: bool,
@@ -70,8 +70,8 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
         }
         let is_custom = name.group().contains('.') && !name.group().ends_with(".k8s.io");
         // An object cannot be validated before its definition or its class has been applied.
-        let is_checked = match &comparison.result {
-            Err(error) if cannot_grow(error) => !(changes_classes || installs_charts),
+        let is_checked = match &comparison.rejection {
+            Some(Rejection::FixedSize(_)) => !(changes_classes || installs_charts),
             _ => !(changing_groups.contains(name.group()) || (is_custom && installs_charts)),
         };
         let change = comparison.change(&ledger, &stale, is_checked);
@@ -204,8 +204,12 @@ impl Comparison<'_> {
             .filter(|_| self.needs_preparation)
             .and_then(|live| ownership::replaced_manifest(live, &desired.object));
         let kind = match (live, &self.result) {
-            (_, Err(error)) if is_checked && (is_invalid(error) || cannot_grow(error)) => {
-                ObjectChangeKind::Invalid(desired.describe(error, stale))
+            (_, Err(error)) if is_checked && (is_invalid(error) || self.rejection.is_some()) => {
+                let remedy = match &self.rejection {
+                    Some(rejection) => Some(rejection.remedy(desired)),
+                    None => predecessor_remedy(&desired.object, error, stale),
+                };
+                ObjectChangeKind::Invalid(desired.describe(error, remedy))
             }
             (None, _) if ledger.has_started(desired) => return None,
             (None, _) => ObjectChangeKind::Create,
@@ -275,6 +279,7 @@ async fn compare<'a>(
             path,
             live: None,
             result,
+            rejection: None,
             needs_preparation,
             lacks_namespace,
         });
@@ -301,7 +306,19 @@ async fn compare<'a>(
             result = Ok((desired.object.clone(), Vec::new()));
         }
     }
-    Ok(Comparison { desired, path, live, result, needs_preparation, lacks_namespace })
+    let rejection = match (&live, &result) {
+        (Some(live), Err(error)) => {
+            Box::pin(Rejection::find(client, &path, live, &desired.object, error)).await
+        }
+        _ => None,
+    };
+    Ok(Comparison { desired, path, live, result, rejection, needs_preparation, lacks_namespace })
+}
+
+/// Returns whether `error` says that a field cannot be changed, so that no preparation would help.
+fn is_immutable(error: &ApiError) -> bool {
+    let phrases = ["is immutable", "may not change", "cannot change", "Forbidden: updates to"];
+    phrases.iter().any(|phrase| error.message.contains(phrase))
 }
 
 pub(super) async fn dry_run(

@@ -1,9 +1,10 @@
 //! Finds a workload whose next pod a `ResourceQuota` would reject. Its running pods outlive that.
 
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::__private::Remedy;
 use serde_json::Value as Json;
 
-use super::consequences::{Changes, Edit};
+use super::consequences::{Changes, Consequence, Edit};
 use super::items;
 use super::references::{WORKLOADS, pod_spec};
 use crate::Client;
@@ -26,7 +27,7 @@ pub(super) async fn rejected_workload(
     client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
-) -> Result<Option<String>, ApiError> {
+) -> Result<Option<Consequence>, ApiError> {
     let namespace = edit.desired.name.effective_namespace();
     let mut names = changes.desired.iter().map(|it| &it.name);
     if names.any(|it| it.kind == "LimitRange" && it.effective_namespace() == namespace)
@@ -37,11 +38,13 @@ pub(super) async fn rejected_workload(
     let workloads = changes.staying(client, WORKLOADS, namespace).await?;
     Ok(workloads.iter().find_map(|workload| {
         let field = missing_field(edit.next, pod_spec(&workload.object)?)?;
-        Some(format!(
-            "it rejects every new pod of {}, which has a container without `resources.{field}`; set that, or add a \
-             LimitRange with a default",
-            workload.name
-        ))
+        Some(Consequence {
+            effect: format!(
+                "it rejects every new pod of {}, which has a container without `resources.{field}`",
+                workload.name
+            ),
+            remedy: Remedy::manual("set that, or add a LimitRange with a default"),
+        })
     }))
 }
 

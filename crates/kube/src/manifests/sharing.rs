@@ -1,9 +1,10 @@
 //! Finds a Service that would send a part of its requests to one more workload.
 
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::__private::Remedy;
 use serde_json::Value as Json;
 
-use super::consequences::{Changes, Edit};
+use super::consequences::{Changes, Consequence, Edit};
 use super::references::WORKLOADS;
 use super::successors::{POD_LABELS, selects};
 use super::text;
@@ -17,7 +18,7 @@ pub(super) async fn joined_service(
     client: &Client,
     edit: &Edit<'_>,
     changes: &Changes<'_>,
-) -> Result<Option<String>, ApiError> {
+) -> Result<Option<Consequence>, ApiError> {
     if !edit.changes(POD_LABELS) {
         return Ok(None);
     }
@@ -41,11 +42,13 @@ pub(super) async fn joined_service(
     let workloads = changes.staying(client, WORKLOADS, namespace).await?;
     Ok(services.iter().find_map(|service| {
         let other = workloads.iter().find(|it| it.name != own_name && selects(service, &it.object))?;
-        Some(format!(
-            "its pods match the selector of the Service {}, and will get a share of the requests for {}; unless they \
-             serve these too, give them other labels",
-            text(service, "/metadata/name"),
-            other.name
-        ))
+        Some(Consequence {
+            effect: format!(
+                "its pods match the selector of the Service {}, and will get a share of the requests for {}",
+                text(service, "/metadata/name"),
+                other.name
+            ),
+            remedy: Remedy::manual("give them other labels").when("they do not serve these"),
+        })
     }))
 }

@@ -1,0 +1,118 @@
+//! Finds out why the API server rejects an edit, by trying variants of the object in dry runs. Its errors have no type
+//! that would say so.
+
+use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::__private::Remedy;
+use serde_json::Value as Json;
+
+use super::planning::{dry_run, validate_alone};
+use super::pruning::StaleObject;
+use super::{Desired, items, text};
+use crate::Client;
+
+const SIZE: &str = "/spec/resources/requests/storage";
+
+/// The reason why an existing object cannot take an edit that is valid by itself.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Rejection {
+    /// The claim must keep this size.
+    FixedSize(String),
+    /// The edit concerns a field that only a new object can choose.
+    Immutable,
+}
+
+impl Rejection {
+    /// Explains the `error` with which the `live` object at `path` has rejected `object`.
+    pub(super) async fn find(
+        client: &Client,
+        path: &str,
+        live: &Json,
+        object: &Json,
+        error: &ApiError,
+    ) -> Option<Self> {
+        let mut same_size = object.clone();
+        if let Some((size, former)) = same_size.pointer_mut(SIZE).zip(live.pointer(SIZE))
+            && size != former
+            && (error.is("Invalid") || error.is("Forbidden"))
+        {
+            size.clone_from(former);
+            if dry_run(client, path, &same_size).await.is_ok() {
+                return Some(Self::FixedSize(text(live, SIZE).to_owned()));
+            }
+        }
+        let is_valid = error.is("Invalid") && validate_alone(client, path, object).await.is_none();
+        is_valid.then_some(Self::Immutable)
+    }
+
+    pub(super) fn remedy(&self, desired: &Desired<'_>) -> Remedy {
+        let Desired { name, object, .. } = desired;
+        let undo = Remedy::manual("undo the edit of that field in the manifest");
+        match self {
+            Self::FixedSize(size) => {
+                Remedy::manual(format!("set its size back to {size} in the manifest"))
+            }
+            Self::Immutable if !items(object, "/spec/volumeClaimTemplates").is_empty() => {
+                let command = format!(
+                    "run `kubectl -n {} delete statefulset {} --cascade=orphan`",
+                    name.effective_namespace(),
+                    name.name
+                );
+                Remedy::manual(command)
+                    .to("replace it while its pods keep running")
+                    .then(Remedy::up().which("leaves its existing claims as they are"))
+                    .or(Remedy::manual("do not rename it, which would give it new, empty claims"))
+            }
+            Self::Immutable if name.kind.starts_with("PersistentVolume") => undo
+                .because("a replacement would not have its data")
+                .or_if("you need the change, add another under a new name, and copy the data"),
+            Self::Immutable => Remedy::manual("rename it in the manifest")
+                .to("replace the object")
+                .or(undo.when("it must keep its name")),
+        }
+    }
+}
+
+/// Returns the advice for an Ingress that a webhook has rejected while a `stale` one still has its host.
+pub(super) fn predecessor_remedy(
+    object: &Json,
+    error: &ApiError,
+    stale: &[StaleObject],
+) -> Option<Remedy> {
+    let shares_a_host = |old: &&StaleObject| {
+        old.is_deleted() && hosts(&old.live).any(|host| hosts(object).any(|it| it == host))
+    };
+    let old = &stale.iter().find(shares_a_host).filter(|_| !error.is("Invalid"))?.name;
+    let command =
+        format!("run `kubectl -n {} delete ingress {}`", old.effective_namespace(), old.name);
+    let remedy = Remedy::manual(command).which("interrupts its requests").then(Remedy::up());
+    Some(remedy.when(&format!("the reason is that {old} still has its host")))
+}
+
+fn hosts(ingress: &Json) -> impl Iterator<Item = &str> {
+    let rules = items(ingress, "/spec/rules").iter().map(|rule| text(rule, "/host"));
+    rules.filter(|_| text(ingress, "/kind") == "Ingress")
+}
+
+#[cfg(test)]
+mod tests {
+    use k3sup_rs_cluster::protocol::{ApiBody, Manifest};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_object_with_data_is_not_advised_to_take_another_name() {
+        for (kind, spec, expected) in [
+            ("StatefulSet", json!({ "volumeClaimTemplates": [{}] }), "db --cascade=orphan"),
+            ("PersistentVolumeClaim", json!({}), "would not have its data"),
+            ("PersistentVolume", json!({}), "would not have its data"),
+            ("Deployment", json!({}), "rename it in the manifest"),
+        ] {
+            let object = json!({ "kind": kind, "metadata": { "name": "db" }, "spec": spec });
+            let object = ApiBody(object.to_string());
+            let manifest = Manifest { origin: String::new(), object, is_secret: false };
+            let advice = Rejection::Immutable.remedy(&Desired::new(&manifest)).to_string();
+            assert!(advice.contains(expected), "{kind}: {advice}");
+        }
+    }
+}
