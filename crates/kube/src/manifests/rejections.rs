@@ -12,6 +12,22 @@ use crate::Client;
 
 const SIZE: &str = "/spec/resources/requests/storage";
 
+/// The groups and kinds whose objects hold nothing but what their manifests say.
+const REPLACEABLE: [(&str, &str); 12] = [
+    ("", "ConfigMap"),
+    ("", "Pod"),
+    ("", "Secret"),
+    ("", "Service"),
+    ("apps", "DaemonSet"),
+    ("apps", "Deployment"),
+    ("apps", "StatefulSet"),
+    ("batch", "Job"),
+    ("rbac.authorization.k8s.io", "ClusterRoleBinding"),
+    ("rbac.authorization.k8s.io", "RoleBinding"),
+    ("scheduling.k8s.io", "PriorityClass"),
+    ("storage.k8s.io", "StorageClass"),
+];
+
 /// The reason why an existing object cannot take an edit that is valid by itself.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Rejection {
@@ -46,28 +62,34 @@ impl Rejection {
 
     pub(super) fn remedy(&self, desired: &Desired<'_>) -> Remedy {
         let Desired { name, object, .. } = desired;
-        let undo = Remedy::manual("undo the edit of that field in the manifest");
+        let (namespace, kind) = (name.effective_namespace(), name.kind.to_lowercase());
+        let delete = |options: &str| {
+            Remedy::manual(format!(
+                "run `kubectl -n {namespace} delete {kind} {}{options}`",
+                name.name
+            ))
+        };
+        let is_replaceable = REPLACEABLE.contains(&(name.group(), &name.kind));
         match self {
             Self::FixedSize(size) => {
                 Remedy::manual(format!("set its size back to {size} in the manifest"))
             }
+            Self::Immutable if !is_replaceable => {
+                Remedy::manual("undo the edit of that field in the manifest")
+                    .because("a replacement would not have its data")
+                    .or_if("you need the change, add another under a new name, and copy the data")
+            }
             Self::Immutable if !items(object, "/spec/volumeClaimTemplates").is_empty() => {
-                let command = format!(
-                    "run `kubectl -n {} delete statefulset {} --cascade=orphan`",
-                    name.effective_namespace(),
-                    name.name
-                );
-                Remedy::manual(command)
+                delete(" --cascade=orphan")
                     .to("replace it while its pods keep running")
                     .then(Remedy::up().which("leaves its existing claims as they are"))
                     .or(Remedy::manual("do not rename it, which would give it new, empty claims"))
             }
-            Self::Immutable if name.kind.starts_with("PersistentVolume") => undo
-                .because("a replacement would not have its data")
-                .or_if("you need the change, add another under a new name, and copy the data"),
-            Self::Immutable => Remedy::manual("rename it in the manifest")
-                .to("replace the object")
-                .or(undo.when("it must keep its name")),
+            Self::Immutable => {
+                Remedy::manual("rename it in the manifest").to("replace the object").or(delete("")
+                    .then(Remedy::up())
+                    .when("it must keep its name, and may be absent for a moment"))
+            }
         }
     }
 }
@@ -81,7 +103,7 @@ pub(super) fn predecessor_remedy(
     let shares_a_host = |old: &&StaleObject| {
         old.is_deleted() && hosts(&old.live).any(|host| hosts(object).any(|it| it == host))
     };
-    let old = &stale.iter().find(shares_a_host).filter(|_| !error.is("Invalid"))?.name;
+    let old = &stale.iter().find(shares_a_host).filter(|_| error.is("BadRequest"))?.name;
     let command =
         format!("run `kubectl -n {} delete ingress {}`", old.effective_namespace(), old.name);
     let remedy = Remedy::manual(command).which("interrupts its requests").then(Remedy::up());
@@ -102,13 +124,14 @@ mod tests {
 
     #[test]
     fn an_object_with_data_is_not_advised_to_take_another_name() {
-        for (kind, spec, expected) in [
-            ("StatefulSet", json!({ "volumeClaimTemplates": [{}] }), "db --cascade=orphan"),
-            ("PersistentVolumeClaim", json!({}), "would not have its data"),
-            ("PersistentVolume", json!({}), "would not have its data"),
-            ("Deployment", json!({}), "rename it in the manifest"),
+        let claims = json!({ "volumeClaimTemplates": [{}] });
+        for (version, kind, spec, expected) in [
+            ("apps/v1", "StatefulSet", claims, "delete statefulset db --cascade=orphan"),
+            ("v1", "PersistentVolumeClaim", json!({}), "would not have its data"),
+            ("postgresql.cnpg.io/v1", "Cluster", json!({}), "would not have its data"),
+            ("apps/v1", "Deployment", json!({}), "rename it in the manifest"),
         ] {
-            let object = json!({ "kind": kind, "metadata": { "name": "db" }, "spec": spec });
+            let object = json!({ "apiVersion": version, "kind": kind, "metadata": { "name": "db" }, "spec": spec });
             let object = ApiBody(object.to_string());
             let manifest = Manifest { origin: String::new(), object, is_secret: false };
             let advice = Rejection::Immutable.remedy(&Desired::new(&manifest)).to_string();
