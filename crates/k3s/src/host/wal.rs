@@ -9,6 +9,7 @@
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use k3sup_rs_cluster::restore::LogEnd;
 use prost::Message;
@@ -21,6 +22,9 @@ const RECORD_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The unit in which a disk writes.
 const SECTOR_BYTES: usize = 512;
+
+/// The time for which a record that etcd is writing may look damaged.
+const WRITE_TIME: Duration = Duration::from_millis(200);
 
 const ENTRY: i64 = 2;
 const CRC: i64 = 4;
@@ -68,7 +72,10 @@ pub(super) fn log_end(data_dir: &Path) -> io::Result<Option<LogEnd>> {
     let Some(segments) = segments(&data_dir.join(SEGMENTS))? else { return Ok(None) };
     let mut positions = SegmentEnd::default();
     for segment in segments.iter().rev() {
-        let segment_end = read_segment(segment)?;
+        let segment_end = read_segment(segment).or_else(|_| {
+            std::thread::sleep(WRITE_TIME);
+            read_segment(segment)
+        })?;
         positions.entry = segment_end.entry;
         positions.snapshot = positions.snapshot.max(segment_end.snapshot);
         if positions.entry.is_some() {
@@ -129,8 +136,8 @@ fn read_segment(path: &Path) -> io::Result<SegmentEnd> {
             _ => {}
         }
     }
-    // A segment gets its name only after its first records are durable.
-    if size > 0 && remaining == size { Err(damage(0)) } else { Ok(positions) }
+    // A segment gets its name only after its first records are durable. It is empty after etcd has tried to repair it.
+    if remaining == size { Err(damage(0)) } else { Ok(positions) }
 }
 
 /// Returns whether one of the sectors of the record at `offset` was never written.
@@ -228,7 +235,7 @@ mod tests {
         put(root, "0000000000000001-0000000000000008.wal", &second[..second.len() - 8]);
         assert_eq!(end(root), Some((3, 8)));
         bytes[whole + 12] ^= 1;
-        for damaged in [bytes.as_slice(), b"no record at all"] {
+        for damaged in [bytes.as_slice(), b"no record at all", b""] {
             put(root, "0000000000000001-0000000000000008.wal", damaged);
             assert_eq!(log_end(root).unwrap_err().kind(), io::ErrorKind::InvalidData);
         }

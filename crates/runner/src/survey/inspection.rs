@@ -280,6 +280,16 @@ fn inspect_data(
         Some(Err(error)) => inspection.data_error = Some(error.message.clone()),
         _ => {}
     }
+    // With a damaged log, K3s may hang without a message.
+    if inspection.has_store && location.k3s.is_some() && cluster.view(host).is_none() {
+        match host.host_state.answer(&location.log_end_read()) {
+            Some(Err(error)) if error.kind == HostErrorKind::Other => {
+                inspection.data_error.get_or_insert_with(|| error.message.clone());
+            }
+            Some(_) => {}
+            None => reader.wanted.push(location.log_end_read()),
+        }
+    }
     if let Some(ReadResult::File(Some(text))) = host.host_state.peek(&fence_read(data_dir)) {
         inspection.fence = Some(serde_json::from_slice(text).unwrap_or_default());
     }
