@@ -31,7 +31,7 @@ pub const CLUSTER: &[Fault] = &[
     Fault::new("inventory-wrong-token", Cluster, "token", |testbed, _| {
         testbed.set("token", format!("mistaken-in-{}", testbed.unique_name()));
     })
-    .by_hand("inventory", |testbed, _| testbed.unset("token")),
+    .by_hand("inventory|remove `token`", |testbed, _| testbed.unset("token")),
 ];
 
 fn store_of_a_peer(testbed: &Testbed, host: &str) -> Store {
