@@ -61,7 +61,13 @@ pub fn failure_message(log: &str) -> Option<&str> {
     }
     // The first fatal line of a start is the cause; later ones follow from it.
     let start = lines.iter().take(last).rposition(|line| line.contains(START)).unwrap_or(last);
-    lines.into_iter().skip(start).find(|line| is_fatal(line)).map(strip_journal_prefix)
+    // A check that precedes the program, such as that of the mounts, fails in starts of its own.
+    let attempt = lines.iter().take(last).rposition(|line| line.contains(" systemd[1]: Starting "));
+    lines
+        .into_iter()
+        .skip(start.max(attempt.unwrap_or(0)))
+        .find(|line| is_fatal(line))
+        .map(strip_journal_prefix)
 }
 
 /// Returns whether `line` is one of the errors with which K3s exits when its store has no leader.
@@ -164,6 +170,14 @@ mod tests {
     fn journal(lines: &[&str]) -> String {
         let line = |text: &&str| format!("2026-01-01T00:00:00+0000 s1 k3s[42]: {text}");
         lines.iter().map(line).collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn the_failure_of_a_check_before_the_start_is_that_of_its_last_attempt() {
+        let attempt =
+            |error| format!("t s1 systemd[1]: Starting k3s.service...\nt s1 sh[7]: error: {error}");
+        let log = [journal(&[STARTING]), attempt("/a"), attempt("/b")].join("\n");
+        assert_eq!(failure_message(&log), Some("error: /b"));
     }
 
     /// Returns the log of a crash with a long trace, followed by a start that is well under way.
