@@ -46,12 +46,18 @@ fn is_application(pod: &Pod, priority: i64, api_backends: &[Service]) -> bool {
         && !api_backends.iter().any(|it| it.selects(pod))
 }
 
-/// Returns the pods that are deleted. A node that is down could not confirm their end.
+/// Returns whether the pods on `node` are deleted. A node that is down could not confirm their end, and one that the
+/// user has cordoned would not take their replacements.
+fn is_emptied(node: &Node) -> bool {
+    let is_open = !node.spec.unschedulable || Record::of(node).is_some_and(|it| it.cordoned);
+    is_open && node.problem().is_none()
+}
+
+/// Returns the pods that are deleted.
 async fn applications(client: &Client, nodes: &[Node]) -> Result<Vec<Pod>, ApiError> {
     let backends = api_backends(client).await?;
-    let is_on_working_node = |pod: &Pod| {
-        nodes.iter().any(|it| it.metadata.name == pod.spec.node_name && it.problem().is_none())
-    };
+    let is_on_working_node =
+        |pod: &Pod| nodes.iter().any(|it| it.metadata.name == pod.spec.node_name && is_emptied(it));
     let objects: Vec<Json> = client.list(PODS).await?;
     let pods = objects.iter().filter_map(|object| {
         let priority = object.pointer("/spec/priority").and_then(Json::as_i64).unwrap_or_default();
@@ -134,7 +140,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::objects::samples::{parse, pod};
+    use crate::objects::samples::{node, parse, pod};
+
+    #[test]
+    fn the_pods_on_a_node_that_the_user_has_cordoned_stay() {
+        let mut node = node("a");
+        assert!(is_emptied(&node));
+        node.spec.unschedulable = true;
+        assert!(!is_emptied(&node));
+        let record = json!(Record { cordoned: true, ..Record::default() }).to_string();
+        node.metadata.annotations.insert(super::super::ANNOTATION.to_owned(), record);
+        assert!(is_emptied(&node));
+    }
 
     #[test]
     fn only_pods_that_return_and_that_nothing_relies_on_are_deleted() {
