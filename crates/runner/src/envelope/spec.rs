@@ -295,7 +295,7 @@ specifications! {
         verify: Step::Never("it stops all nodes"),
     }
     START "start" {
-        goal: Goal::Restored("Started the cluster"),
+        goal: Goal::Started,
         identity: IdentityPolicy::Exact,
         resume: Resume::Unneeded,
         explains: &[],

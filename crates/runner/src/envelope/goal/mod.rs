@@ -40,6 +40,8 @@ pub(crate) enum Goal {
     Revoked,
     /// A node accepts pods, and any expected release runs. The text names the action.
     Restored(&'static str),
+    /// A node accepts pods, and the applications have had time to start.
+    Started,
     /// The command's own steps observe this result.
     Own(&'static str),
 }

@@ -72,8 +72,8 @@ pub(in crate::envelope) async fn observe(
     {
         return Ok(None);
     }
-    let needs_api =
-        run.cluster.has_kubernetes() && (before.is_some() || matches!(goal, Goal::Restored(_)));
+    let needs_api = run.cluster.has_kubernetes()
+        && (before.is_some() || matches!(goal, Goal::Restored(_) | Goal::Started));
     let before = nodes(&start.views, before.map_or(&[], |it| &it.nodes));
     let leaving: Vec<(&str, &str)> = envelope
         .leaving_nodes()
@@ -113,9 +113,9 @@ pub(in crate::envelope) async fn conclude(
     parts: [Option<String>; 2],
 ) {
     let mut applications = api::applications(run).await.ok();
-    // The pods that an earlier attempt has evicted are in no baseline of this one.
+    // The pods that an earlier attempt has evicted, or that ended with their node, are in no baseline of this run.
     let mut waiter = Waiter::new("the applications", START_TIMEOUT, POLL_INTERVAL);
-    while envelope.spec.goal == Goal::Replaced
+    while matches!(envelope.spec.goal, Goal::Replaced | Goal::Started)
         && let Some(reason) = applications.as_ref().and_then(starting_workload)
         && waiter.retry(&*run.context, &reason).await.unwrap_or(false)
     {

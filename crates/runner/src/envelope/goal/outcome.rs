@@ -101,7 +101,7 @@ impl Outcome<'_> {
                     || self.before.values().any(|it| it.is_ready) && self.after.contains_key(new);
                 shortfalls.extend((is_due && !is_ready).then(|| format!("{new} is not ready")));
             }
-            (Goal::Restored(_), ..) => {
+            (Goal::Restored(_) | Goal::Started, ..) => {
                 let accepts_none = |nodes: &Nodes| {
                     nodes.values().filter_map(|it| it.is_schedulable).max() == Some(false)
                 };
@@ -157,6 +157,7 @@ impl Outcome<'_> {
             (Goal::Restored(action), Expectation::Release { kubernetes: Some(version), .. }) => {
                 Some(format!("{action} with {version}"))
             }
+            (Goal::Started, _) => Some("Started the cluster".to_owned()),
             (Goal::Restored(action), _) => Some(action.to_owned()),
             (Goal::Revoked | Goal::Deployed | Goal::Own(_), _) => None,
         };

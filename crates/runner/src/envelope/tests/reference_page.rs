@@ -20,7 +20,7 @@ fn row(spec: &OperationSpec) -> String {
         Goal::Replaced => "The new node is ready",
         Goal::Recertified => "The nodes are ready; built-in servers have new certificates",
         Goal::Revoked => "The servers reject the old token",
-        Goal::Restored(_) => "The nodes are ready, and one accepts pods",
+        Goal::Restored(_) | Goal::Started => "The nodes are ready, and one accepts pods",
         Goal::Own(result) => &format!("In its own steps: {result}"),
     };
     let identity = match spec.identity {
