@@ -10,14 +10,19 @@
       when: ansible_facts.service_mgr == 'systemd' and not ansible_facts.lab_root and not k3s_adopted | default(false)
       block:
         # This read spares most hosts the next task, which needs the lock and a request of its own.
-        - name: List the disks of /etc/fstab
+        - name: List the disks of /etc/fstab and of mount units
           k3sup_query:
             argv:
               - sh
               - -c
               - |
-                [ ! -r /etc/fstab ] ||
-                awk '$1 !~ /^#/ && $2 ~ /^\/./ && $2 !~ /^\/(boot|efi|dev|proc|run|sys|tmp|usr)(\/|$)/ && $3 != "tmpfs" { print $2 }' /etc/fstab
+                {
+                    cat /etc/fstab; echo
+                    grep -L -e '^Type=squashfs' -e '^Type=tmpfs' /etc/systemd/system/*.mount | while IFS= read -r unit; do
+                        sed -n 's/ *$//; s/ /\\040/g; s/^Where=/unit /p' "$unit"; echo
+                    done
+                } 2>/dev/null |
+                awk '{ sub(/\/+$/, "", $2) } $1 !~ /^#/ && $2 ~ /^\/./ && $2 !~ /^\/(boot|efi|dev|proc|run|sys|tmp|usr)(\/|$)/ && $3 != "tmpfs" { print $2 }'
           register: k3sup_disks
         - name: Find the mounts that the node and its pods use
           command:

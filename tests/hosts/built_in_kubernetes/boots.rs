@@ -66,7 +66,7 @@ const DATA_DISK: Cause = Cause {
 };
 
 const VOLUME_DISK: Cause = Cause {
-    name: "a late disk of a volume, behind a link",
+    name: "a late disk of a volume, with a mount unit and behind a link",
     begin: |site| site.plug("server1", false),
     end: |site| site.plug("server1", true),
     diagnosis: "its node waits for /mnt/usb",
@@ -119,15 +119,20 @@ impl Site {
 
     fn create(mut cluster: Cluster, has_services: bool) -> Self {
         // systemd would create a missing source of a bind mount, but not the target of a link.
-        let attach = |point: &str| {
-            format!(
-                "mkdir -p /srv/disk {point}; ln -s /srv/disk /srv/port
-                echo '/srv/port {point} none bind,nofail 0 0' >>/etc/fstab; mount {point}"
-            )
-        };
+        let disk = "mkdir /srv/disk; ln -s /srv/disk /srv/port";
         let data = if cluster.fleet.common.contains("k3s_binary") { "rancher" } else { "k3sup" };
-        cluster.fleet.on("server1", &format!("{}; ln -s /mnt/usb /srv/link", attach("/mnt/usb")));
-        cluster.fleet.on("server2", &attach(&format!("/var/lib/{data}")));
+        let with_unit = format!(
+            "{disk}; ln -s /mnt/usb /srv/link
+            printf '%s\\n' '[Mount]' What=/srv/port Where=/mnt/usb Options=bind '[Install]' WantedBy=multi-user.target \\
+                >/etc/systemd/system/mnt-usb.mount
+            systemctl enable --now mnt-usb.mount"
+        );
+        let with_fstab = format!(
+            "{disk}; mkdir -p /var/lib/{data}
+            echo '/srv/port /var/lib/{data} none bind,nofail 0 0' >>/etc/fstab; mount /var/lib/{data}"
+        );
+        cluster.fleet.on("server1", &with_unit);
+        cluster.fleet.on("server2", &with_fstab);
         let stores = configure(&mut cluster);
         let services =
             if has_services { Services::start(&mut cluster) } else { Services::default() };
@@ -155,6 +160,8 @@ impl Site {
         });
         // The volume is newer than the first run.
         cluster.ok("up", &[]);
+        // Another spelling is still the same disk.
+        cluster.fleet.on("server2", "sed -i 's# none bind#/&#' /etc/fstab");
         Self { cluster, stores, services, files }
     }
 

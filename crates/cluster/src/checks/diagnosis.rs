@@ -116,6 +116,7 @@ fn check_host(
     findings.extend(disks::check_inodes(host, inspection).map(Diagnostic::from));
     findings.extend(inspection.link.as_ref().and_then(link::check).map(Diagnostic::from));
     findings.extend(disks::check_snapshot_space(host, inspection).map(Diagnostic::from));
+    findings.extend(disks::check_lost_mounts(host, inspection).into_iter().map(Diagnostic::from));
     let data_fault = member_data::check(cluster, host, inspection);
     let mut installed = installation::check(cluster, host, inspection);
     // The repair of the data also replaces the certificates.

@@ -113,15 +113,49 @@ pub(super) fn check_eviction(host: &HostObservation, mount: Option<&str>) -> Opt
     })
 }
 
+/// The way to make a node do without a disk.
+const RELEASE: &str = "it is lost, remove its entry from /etc/fstab or its mount unit, and run `k3sup-rs doctor` again";
+
+fn attach(host: &HostObservation, points: &str) -> Remedy {
+    Remedy::manual(format!("attach the disk or share of {points} to {}, and mount it", host.name))
+}
+
+/// Checks the disks without which a node keeps running.
+pub(super) fn check_lost_mounts(
+    host: &HostObservation,
+    inspection: &HostInspection,
+) -> Vec<Finding> {
+    let volumes = inspection.lost_mounts.iter().map(|point| {
+        let message = format!(
+            "{point} is no longer mounted: a pod that starts now gets the empty directory below it, and after \
+             a boot the node waits for it"
+        );
+        let restart = Remedy::manual("delete the pods that use it").because("they do not see a new mount");
+        let remedy = attach(host, point).then(restart).or_if(RELEASE);
+        Finding::failure(Check::Disk, "not mounted", message).with_action(remedy)
+    });
+    let is_named = |point: &&String| {
+        let all = inspection.lost_mounts.iter().chain(&inspection.awaited_mounts);
+        all.chain(&inspection.missing_mount).any(|it| it == *point)
+    };
+    let snapshots =
+        inspection.missing_snapshot_mount.iter().filter(|it| !is_named(it)).map(|point| {
+            let message = format!("{point} is not mounted, so no snapshot is saved on that disk");
+            let remedy =
+                attach(host, point).or_if("it is lost, change `etcd-snapshot-dir` in `config`");
+            Finding::failure(Check::Snapshots, "not mounted", message).with_action(remedy)
+        });
+    volumes.chain(snapshots).collect()
+}
+
 /// Checks that the data disk is mounted. Otherwise a server would join again on the disk below it,
 /// and the next mount would bring back the data of the member that it has replaced. After a boot, the
 /// node also waits for the disks of its volumes.
 pub(super) fn check_mount(host: &HostObservation, inspection: &HostInspection) -> Option<Finding> {
-    if let Some(point) = inspection.awaited_mount.as_ref().filter(|_| host.view.is_none()) {
-        let message = format!("its node waits for {point}, which is not mounted");
-        let attach = format!("attach the disk or share of {point} to {}, and mount it", host.name);
-        let remedy = Remedy::manual(attach)
-            .or_if("it is lost, remove its entry from /etc/fstab, and run `k3sup-rs doctor` again");
+    if !inspection.awaited_mounts.is_empty() && host.view.is_none() {
+        let points = inspection.awaited_mounts.join(" and ");
+        let message = format!("its node waits for {points} to be mounted");
+        let remedy = attach(host, &points).or_if(RELEASE);
         return Some(Finding::failure(Check::Disk, "not mounted", message).with_action(remedy));
     }
     let point = inspection.missing_mount.as_ref()?;
@@ -249,6 +283,21 @@ mod tests {
             check_mount(&host, &inspection).unwrap().stops(false)
         };
         assert_eq!([None, Some(DiskView::default())].map(stops), [true, false]);
+    }
+
+    #[test]
+    fn each_disk_that_a_running_node_has_lost_is_named_once() {
+        let checks = |snapshots: &str| {
+            let inspection = HostInspection {
+                lost_mounts: vec!["/usb".to_owned()],
+                missing_snapshot_mount: Some(snapshots.to_owned()),
+                ..HostInspection::default()
+            };
+            let findings = check_lost_mounts(&server(Vec::new()), &inspection);
+            findings.iter().map(|it| it.check).collect::<Vec<_>>()
+        };
+        assert_eq!(checks("/usb"), [Check::Disk]);
+        assert_eq!(checks("/nas"), [Check::Disk, Check::Snapshots]);
     }
 
     #[test]

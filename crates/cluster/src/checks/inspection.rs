@@ -47,9 +47,15 @@ pub struct HostInspection {
     pub inodes: Option<(u64, u64)>,
     /// A mount point of `/etc/fstab` that would hold the node's data, but is not mounted.
     pub missing_mount: Option<String>,
-    /// The mount point for which the node's service has been waiting since the boot.
+    /// The same for a server's snapshots.
     #[doc(hidden)]
-    pub awaited_mount: Option<String>,
+    pub missing_snapshot_mount: Option<String>,
+    /// The mount points for which the node's service has been waiting since the boot.
+    #[doc(hidden)]
+    pub awaited_mounts: Vec<String>,
+    /// The mount points that the node has started with, and that are no longer mounted.
+    #[doc(hidden)]
+    pub lost_mounts: Vec<String>,
     /// What the inventory needs from the operating system, and `up` cannot provide there.
     #[doc(hidden)]
     pub unmet_prerequisites: Vec<Prerequisite>,
@@ -90,7 +96,7 @@ pub struct HostInspection {
 impl HostInspection {
     /// Returns whether the node's files may be on a disk that is not mounted.
     pub(super) fn lacks_mount(&self) -> bool {
-        self.awaited_mount.is_some() || self.missing_mount.is_some()
+        !self.awaited_mounts.is_empty() || self.missing_mount.is_some()
     }
 }
 

@@ -1,38 +1,44 @@
 //! Finds the disks without which a host would not finish its next boot, or its node does not start.
 
-use std::path::Path;
-
+use k3sup_rs_cluster::checks::HostInspection;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_core::fs::fstab;
 
 use super::reader::Reader;
 
 /// The options with which systemd does not require a file system at boot (systemd.mount(5)).
 const OPTIONAL: [&str; 4] = ["nofail", "noauto", "_netdev", "x-systemd.automount"];
 
-/// Prints the first argument that is not mounted, unless the node has started since the boot.
+/// Prints the arguments that the host is still meant to mount and has not, and then whether the node has started since the boot.
 const UNMOUNTED_SCRIPT: &str = r#"
-[ ! -e /run/k3sup-mounts-passed ] || exit 0
 for path; do
-    grep -qF " $(readlink -f -- "$path" | sed 's/ /\\040/g') " /proc/self/mounts || { printf '%s\n' "$path"; exit; }
+    findmnt --fstab --mountpoint "$path" >/dev/null ||
+        [ -f "/etc/systemd/system/$(systemd-escape --path --suffix=mount -- "$path")" ] || continue
+    # A share whose server is down would block.
+    grep -qF " ${path%/} " /proc/self/mounts ||
+        grep -qF " $(timeout 2 readlink -m -- "$path" | sed 's/ /\\040/g') " /proc/self/mounts || printf '%s\n' "$path"
 done
+[ ! -e /run/k3sup-mounts-passed ] || echo started
 "#;
 
-/// Returns the mount point for which the check of `playbooks/plays/required-mounts.yml` holds the node back.
-pub(super) fn awaited(layout: &Layout, reader: &mut Reader<'_>) -> Option<String> {
-    let check = reader.text(&format!("{}.d/k3sup-mounts.sh", layout.unit_file))?;
-    let points = required_by(&check, &reader.text("/etc/fstab")?);
+/// Notes the mount points that the check of `playbooks/plays/required-mounts.yml` requires, and that are not mounted.
+pub(super) fn inspect(layout: &Layout, reader: &mut Reader<'_>, inspection: &mut HostInspection) {
+    let check = reader.text(&format!("{}.d/k3sup-mounts.sh", layout.unit_file));
+    let Some(points) = check.as_deref().map(required_by) else { return };
     let arguments: Vec<&str> = points.iter().map(String::as_str).collect();
-    Some(reader.script(UNMOUNTED_SCRIPT, &arguments)?.lines().next()?.to_owned())
+    let output = reader.script(UNMOUNTED_SCRIPT, &arguments).unwrap_or_default();
+    let unmounted = output.lines().filter(|it| it.starts_with('/')).map(str::to_owned).collect();
+    if output.lines().last() == Some("started") {
+        inspection.lost_mounts = unmounted;
+    } else {
+        inspection.awaited_mounts = unmounted;
+    }
 }
 
-/// Returns the mount points that the comments of the `check` list, and `table` still has.
-fn required_by(check: &str, table: &str) -> Vec<String> {
-    let listed = fstab::mount_points(table);
+/// Returns the mount points that the comments of the `check` list.
+fn required_by(check: &str) -> Vec<String> {
     let points = check.lines().filter_map(|line| line.strip_prefix("# "));
-    let points = points.map(|point| point.replace("\\040", " "));
-    points.filter(|point| listed.iter().any(|it| it == Path::new(point))).collect()
+    points.filter(|it| it.starts_with('/')).map(|point| point.replace("\\040", " ")).collect()
 }
 
 /// Returns the mount points of `/etc/fstab` whose devices are absent. systemd would enter its emergency mode.
@@ -79,10 +85,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_waits_for_the_recorded_mounts_that_the_table_still_has() {
+    fn the_comments_of_the_check_list_its_mount_points() {
         let check = "# Written by k3sup-rs.\n# /my\\040data\n# /mnt/lost\n\necho /mnt/other\n";
-        let table = "LABEL=a /my\\040data ext4\n#LABEL=b /mnt/lost ext4\nLABEL=c /mnt/other ext4";
-        assert_eq!(required_by(check, table), ["/my data"]);
+        assert_eq!(required_by(check), ["/my data", "/mnt/lost"]);
     }
 
     #[test]

@@ -152,14 +152,16 @@ fn inspect_host(
         }
     }
     if host.lab_root().is_empty() {
-        inspection.missing_mount = missing_mount(&location.layout, reader);
+        // The store may have a disk of its own, below the data directory.
+        let store = format!("{}/server/db/etcd", location.layout.data_dir);
+        inspection.missing_mount = missing_mount(&store, reader);
         inspection.data_mount = data_mount(&location.layout, reader);
         inspection.unmet_prerequisites = unmet_prerequisites(run, host, location, reader);
         if depth.node {
             if Path::new(&location.layout.unit_file).extension().is_some_and(|it| it == "service") {
                 inspection.absent_boot_disks = boot_disks::absent(reader);
             }
-            inspection.awaited_mount = boot_disks::awaited(&location.layout, reader);
+            boot_disks::inspect(&location.layout, reader, &mut inspection);
             let link = reader.script(LINK_SCRIPT, &[&location.node_ip]);
             inspection.link = link.as_deref().and_then(LinkInspection::parse);
             let replaced = reader.script(REPLACED_FILES_SCRIPT, &[&location.layout.service]);
@@ -175,7 +177,7 @@ fn inspect_host(
         inspect_data(&run.cluster, host, location, reader, &mut inspection);
         inspect_files(run, host, location, reader, &mut inspection);
         if inspection.has_store {
-            inspection.snapshot_space = snapshot_space(run, host, &location.layout, reader);
+            inspect_snapshot_directory(run, host, &location.layout, reader, &mut inspection);
         }
     }
     inspection
@@ -218,11 +220,9 @@ fn data_mount(layout: &Layout, reader: &mut Reader<'_>) -> Option<String> {
     Some(point.display().to_string())
 }
 
-/// The store may have a disk of its own, below the data directory.
-fn missing_mount(layout: &Layout, reader: &mut Reader<'_>) -> Option<String> {
+fn missing_mount(directory: &str, reader: &mut Reader<'_>) -> Option<String> {
     let [table, mounts] = ["/etc/fstab", "/proc/mounts"].map(|path| reader.text(path));
-    let store = Path::new(&layout.data_dir).join("server/db/etcd");
-    Some(fstab::missing_mount(&table?, &mounts?, &store)?.display().to_string())
+    Some(fstab::missing_mount(&table?, &mounts?, Path::new(directory))?.display().to_string())
 }
 
 pub(crate) fn cluster_networks(run: &Run<'_>) -> Vec<(&'static str, String)> {
@@ -301,19 +301,24 @@ fn inspect_data(
 }
 
 /// Snapshots often have a disk of their own.
-fn snapshot_space(
+fn inspect_snapshot_directory(
     run: &Run<'_>,
     host: &HostRun,
     layout: &Layout,
     reader: &mut Reader<'_>,
-) -> Option<(String, u64)> {
+    inspection: &mut HostInspection,
+) {
     let key = "etcd-snapshot-dir";
     let installed = || host.facts()?.k3s.first()?.setting(key).map(str::to_owned);
     let path = config_value(&run.context, host, key).or_else(installed);
     let path = path.unwrap_or_else(|| format!("{}/server/db/snapshots", layout.data_dir));
-    match reader.get(Read::Space { path: path.clone() })? {
-        ReadResult::Space { free_bytes, .. } => Some((path, *free_bytes)),
-        _ => None,
+    if host.lab_root().is_empty() {
+        inspection.missing_snapshot_mount = missing_mount(&path, reader);
+    }
+    if let Some(ReadResult::Space { free_bytes, .. }) =
+        reader.get(Read::Space { path: path.clone() })
+    {
+        inspection.snapshot_space = Some((path, *free_bytes));
     }
 }
 

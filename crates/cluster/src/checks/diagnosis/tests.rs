@@ -196,8 +196,8 @@ fn a_node_that_waits_for_a_disk_is_neither_replaced_nor_restored() {
         for index in waiting {
             let host = cluster.crash(*index, "error: /mnt/disk is not mounted");
             host.disk = has_data.then(DiskView::default);
-            cluster.inspections.get_mut(SERVERS[*index]).unwrap().awaited_mount =
-                Some("/mnt/disk".to_owned());
+            cluster.inspections.get_mut(SERVERS[*index]).unwrap().awaited_mounts =
+                vec!["/mnt/disk".to_owned()];
         }
         let problems = cluster.problems();
         assert!(problems[0].message.starts_with("its node waits for /mnt/disk"), "{problems:#?}");

@@ -136,6 +136,11 @@ pub(crate) async fn refuse_missing_files(
         if reboots && service_of(host).is_some_and(|it| it.exists && !it.enabled) {
             lines.push(format!("{name}: its service does not start at boot"));
         }
+        for point in found.lost_mounts.iter().filter(|_| reboots) {
+            run.context.warn(format!(
+                "{name}: {point} is no longer mounted, and its node will not start after the reboot until it is"
+            ));
+        }
         for point in found.absent_boot_disks.iter().filter(|_| reboots && !keeps_changes(run)) {
             lines.push(format!("{name}: /etc/fstab requires a disk at {point} that is absent, so the boot would end in emergency mode"));
             repairs.push(Remedy::manual(format!(
