@@ -6,6 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use crate::cluster::outages::lose_service;
 use crate::support::k3s::{beside, cluster, lab, lab_for_refusals, state, write_image_archive};
 use crate::support::{Lab, prerequisites, shown, wait_for};
 
@@ -36,6 +37,20 @@ fn kill_and_wipe(lab: &Lab, host: &str, directories: &[&str]) {
         std::fs::remove_dir_all(lab.host_dir(host).join(directory)).unwrap();
     }
     lab.lab("start", host);
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn doctor_reads_the_log_of_a_server_that_is_down() {
+    let lab = lab(1, 0, "");
+    lab.up(&[]);
+    lose_service(&lab, "server1");
+    let doctor = || shown(&lab.run(["doctor", "-i", lab.inventory_path()]));
+    assert!(!doctor().contains("its store is damaged"));
+    let log = lab.host_dir("server1").join("var/lib/rancher/k3s/server/db/etcd/member/wal");
+    std::fs::write(log.join("0000000000000000-0000000000000000.wal"), "").unwrap();
+    let output = doctor();
+    assert!(output.contains("its store is damaged"), "{output}");
 }
 
 #[test]

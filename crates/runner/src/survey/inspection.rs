@@ -105,7 +105,7 @@ async fn read_until_known<T>(
             {
                 inspections.insert(host.name().to_owned(), inspection);
             }
-            wanted.push(reader.wanted);
+            wanted.push(reader.into_wanted());
         }
         let results = survey_all(run, wanted.clone()).await;
         let mut has_news = false;
@@ -281,14 +281,13 @@ fn inspect_data(
         _ => {}
     }
     // With a damaged log, K3s may hang without a message.
-    if inspection.has_store && location.k3s.is_some() && cluster.view(host).is_none() {
-        match host.host_state.answer(&location.log_end_read()) {
-            Some(Err(error)) if error.kind == HostErrorKind::Other => {
-                inspection.data_error.get_or_insert_with(|| error.message.clone());
-            }
-            Some(_) => {}
-            None => reader.wanted.push(location.log_end_read()),
-        }
+    if inspection.has_store
+        && location.k3s.is_some()
+        && cluster.view(host).is_none()
+        && let Some(Err(error)) = reader.outcome(location.log_end_read())
+        && error.kind == HostErrorKind::Other
+    {
+        inspection.data_error.get_or_insert_with(|| error.message.clone());
     }
     if let Some(ReadResult::File(Some(text))) = host.host_state.peek(&fence_read(data_dir)) {
         inspection.fence = Some(serde_json::from_slice(text).unwrap_or_default());

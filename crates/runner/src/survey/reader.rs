@@ -1,7 +1,7 @@
 //! Gives an inspection the results that are known, and collects the reads that it still needs.
 
 use k3sup_rs_ansible::modules::HostState;
-use k3sup_rs_cluster::protocol::{CommandSpec, Output, Read, ReadResult, ServiceFacts};
+use k3sup_rs_cluster::protocol::{CommandSpec, HostError, Output, Read, ReadResult, ServiceFacts};
 
 /// The size of the largest file that is inspected.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -16,7 +16,7 @@ const SCRIPT_TIMEOUT_MS: u64 = 60_000;
 pub(super) struct Reader<'a> {
     state: &'a HostState,
     /// The outstanding reads.
-    pub(super) wanted: Vec<Read>,
+    wanted: Vec<Read>,
     /// The messages of the failed reads.
     pub(super) errors: Vec<String>,
 }
@@ -26,16 +26,28 @@ impl<'a> Reader<'a> {
         Self { state, wanted: Vec::new(), errors: Vec::new() }
     }
 
-    pub(super) fn get(&mut self, read: Read) -> Option<&'a ReadResult> {
-        match self.state.answer(&read) {
-            Some(Ok(result)) => return Some(result),
-            Some(Err(error)) if !self.errors.contains(&error.message) => {
-                self.errors.push(error.message.clone());
-            }
-            None if !self.wanted.contains(&read) => self.wanted.push(read),
-            _ => {}
+    /// Returns the outstanding reads.
+    pub(super) fn into_wanted(self) -> Vec<Read> {
+        self.wanted
+    }
+
+    /// Returns the result of a read whose failure is a finding of its own.
+    pub(super) fn outcome(&mut self, read: Read) -> Option<&'a Result<ReadResult, HostError>> {
+        let answer = self.state.answer(&read);
+        if answer.is_none() && !self.wanted.contains(&read) {
+            self.wanted.push(read);
         }
-        None
+        answer
+    }
+
+    pub(super) fn get(&mut self, read: Read) -> Option<&'a ReadResult> {
+        let outcome = self.outcome(read)?;
+        if let Err(error) = outcome
+            && !self.errors.contains(&error.message)
+        {
+            self.errors.push(error.message.clone());
+        }
+        outcome.as_ref().ok()
     }
 
     pub(super) fn text(&mut self, path: &str) -> Option<String> {
