@@ -171,6 +171,7 @@ impl Site {
             self.stop_and_return(),
             self.update_the_system(),
             self.stop_without_a_host(),
+            self.stop_and_return_without_a_host(),
             self.boot_with_each(CAUSES),
             // These two concern different hosts, so neither hides the other.
             self.boot_with(&[&services::REGISTRY, &services::NAS]),
@@ -236,6 +237,21 @@ impl Site {
             .kubectl("-n shop get deployment files -o jsonpath={.status.readyReplicas}");
         assert_eq!(ready, "1");
         self.wait_until_serving();
+    }
+
+    /// No pod may be assigned to a node that only looks Ready.
+    fn stop_and_return_without_a_host(&mut self) {
+        self.cluster.kubectl("uncordon server3");
+        self.cluster.fleet.ok("stop", &["--power-off", "--yes", "-e", "stop_timeout=10"]);
+        for host in &SERVERS[..2] {
+            self.cluster.fleet.switch_on(host);
+        }
+        self.wait_until_serving();
+        let taints = self.cluster.kubectl("get node server3 -o jsonpath={.spec.taints[*].key}");
+        assert!(taints.contains("unreachable"), "the cordons were lifted too early: {taints}");
+        self.cluster.fleet.switch_on("server3");
+        self.cluster.fleet.network.wait_for_logins(self.cluster.fleet.machine("server3"));
+        self.cluster.ok("start", &[]);
     }
 
     fn plug(&self, host: &str, is_plugged: bool) {

@@ -67,13 +67,19 @@ pub(crate) async fn silent_nodes(client: &Client) -> Result<Vec<String>, ApiErro
     Ok(leases.into_iter().filter(NodeLease::is_overdue).map(|it| it.metadata.name).collect())
 }
 
+/// Returns the Nodes whose kubelets have missed a heartbeat.
+pub(crate) async fn late_nodes(client: &Client) -> Result<Vec<String>, ApiError> {
+    let leases = super::list::<NodeLease>(client, LEASES).await?;
+    Ok(leases.into_iter().filter(|it| it.is_silent_for(3)).map(|it| it.metadata.name).collect())
+}
+
 /// Returns those of `nodes` that have missed a heartbeat, and whose ready endpoints all accept connections.
 pub(crate) async fn serving_silent(
     client: &Client,
     mut nodes: Vec<String>,
 ) -> Result<Vec<String>, ApiError> {
-    let leases = super::list::<NodeLease>(client, LEASES).await?;
-    nodes.retain(|node| leases.iter().any(|it| it.metadata.name == *node && it.is_silent_for(3)));
+    let late = late_nodes(client).await?;
+    nodes.retain(|node| late.contains(node));
     if nodes.is_empty() {
         return Ok(nodes);
     }

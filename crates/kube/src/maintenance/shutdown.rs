@@ -11,10 +11,13 @@ use k3sup_rs_cluster::protocol::ApiError;
 use serde::Deserialize as _;
 use serde_json::Value as Json;
 
+use super::planning::tolerates_cordon;
 use super::recovery::{self, Workload};
 use super::{Record, finish};
 use crate::client::retry;
 use crate::health::extensions::webhooks;
+use crate::health::heartbeats::late_nodes;
+use crate::json::items;
 use crate::node_metadata::node_path;
 use crate::objects::{ApiService, Metadata, Node, Pod, Service};
 use crate::watch::{PODS, Watch};
@@ -22,6 +25,9 @@ use crate::{Client, escape};
 
 /// The lowest priority of the pods that others rely on. Longhorn has it, and the system's classes are above.
 const CRITICAL_PRIORITY: i64 = 1_000_000_000;
+
+/// The time within which Kubernetes marks a node that is off as not Ready, with a margin for its own start.
+const DETECTION_TIME: Duration = Duration::from_secs(90);
 
 /// Returns the Services of webhooks and aggregated APIs. Without them, the API may refuse to lift a
 /// cordon or to create their own replacements.
@@ -42,8 +48,16 @@ fn is_application(pod: &Pod, priority: i64, api_backends: &[Service]) -> bool {
         && !pod.spec.node_name.is_empty()
         && !pod.belongs_to_node()
         && !pod.has_finished()
+        && !tolerates_cordon(pod)
         && priority < CRITICAL_PRIORITY
         && !api_backends.iter().any(|it| it.selects(pod))
+}
+
+/// Returns whether the creator of `pod` has set its `nodeName`. No cordon holds back its replacement.
+fn bypasses_the_scheduler(pod: &Json) -> bool {
+    items(pod, "/metadata/managedFields").iter().any(|entry| {
+        entry.get("subresource").is_none() && entry.pointer("/fieldsV1/f:spec/f:nodeName").is_some()
+    })
 }
 
 /// Returns whether the pods on `node` are deleted. A node that is down could not confirm their end, and one that the
@@ -59,7 +73,7 @@ async fn applications(client: &Client, nodes: &[Node]) -> Result<Vec<Pod>, ApiEr
     let is_on_working_node =
         |pod: &Pod| nodes.iter().any(|it| it.metadata.name == pod.spec.node_name && is_emptied(it));
     let objects: Vec<Json> = client.list(PODS).await?;
-    let pods = objects.iter().filter_map(|object| {
+    let pods = objects.iter().filter(|it| !bypasses_the_scheduler(it)).filter_map(|object| {
         let priority = object.pointer("/spec/priority").and_then(Json::as_i64).unwrap_or_default();
         Pod::deserialize(object).ok().filter(|pod| is_application(pod, priority, &backends))
     });
@@ -107,12 +121,32 @@ pub async fn stop_applications(
     }
 }
 
+/// Waits while a node looks Ready only because its status is from before the stop. A pod that is assigned to a node
+/// that stays off would wait there for five minutes.
+async fn wait_for_current_status(client: &Client) -> Result<(), ApiError> {
+    let deadline = Instant::now() + DETECTION_TIME;
+    loop {
+        let (nodes, late) =
+            (client.list::<Node>("/api/v1/nodes").await?, late_nodes(client).await?);
+        let is_stale = |node: &Node| {
+            Record::of(node).is_some_and(|it| it.is_stopped && it.cordoned)
+                && node.problem().is_none()
+                && late.contains(&node.metadata.name)
+        };
+        if !nodes.iter().any(is_stale) || Instant::now() >= deadline {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 /// Lifts the cordons of [`stop_applications`], and waits until the applications are ready. Returns a
 /// description of those that are not after `timeout`. No record of the stop remains in either case.
 pub async fn resume_applications(
     client: &Client,
     timeout: Duration,
 ) -> Result<Option<String>, ApiError> {
+    wait_for_current_status(client).await?;
     let nodes: Vec<Node> = client.list("/api/v1/nodes").await?;
     let (mut stopped, mut all) = (Vec::new(), Record::default());
     for node in &nodes {
@@ -164,6 +198,13 @@ mod tests {
         assert!(is_application(&web, 1000, &backend("policy")));
         assert!(!is_application(&web, 0, &backend("web")));
         assert!(!is_application(&web, CRITICAL_PRIORITY, &[]));
+        web.spec.tolerations = parse(json!([{ "operator": "Exists" }]));
+        assert!(!is_application(&web, 0, &[]));
+        let owns = |field: &str| {
+            let entry = json!({ "fieldsV1": { "f:spec": { field: {} } } });
+            bypasses_the_scheduler(&json!({ "metadata": { "managedFields": [entry] } }))
+        };
+        assert!(owns("f:nodeName") && !owns("f:containers"));
         assert!(!is_application(&pod("bare", "a", None), 0, &[]));
         assert!(!is_application(&pod("agent", "a", Some("DaemonSet")), 0, &[]));
     }
