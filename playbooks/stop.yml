@@ -62,7 +62,14 @@
           command:
             argv: [sh, -s, "{{ k3sup_setting('stop_timeout') }}"]
             stdin: "{% include 'stop-containers.sh.j2' %}"
+          register: stopping
           when: not ansible_facts.lab_root
+        - name: Name the containers that were killed
+          debug:
+            msg: >-
+              these programs had not ended {{ k3sup_setting('stop_timeout') }} s after SIGTERM, and were killed:
+              {{ stopping.stdout_lines | unique | join(', ') }}. Check their data after the next start, and raise `stop_timeout`
+          when: stopping.stdout | default('') | length > 0
         # A disk may be swapped while the cluster is stopped.
         - name: Let the next start wait for the node's disks
           file:
