@@ -33,4 +33,7 @@
   tasks:
     - name: Resume the applications
       import_tasks: resume-applications.yml
+      vars:
+        # An application may need the node that is missing.
+        k3sup_lacks_nodes: "{{ (groups.servers + groups.agents | default([])) | map('extract', hostvars) | rejectattr('unit', 'defined') | list | length > 0 }}"
       when: inventory_hostname == api_hosts | first | default('')
