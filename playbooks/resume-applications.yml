@@ -4,9 +4,9 @@
   import_tasks: api-access.yml
 - name: Lift the cordons and wait for the applications
   command:
-    argv: [/proc/self/exe, host-task, resume-applications, "{{ admin_kubeconfig }}", "{{ seconds }}", "{{ kubectl_binary }}"]
+    argv: [/proc/self/exe, host-task, resume-applications, "{{ admin_kubeconfig }}", "{{ k3sup_resume_timeout }}", "{{ kubectl_binary }}"]
   vars:
-    seconds: "{{ [k3sup_setting('drain_ready_timeout') | int, 60] | min if k3sup_lacks_nodes | default(false) else k3sup_setting('drain_ready_timeout') }}"
+    k3sup_resume_timeout: "{{ [k3sup_setting('drain_ready_timeout') | int, 60] | min if k3sup_lacks_nodes | default(false) else k3sup_setting('drain_ready_timeout') }}"
   register: resumption
   changed_when: false
 - name: Require the applications

@@ -47,7 +47,7 @@ pub(super) async fn stop(args: StopArgs) -> Result<(), Failure> {
     request.power_off = args.power_off;
     power::stop(&args.run.context(), request).await?;
     let message = if args.power_off {
-        "The hosts are switching off. The cluster returns when they boot. To wait for that:"
+        "The hosts are switching off. The cluster returns when they boot. Once they are up, this waits for it:"
     } else {
         "The cluster has stopped. It returns when the hosts boot, or with:"
     };

@@ -337,6 +337,7 @@ async fn rehearse(
     if context.options.check {
         return Ok(());
     }
+    context.progress("Previewing the inventory before any node leaves; the changes follow")?;
     let context = context.with_options(|options| {
         (options.check, options.diff, options.verbosity) = (true, false, 0);
     });
