@@ -87,7 +87,8 @@ fn has_local_data(pod: &Pod, tied_claims: &[(&str, String)]) -> bool {
     pod.spec.volumes.iter().any(|volume| {
         let claim =
             format!("{}/{}", pod.metadata.namespace, volume.persistent_volume_claim.claim_name);
-        volume.host_path.is_some() || tied_claims.iter().any(|(_, tied)| *tied == claim)
+        volume.host_path.as_ref().is_some_and(|it| it.data().is_some())
+            || tied_claims.iter().any(|(_, tied)| *tied == claim)
     })
 }
 

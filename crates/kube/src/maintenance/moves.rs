@@ -1,33 +1,14 @@
 //! Predicts where a drain sends the last ready pods of workloads, and what their replacements need there.
 
-use std::collections::BTreeSet;
-use std::path::Path;
-
 use k3sup_rs_cluster::__private::MovingHostPath;
 use serde::Deserialize as _;
+use std::collections::BTreeSet;
 
 use super::planning::Surroundings;
 use super::recovery::Workload;
 use crate::json::items;
 use crate::objects::{Node, Pod, Selector};
 use crate::workloads::name_of;
-
-/// The host paths that every node has for itself. A device may be on one node only.
-const SYSTEM_DIRECTORIES: [&str; 13] = [
-    "/dev/hugepages",
-    "/dev/mqueue",
-    "/dev/shm",
-    "/etc",
-    "/lib",
-    "/proc",
-    "/run",
-    "/sys",
-    "/usr",
-    "/var/lib/kubelet",
-    "/var/lib/rancher/k3s/agent",
-    "/var/log",
-    "/var/run",
-];
 
 const ANTI_AFFINITY: &str =
     "/spec/template/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution";
@@ -81,10 +62,6 @@ impl Surroundings {
 
     /// Returns the directories that workloads leave behind, because nothing ties their pods to `node`.
     pub(super) fn moving_host_paths(&self, node: &str) -> Vec<MovingHostPath> {
-        let is_data = |path: &&String| {
-            !["", "/dev"].contains(&path.trim_end_matches('/'))
-                && !SYSTEM_DIRECTORIES.iter().any(|it| Path::new(path).starts_with(it))
-        };
         // Each pod of a StatefulSet has its own data, whatever other replicas there are.
         let mut workloads = self.workloads();
         workloads.retain(|it| {
@@ -96,10 +73,10 @@ impl Surroundings {
             if places.is_empty() {
                 continue;
             }
-            let paths = pod.spec.volumes.iter().filter_map(|it| Some(&it.host_path.as_ref()?.path));
-            all.extend(paths.filter(is_data).map(|path| MovingHostPath {
+            let paths = pod.spec.volumes.iter().filter_map(|it| it.host_path.as_ref()?.data());
+            all.extend(paths.map(|path| MovingHostPath {
                 workload: name_of(pod).unwrap_or_default(),
-                path: path.clone(),
+                path: path.to_owned(),
                 places: places.iter().map(|it| it.metadata.name.clone()).collect(),
             }));
         }

@@ -287,7 +287,33 @@ pub(crate) struct PodVolume {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct HostPath {
-    pub(crate) path: String,
+    path: String,
+}
+
+/// The host paths that every node has for itself. A device may be on one node only.
+const SYSTEM_DIRECTORIES: [&str; 13] = [
+    "/dev/hugepages",
+    "/dev/mqueue",
+    "/dev/shm",
+    "/etc",
+    "/lib",
+    "/proc",
+    "/run",
+    "/sys",
+    "/usr",
+    "/var/lib/kubelet",
+    "/var/lib/rancher/k3s/agent",
+    "/var/log",
+    "/var/run",
+];
+
+impl HostPath {
+    /// Returns the path, unless every node has the same there.
+    pub(crate) fn data(&self) -> Option<&str> {
+        let is_common = ["", "/dev"].contains(&self.path.trim_end_matches('/'))
+            || SYSTEM_DIRECTORIES.iter().any(|it| std::path::Path::new(&self.path).starts_with(it));
+        (!is_common).then_some(&self.path)
+    }
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
