@@ -227,6 +227,9 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
     assert_contains(&up_with(lab, &edited, &[], 2), "set its size back to 1Gi");
     kubectl(lab, r#"patch pvc photos --subresource status -p '{"status":{"phase":"Bound"}}'"#);
     assert_contains(&up_with(lab, &edited, &[], 2), "set its size back to 1Gi");
+    // The same run may lift the limit.
+    let class = object("storage.k8s.io/v1", "StorageClass", "new", json!({ "provisioner": "a" }));
+    up_with(lab, &[edited.as_slice(), &[class]].concat(), &["--check"], 7);
     edited[3] = claim("photos");
     edited[3]["spec"]["accessModes"] = json!(["ReadWriteMany"]);
     assert_contains(&up_with(lab, &edited, &[], 2), "undo the edit of that field");

@@ -32,6 +32,9 @@ const EMPTY_NAMESPACE: &str = "kube-node-lease";
 /// The kinds that run a program, which may create a namespace.
 const WORKLOAD_KINDS: [&str; 5] = ["DaemonSet", "Deployment", "Job", "Pod", "StatefulSet"];
 
+/// The kinds that decide whether a claim may grow.
+const SIZE_LIMITING_KINDS: [&str; 3] = ["LimitRange", "ResourceQuota", "StorageClass"];
+
 /// A desired object, and what the cluster says about it.
 struct Comparison<'a> {
     desired: &'a Desired<'a>,
@@ -58,7 +61,11 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     let stale = stale_objects(client, &ledger, &desired, &set.empty_sources, uids).await?;
 
     let mut report = Box::pin(plan_handovers(client, &desired, &comparisons, &ledger)).await?;
-    let (mut changing_groups, mut changes_classes) = (BTreeSet::new(), false);
+    let mut changing_groups = BTreeSet::new();
+    let limits_sizes =
+        |it: &&Comparison<'_>| SIZE_LIMITING_KINDS.contains(&it.desired.name.kind.as_str());
+    let may_allow_growth =
+        installs_charts || comparisons.iter().filter(limits_sizes).any(Comparison::differs);
     let mut may_create_namespaces = set.has_other_sources || installs_charts;
     for comparison in &mut comparisons {
         let Desired { name, object, .. } = comparison.desired;
@@ -69,14 +76,13 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
             comparison.result = result.map(|(_, warnings)| (object.clone(), warnings));
         }
         let is_custom = name.group().contains('.') && !name.group().ends_with(".k8s.io");
-        // An object cannot be validated before its definition or its class has been applied.
+        // An object cannot be validated before its definition, its class or its quota has been applied.
         let is_checked = match &comparison.rejection {
-            Some(Rejection::FixedSize(_)) => !(changes_classes || installs_charts),
+            Some(Rejection::FixedSize(_)) => !may_allow_growth,
             _ => !(changing_groups.contains(name.group()) || (is_custom && installs_charts)),
         };
         let change = comparison.change(&ledger, &stale, is_checked);
         if change.as_ref().is_some_and(|change| change.kind != ObjectChangeKind::Record) {
-            changes_classes |= name.kind == "StorageClass";
             if name.kind == "CustomResourceDefinition" {
                 changing_groups.insert(text(object, "/spec/group"));
             }
@@ -170,11 +176,7 @@ async fn plan_releases(
     uids: &BTreeSet<String>,
 ) -> Result<ManifestReport, ApiError> {
     let Some(helm) = &set.helm else { return Ok(ManifestReport::default()) };
-    let follows_changes = !helm.releases.is_empty()
-        && comparisons.iter().any(|it| match (&it.live, &it.result) {
-            (Some(live), Ok((applied, _))) => comparable(live) != comparable(applied),
-            _ => true,
-        });
+    let follows_changes = !helm.releases.is_empty() && comparisons.iter().any(Comparison::differs);
     let releases = Box::pin(Releases::read(client, helm)).await?;
     Box::pin(releases.plan(uids, follows_changes)).await
 }
@@ -184,6 +186,13 @@ pub(super) fn without_diff(object: String, kind: ObjectChangeKind) -> ObjectChan
 }
 
 impl Comparison<'_> {
+    fn differs(&self) -> bool {
+        match (&self.live, &self.result) {
+            (Some(live), Ok((applied, _))) => comparable(live) != comparable(applied),
+            _ => true,
+        }
+    }
+
     fn edit(&self) -> Option<Edit<'_>> {
         let next = match &self.result {
             Ok((next, _)) => next,
