@@ -125,7 +125,10 @@ pub(super) fn check_lost_mounts(
     host: &HostObservation,
     inspection: &HostInspection,
 ) -> Vec<Finding> {
-    let volumes = inspection.lost_mounts.iter().map(|point| {
+    // `check_mount` has the advice for the disk of the node's own data.
+    let lost =
+        inspection.lost_mounts.iter().filter(|it| inspection.missing_mount.as_ref() != Some(it));
+    let volumes = lost.map(|point| {
         let message = format!(
             "{point} is no longer mounted: a pod that starts now gets the empty directory below it, and after \
              a boot the node waits for it"
