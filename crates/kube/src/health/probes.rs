@@ -10,6 +10,7 @@ use k3sup_rs_cluster::health::HealthProbeResult::{
     Failed, Inconclusive, NoRoute, Passed, PolicyRoute, WrongAnswer,
 };
 use k3sup_rs_cluster::health::{HealthProbe, HealthProbeResult};
+use parking_lot::Mutex;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -40,6 +41,12 @@ const OUTSIDE_NAME: &str = "example.com";
 
 /// The time in which the host's own name server must answer. Many hosts have none.
 const RESOLVER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The time for which a name server that has not answered is not asked again. A rollout repeats its probes.
+const RESOLVER_PAUSE: Duration = Duration::from_secs(120);
+
+/// The time at which the host's own name server has last failed to answer.
+static RESOLVER_SILENT_AT: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// Returns the results of `probes`, in their order.
 pub(crate) async fn run_probes(
@@ -99,7 +106,11 @@ async fn host_resolves_outside_names() -> bool {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     let server = |line: &str| line.strip_prefix("nameserver")?.trim().parse::<IpAddr>().ok();
     let Some(server) = text.lines().find_map(server) else { return false };
+    if RESOLVER_SILENT_AT.lock().is_some_and(|it| it.elapsed() < RESOLVER_PAUSE) {
+        return false;
+    }
     let answer = timeout(RESOLVER_TIMEOUT, resolve_outside_name((server, 53).into())).await;
+    *RESOLVER_SILENT_AT.lock() = answer.is_err().then(Instant::now);
     matches!(answer, Ok(Ok(Passed)))
 }
 
