@@ -273,6 +273,7 @@ impl<'a> ControlPlane<'a> {
             check: self.check(self.own_endpoint(), "/readyz"),
             needs: &[STORE],
             early_start: None,
+            is_done_when_silent: closes_its_port_last(&arguments),
         })
     }
 
@@ -354,8 +355,17 @@ impl<'a> ControlPlane<'a> {
                 authority: self.own_endpoint(),
                 path: AUTHENTICATION_SETTINGS,
             }),
+            is_done_when_silent: false,
         })
     }
+}
+
+/// Returns whether an API server with these `arguments` has finished its requests when it closes its port
+/// (`genericapiserver.go`, `RunWithContext`). It would then wait for up to two seconds for idle connections.
+/// An audit backend may still be sending its events.
+fn closes_its_port_last(arguments: &Arguments) -> bool {
+    arguments.get("shutdown-send-retry-after") == Some("true")
+        && arguments.get("audit-policy-file").is_none()
 }
 
 /// Returns where this host reaches its own supervisor.

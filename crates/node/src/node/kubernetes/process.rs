@@ -35,6 +35,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// The time that a component gets to exit by itself.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The interval at which a stopping component is checked.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The time for which a server outlasts the request to stop, if its clients are still running.
 const CLIENTS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -58,6 +61,8 @@ pub(super) struct Component {
     pub(super) needs: &'static [&'static str],
     /// A check whose success lets the first run start although the `needs` are not healthy yet.
     pub(super) early_start: Option<HealthCheck>,
+    /// Whether it has finished its work when it no longer responds after the request to stop.
+    pub(super) is_done_when_silent: bool,
 }
 
 /// A failed health check.
@@ -218,7 +223,7 @@ impl Component {
         let end = with_log(run, &mut log).await;
         if !matches!(end, RunEnd::Exited(_)) {
             health.set(self.name, Err("it is stopping".to_owned()));
-            with_log(terminate(&mut child), &mut log).await;
+            with_log(terminate(&mut child, self.wait_until_done()), &mut log).await;
         }
         if let Some(mut lifeline) = lifeline {
             // If the launcher is gone already, there is nothing to call off.
@@ -235,6 +240,16 @@ impl Component {
             health.count_crash(self.name, &reason);
         }
         Err(reason)
+    }
+
+    /// Waits until a stopping component has nothing left to do, if that shows before its exit.
+    async fn wait_until_done(&self) {
+        if !self.is_done_when_silent {
+            return std::future::pending().await;
+        }
+        while self.check.run(&mut None).await.err().is_none_or(|it| it.has_responded) {
+            sleep(STOP_CHECK_INTERVAL).await;
+        }
     }
 
     /// Publishes the result of the health check. Until that first succeeds, the reason for which the
@@ -304,13 +319,15 @@ async fn with_log<T>(
     }
 }
 
-async fn terminate(child: &mut Child) {
+/// Asks `child` to stop, and kills it once it is `done` or its time is up.
+async fn terminate(child: &mut Child, done: impl Future<Output = ()>) {
     if let Some(pid) = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
         // The process may have just exited. A stopped one handles no signal until it continues.
         let _ = kill_process(pid, Signal::TERM).and_then(|()| kill_process(pid, Signal::CONT));
     }
-    if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
-        let _ = child.kill().await;
+    tokio::select! {
+        _ = child.wait() => {}
+        _ = timeout(STOP_TIMEOUT, Box::pin(done)) => drop(child.kill().await),
     }
 }
 
@@ -360,6 +377,7 @@ mod tests {
             check: HealthCheck::Running,
             needs: &[],
             early_start: None,
+            is_done_when_silent: false,
         }
     }
 
