@@ -485,7 +485,7 @@ async fn compare(
                 harms.extend(case.probe(run, waiter.elapsed()).await);
             }
         }
-        let (health, now) = (observe(run).await, waiter.elapsed());
+        let (now, health) = (waiter.elapsed(), observe(run).await);
         harms.extend(cases.iter().flat_map(|it| it.policy.harms(&it.record, &health)));
         let watched =
             cases.iter().filter(|it| subject == Subject::Settings && !it.policy.has_new_release);
