@@ -96,6 +96,12 @@
   register: program_version
   failed_when: program_version.stdout | trim != 'Kubernetes ' ~ kubernetes_source.version
   when: kubernetes_source.programs | length > 0 and kubernetes_source.version != kubernetes_source.current and not ansible_check_mode
+- name: Read the arguments with which the node has started
+  slurp:
+    src: "{{ layout.data_dir }}/node-args.json"
+  failed_when: false
+  no_log: true
+  register: k3sup_started_with
 # With `--version`, a program parses its flags and exits. The release of an upgrade may have dropped a flag.
 - name: Check the arguments of the programs
   k3sup_query:
@@ -106,6 +112,9 @@
     k3sup_flags: >-
       {{ [config[item ~ '-arg']] | flatten | map('regex_replace', '^([^=]*)$', '\1=true')
       | map('regex_replace', '^-*([^=]*?)[+-]*=', '--\1=') | list }}
+    k3sup_running_arguments: >-
+      {{ k3sup_started_with.content | default('') | b64decode | default('[]', true) | from_json
+      | batch(2) | selectattr('0', 'eq', '--' ~ item ~ '-arg') | map('last') | list }}
     # With --check, the release may not be on the host yet.
     k3sup_probe: |
       [ -x "$0" ] || exit 0
@@ -114,4 +123,6 @@
       echo "correct ${0##*/}-arg in the variable config; no node was reconfigured or restarted" >&2
       exit 1
   loop: "{{ kubernetes_source.programs | map(attribute='name') | list }}"
-  when: config is defined and item ~ '-arg' in config
+  when:
+    - config is defined and item ~ '-arg' in config
+    - kubernetes_source.version != kubernetes_source.current or [config[item ~ '-arg']] | flatten != k3sup_running_arguments

@@ -24,7 +24,14 @@ const FILES: [(&str, &str); 4] = [
 
 /// Fetches the bundle from a responding server, with the endpoints of all members.
 pub async fn refresh(inventory: &Inventory, connector: &InventoryConnector) -> Result<(), Failure> {
-    let mut server = server::find_active(inventory, connector).await?;
+    refresh_from(inventory, &mut server::find_active(inventory, connector).await?).await
+}
+
+/// Like [`refresh`], with a server that is connected already.
+pub(crate) async fn refresh_from(
+    inventory: &Inventory,
+    server: &mut server::ActiveServer<'_>,
+) -> Result<(), Failure> {
     let mut endpoints: Vec<String> =
         server.view.members.iter().flat_map(|member| member.client_urls.clone()).collect();
     // Only the servers themselves can use 127.0.0.1. Lab hosts also have loopback addresses, but

@@ -22,6 +22,7 @@ use serde_json::Value as Json;
 
 pub use self::files::{merge_into, merge_into_list, replace};
 use crate::client::HostClient;
+use crate::server::ActiveServer;
 use crate::{Context, cluster_state, failures, kubernetes};
 
 /// Overrides for the fetched kubeconfig.
@@ -81,15 +82,14 @@ pub async fn fetch(
 ) -> Result<Json, Failure> {
     let mut reasons = Vec::new();
     for host in kubernetes::api_servers(inventory) {
-        match read(connector, inventory.distribution, host).await {
-            Ok((server_config, facts)) => {
+        let config = async {
+            read(&mut HostClient::connect(connector, host).await?, inventory.distribution, host)
+                .await
+        };
+        match config.await {
+            Ok(config) => {
                 let url = server.map_or_else(|| api_url(inventory, host), str::to_owned);
-                let to_failure =
-                    |why| Failure::new(ExitCode::Error, format!("{}: {why}", host.name));
-                let mut config =
-                    adapt_for_remote_use(&server_config, name, &url).map_err(to_failure)?;
-                server_name::set_if_needed(&mut config, &url, host, &facts);
-                return Ok(config);
+                return adapt(&config, host, name, &url);
             }
             Err(failure) => reasons.push(failure),
         }
@@ -98,12 +98,24 @@ pub async fn fetch(
         .hint("bring the cluster up: `k3sup-rs up`"))
 }
 
+/// Turns the result of [`read`] into a kubeconfig for the context `name`, with the API at `url`.
+fn adapt(
+    (config, facts): &(Json, Facts),
+    host: &Host,
+    name: &str,
+    url: &str,
+) -> Result<Json, Failure> {
+    let mut config = adapt_for_remote_use(config, name, url)
+        .map_err(|why| Failure::new(ExitCode::Error, format!("{}: {why}", host.name)))?;
+    server_name::set_if_needed(&mut config, url, host, facts);
+    Ok(config)
+}
+
 async fn read(
-    connector: &InventoryConnector,
+    client: &mut HostClient<'_>,
     distribution: Distribution,
     host: &Host,
 ) -> Result<(Json, Facts), Failure> {
-    let mut client = HostClient::connect(connector, host).await?;
     let facts = client.facts().await?;
     let path = Layout::on_host(distribution, Role::Server, &facts).admin_kubeconfig(distribution);
     let config = parse(&path, &client.read_text(path.clone()).await?)
@@ -173,12 +185,31 @@ pub async fn save_to_state_dir(
     inventory: &Inventory,
     connector: &InventoryConnector,
 ) -> Result<PathBuf, Failure> {
+    save(inventory, &fetch(inventory, connector, &inventory.cluster_name, None).await?)
+}
+
+/// Like [`save_to_state_dir`], but spares a login if `server` is the one that it would ask first.
+pub(crate) async fn save_from(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+    server: &mut ActiveServer<'_>,
+) -> Result<PathBuf, Failure> {
+    let (host, mut client) = (server.host, HostClient::borrowing(server.session.as_mut()));
+    if kubernetes::api_servers(inventory).next().is_some_and(|it| it.name == host.name)
+        && let Ok(config) = read(&mut client, inventory.distribution, host).await
+    {
+        let url = api_url(inventory, host);
+        return save(inventory, &adapt(&config, host, &inventory.cluster_name, &url)?);
+    }
+    save_to_state_dir(inventory, connector).await
+}
+
+fn save(inventory: &Inventory, config: &Json) -> Result<PathBuf, Failure> {
     let path = cluster_state::private_directory(&inventory.cluster_name)?.join("kubeconfig");
-    let config = fetch(inventory, connector, &inventory.cluster_name, None).await?;
-    write_private(&path, to_yaml(&config)?.as_bytes())
+    write_private(&path, to_yaml(config)?.as_bytes())
         .map_err(|error| cluster_state::io_failure(&path, &error))?;
     if let Some(inventory_file) = inventory_kubeconfig_path(inventory) {
-        merge_into(&inventory_file, &config, false)?;
+        merge_into(&inventory_file, config, false)?;
     }
     Ok(path)
 }

@@ -30,14 +30,13 @@ impl Credentials for Builtin {
         outcome: &PlaybookOutcome,
     ) -> Result<ClientCredentials, Failure> {
         // Even if nothing changed: the stored bundle may predate another operator's rotation.
-        let bundle = bundle::refresh(&outcome.inventory, &outcome.reach);
-        if !kubernetes::is_enabled(&outcome.inventory) {
-            return bundle.await.map(|()| ClientCredentials::EtcdBundle);
+        let PlaybookOutcome { inventory, reach, .. } = outcome;
+        let mut server = crate::server::find_active(inventory, reach).await?;
+        let bundle = bundle::refresh_from(inventory, &mut server).await;
+        if !kubernetes::is_enabled(inventory) {
+            return bundle.map(|()| ClientCredentials::EtcdBundle);
         }
-        let (bundle, path) = futures::join!(
-            bundle,
-            kubeconfig::save_to_state_dir(&outcome.inventory, &outcome.reach)
-        );
+        let path = kubeconfig::save_from(inventory, reach, &mut server).await;
         bundle.and(path).map(ClientCredentials::Kubeconfig)
     }
 
