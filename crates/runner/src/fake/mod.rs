@@ -62,6 +62,8 @@ pub(super) struct FakeWorld {
     /// The number of clusters that were created.
     pub(super) founded: u32,
     pub(super) next_id: u32,
+    /// Whether another run takes all locks as soon as a node is drained.
+    pub(super) loses_locks_in_a_drain: bool,
     /// The number of changes until the control node crashes.
     pub(super) changes_left: Option<u32>,
     /// The number of changes until the session that applies them is disconnected, before it
@@ -554,6 +556,11 @@ impl Session for FakeSession {
             let answer = if world.hosts[&self.name].requires_root && !self.becomes {
                 let message = "permission denied".to_owned();
                 Err(HostError { kind: HostErrorKind::Other, message, hint: None })
+            } else if world.loses_locks_in_a_drain
+                && world.hosts[&self.name].lock.is_some()
+                && world.application.as_ref().is_some_and(|it| !it.drained.is_empty())
+            {
+                Err(HostError::new(HostErrorKind::Locked, "locked by another run"))
             } else {
                 world.change(&self.name, change)
             };

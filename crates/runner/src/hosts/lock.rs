@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::protocol::{Change, HostErrorKind, LockHolder, Read};
+use k3sup_rs_cluster::protocol::error::HostResult;
+use k3sup_rs_cluster::protocol::{Change, HostAction, HostErrorKind, LockHolder, Read};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use sha2::{Digest, Sha256};
 
@@ -133,6 +134,39 @@ impl RunLock {
             self.held.set(hosts);
         }
         Ok(())
+    }
+
+    /// Fails if another run has taken the lock, or if no locked host can be asked. Otherwise only a
+    /// change on a locked host would notice that.
+    pub(crate) async fn confirm(
+        &self,
+        context: &RunContext<'_>,
+        hosts: &mut [HostRun],
+    ) -> Result<(), Failure> {
+        let locked = hosts.iter_mut().enumerate();
+        let locked = locked.filter(|(index, it)| self.locked_hosts.contains(index) && !it.is_out);
+        let replies = join_all(locked.map(async |(_, host)| {
+            // A session checks its lock before every change, also before one without an effect.
+            let (user, nothing) = (host.writing_user(), HostAction::Require(Box::default()));
+            let reply = host.apply_idempotent(context, user.as_deref(), vec![nothing.into()]).await;
+            (host.name().to_owned(), reply)
+        }))
+        .await;
+        let is_unknown = replies.iter().all(|(_, reply)| reply.is_err());
+        let problem = |(host, reply): (String, Result<Vec<HostResult<_>>, _>)| match reply {
+            Ok(results) => {
+                let mut errors = results.into_iter().filter_map(Result::err);
+                let error = errors.find(|it| it.kind == HostErrorKind::Locked)?;
+                let message = format!("this run has lost its lock on {host}: {}", error.message);
+                Some((ExitCode::Locked, message))
+            }
+            Err(error) => is_unknown.then(|| {
+                (ExitCode::Unreachable, format!("cannot confirm the lock on {host}: {error}"))
+            }),
+        };
+        let Some((code, message)) = replies.into_iter().find_map(problem) else { return Ok(()) };
+        Err(Failure::new(code, context.masker.mask(&message))
+            .hint("no further node was restarted; run the command again once the cluster is free and running"))
     }
 
     /// Releases the lock, unless it is borrowed. On a host that was lost, it expires by itself.

@@ -39,6 +39,7 @@ impl Driver<'_, '_, '_> {
         self.require_spare_capacity().await?;
         self.prepare_next_start().await?;
         self.run_hook_and_drain().await?;
+        self.confirm_lock().await?;
         self.apply().await?;
         self.withdraw_remaining_pods().await;
         self.restart().await?;
@@ -117,6 +118,15 @@ impl Driver<'_, '_, '_> {
             }
         }
         Ok(())
+    }
+
+    /// `stop --break-lock` may have taken over during the waits and the drain.
+    async fn confirm_lock(&mut self) -> Result<(), Failure> {
+        if self.hosts(Node::interrupts).is_empty() {
+            return Ok(());
+        }
+        let run = &mut *self.stage.run;
+        run.lock.confirm(&run.context, &mut run.hosts).await
     }
 
     async fn apply(&mut self) -> Result<(), Failure> {

@@ -152,6 +152,16 @@ fn no_node_is_changed_while_its_applications_are_unknown() {
 }
 
 #[test]
+fn an_agent_is_not_rebooted_by_a_run_that_has_lost_its_lock() {
+    let mut project = serving(Distribution::K3s, &["s1", "s2", "a1"]).before(Command::Reboot);
+    project.options.limit = Some("a1".to_owned());
+    project.world().loses_locks_in_a_drain = true;
+    assert!(!project.completes(Command::Reboot));
+    assert_eq!(project.take_started(), BTreeSet::new());
+    assert!(project.has_warning("has lost its lock"), "{:#?}", project.screen.warnings);
+}
+
+#[test]
 #[ignore = "slow: run `cargo xtask test`"]
 fn the_run_after_a_killed_one_finishes_every_node() {
     for_each_command(|cluster, command, case| {
