@@ -1,5 +1,7 @@
 //! Routes each instruction about a node to the code for its distribution.
 
+use std::time::Duration;
+
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k3sup_rs_builtin::host as builtin;
@@ -7,14 +9,19 @@ use k3sup_rs_cluster::k3s::log::relevant_lines;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
     ApiAction, ApiError, ApiQuery, Change, ChangeResult, HostAction, HostAnswer, HostError,
-    HostQuery, KubernetesApi, MeasureRequest, MeasureResult, Read, ReadResult, ServiceAction,
+    HostErrorKind, HostQuery, KubernetesApi, MeasureRequest, MeasureResult, Read, ReadResult,
+    ServiceAction,
 };
+use k3sup_rs_cluster::restore::LogEnd;
 use k3sup_rs_executor::{Host, NodeAdmin, blocking};
 use k3sup_rs_k3s::host as k3s;
 use k3sup_rs_kube::{Client, LocalTransport};
 
 use crate::measure::{certificates, credential_files, metrics};
 use crate::{maintenance, profile, secrets, snapshots};
+
+/// The time for which a record that a store is writing may look damaged.
+const WRITE_TIME: Duration = Duration::from_millis(200);
 
 /// Handles the instructions of both distributions.
 #[derive(Debug)]
@@ -75,12 +82,8 @@ async fn read(read: Read) -> HostResult<ReadResult> {
         Read::Snapshots { dir, metadata } => {
             blocking(move || snapshots::list(&dir, &metadata)).await.map(ReadResult::Snapshots)
         }
-        Read::LogEnd { data_dir } => {
-            blocking(move || builtin::log_end(&data_dir)).await.map(ReadResult::LogEnd)
-        }
-        Read::K3sLogEnd { data_dir } => {
-            blocking(move || k3s::log_end(&data_dir)).await.map(ReadResult::LogEnd)
-        }
+        Read::LogEnd { data_dir } => log_end(builtin::log_end, data_dir).await,
+        Read::K3sLogEnd { data_dir } => log_end(k3s::log_end, data_dir).await,
         Read::K3sStoreHash { data_dir, revision } => {
             let hash = k3s::store_hash(&data_dir, revision).await;
             hash.map(|(revision, hash)| ReadResult::StoreHash(revision, hash))
@@ -182,6 +185,21 @@ async fn apply(host: &Host, change: Change) -> HostResult<ChangeResult> {
         _ => return Err(misrouted_error()),
     }
     Ok(ChangeResult::Ok)
+}
+
+/// Reads the end of a store's log with `read`. Damage counts only if a second read finds it too.
+async fn log_end(
+    read: fn(&str) -> HostResult<Option<LogEnd>>,
+    data_dir: String,
+) -> HostResult<ReadResult> {
+    let end = blocking(move || match read(&data_dir) {
+        Err(error) if error.kind == HostErrorKind::Other => {
+            std::thread::sleep(WRITE_TIME);
+            read(&data_dir)
+        }
+        result => result,
+    });
+    end.await.map(ReadResult::LogEnd)
 }
 
 fn misrouted_error() -> HostError {

@@ -9,7 +9,6 @@
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use k3sup_rs_cluster::restore::LogEnd;
 use prost::Message;
@@ -22,9 +21,6 @@ const RECORD_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The unit in which a disk writes.
 const SECTOR_BYTES: usize = 512;
-
-/// The time for which a record that etcd is writing may look damaged.
-const WRITE_TIME: Duration = Duration::from_millis(200);
 
 const ENTRY: i64 = 2;
 const CRC: i64 = 4;
@@ -72,10 +68,7 @@ pub(super) fn log_end(data_dir: &Path) -> io::Result<Option<LogEnd>> {
     let Some(segments) = segments(&data_dir.join(SEGMENTS))? else { return Ok(None) };
     let mut positions = SegmentEnd::default();
     for segment in segments.iter().rev() {
-        let segment_end = read_segment(segment).or_else(|_| {
-            std::thread::sleep(WRITE_TIME);
-            read_segment(segment)
-        })?;
+        let segment_end = read_segment(segment)?;
         positions.entry = segment_end.entry;
         positions.snapshot = positions.snapshot.max(segment_end.snapshot);
         if positions.entry.is_some() {

@@ -61,12 +61,7 @@ impl ServerLogs {
     ) -> Result<Self, Failure> {
         let mut logs = Self::default();
         for server in servers.connected.iter_mut().filter(|it| !job.is_left_out(&it.name)) {
-            let mut result = server.client.log_end(&server.location).await;
-            // A log that is being written may look damaged for a moment.
-            if result.as_ref().is_err_and(|error| error.kind().is_some()) {
-                result = server.client.log_end(&server.location).await;
-            }
-            match result {
+            match server.client.log_end(&server.location).await {
                 Ok(end) => logs.ends.extend(end.map(|end| (end, server.name.clone()))),
                 Err(error) if error.kind() == Some(&HostErrorKind::Other) => {
                     logs.damage.push(error.to_string());
