@@ -122,10 +122,14 @@ fn setting(run: &Run<'_>, index: usize, expression: &str) -> Option<u64> {
     eval_host_var(&run.context.engine, &run.hosts.get(index)?.fleet.vars, expression)?.parse().ok()
 }
 
+/// Returns the time that workloads get to become ready, which is zero if they are not awaited.
+pub(crate) fn workload_timeout(run: &Run<'_>, index: usize) -> Duration {
+    setting(run, index, "drain_ready_timeout").map_or(RECOVERY_TIME, Duration::from_secs)
+}
+
 fn policy(run: &Run<'_>, index: usize, subject: Subject) -> Policy {
-    let seconds = setting(run, index, "drain_ready_timeout");
     Policy {
-        workload_timeout: seconds.map_or(RECOVERY_TIME, Duration::from_secs),
+        workload_timeout: workload_timeout(run, index),
         is_reversible: matches!(subject, Subject::Settings | Subject::Eviction)
             || keeps_changes(run)
             // The cause may be on an earlier node, and the user should not wait to correct it.

@@ -51,7 +51,7 @@ pub(crate) use comparison::{Comparison, baseline, compare, report_losses, report
 pub(crate) use domain::check_domain;
 pub(crate) use driver::drive;
 use futures::future::LocalBoxFuture;
-pub(crate) use judge::POLL_INTERVAL;
+pub(crate) use judge::{POLL_INTERVAL, workload_timeout};
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::__private::DrainObstacle;
 use k3sup_rs_cluster::health::ClusterHealth;

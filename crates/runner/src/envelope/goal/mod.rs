@@ -32,7 +32,7 @@ pub(crate) enum Goal {
     Upgraded,
     /// The cluster no longer lists the node.
     Removed,
-    /// The node's successor is ready.
+    /// The node's successor is ready, and no application is still starting.
     Replaced,
     /// Each server that reports its certificates has a newer one.
     Recertified,
@@ -40,7 +40,7 @@ pub(crate) enum Goal {
     Revoked,
     /// A node accepts pods, and any expected release runs. The text names the action.
     Restored(&'static str),
-    /// A node accepts pods, and the applications have had time to start.
+    /// A node accepts pods. The command's own steps observe the applications that `stop` has ended.
     Started,
     /// The command's own steps observe this result.
     Own(&'static str),

@@ -14,13 +14,13 @@ use super::outcome::{Outcome, nodes};
 use super::{Expectation, Goal, conclusion, describe_applications};
 use crate::Run;
 use crate::envelope::Envelope;
-use crate::transaction::api;
+use crate::transaction::{api, keeps_changes, workload_timeout};
 use crate::waiter::Waiter;
 
 /// The time in which the goal must show after the command's last step.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The time for which the last line of a replacement waits for pods that are starting.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time that `start` gives the pods that `stop` has not ended. They may have been broken before.
+const OTHER_PODS_TIME: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT_MS: u64 = 15_000;
 
@@ -74,13 +74,17 @@ pub(in crate::envelope) async fn observe(
     }
     let needs_api = run.cluster.has_kubernetes()
         && (before.is_some() || matches!(goal, Goal::Restored(_) | Goal::Started));
+    let workloads = before.map_or(&[][..], |it| &it.workloads);
     let before = nodes(&start.views, before.map_or(&[], |it| &it.nodes));
     let leaving: Vec<(&str, &str)> = envelope
         .leaving_nodes()
         .map(|host| (host, start.targets.get(host).map_or(host, String::as_str)))
         .collect();
     let leaving = leaving.as_slice();
-    let mut waiter = Waiter::new("the cluster", TIMEOUT, POLL_INTERVAL);
+    // The pods that an earlier attempt has evicted, or that ended with their node, are in no baseline of this run.
+    let awaits_pods = goal == Goal::Replaced && !keeps_changes(run);
+    let start_time = workload_timeout(run, 0) * u32::from(awaits_pods);
+    let mut waiter = Waiter::new("the cluster", TIMEOUT.max(start_time), POLL_INTERVAL);
     loop {
         run.reobserve_cluster().await;
         let applications =
@@ -89,6 +93,10 @@ pub(in crate::envelope) async fn observe(
         let (expectation, targets, before, after) = (&expectation, &start.targets, &before, &after);
         let outcome = Outcome { goal, expectation, targets, leaving, disrupted, before, after };
         let mut shortfalls = outcome.shortfalls();
+        if !start_time.is_zero() || (goal == Goal::Started && waiter.elapsed() < OTHER_PODS_TIME) {
+            let now = applications.iter().flat_map(|it| &it.workloads);
+            shortfalls.extend(now.filter(|it| is_starting(it, workloads)).map(ToString::to_string));
+        }
         shortfalls
             .extend(applications.err().map(|error| format!("the API does not respond ({error})")));
         shortfalls.extend(accepting_servers(run, expectation).await);
@@ -112,29 +120,19 @@ pub(in crate::envelope) async fn conclude(
     envelope: &Envelope,
     parts: [Option<String>; 2],
 ) {
-    let mut applications = api::applications(run).await.ok();
-    // The pods that an earlier attempt has evicted, or that ended with their node, are in no baseline of this run.
-    let mut waiter = Waiter::new("the applications", START_TIMEOUT, POLL_INTERVAL);
-    while matches!(envelope.spec.goal, Goal::Replaced | Goal::Started)
-        && let Some(reason) = applications.as_ref().and_then(starting_workload)
-        && waiter.retry(&*run.context, &reason).await.unwrap_or(false)
-    {
-        applications = api::applications(run).await.ok();
-    }
+    let applications = api::applications(run).await.ok();
     let counts = applications.as_ref().and_then(describe_applications);
     let line = conclusion(parts.into_iter().chain([counts]));
     envelope.state.lock().conclusion = Some(run.context.masker.mask(&line));
 }
 
-/// Describes a workload whose first pod is still starting.
-fn starting_workload(applications: &Applications) -> Option<String> {
-    let is_starting = |it: &&WorkloadState| {
-        it.kind() != "Service"
-            && it.desired > 0
-            && it.ready_on.is_empty()
-            && it.cause() == WorkloadCause::Starting
-    };
-    applications.workloads.iter().find(is_starting).map(ToString::to_string)
+/// Returns whether the first pod of `workload` is starting, and was not stuck in the same way `before`.
+fn is_starting(workload: &WorkloadState, before: &[WorkloadState]) -> bool {
+    workload.kind() != "Service"
+        && workload.desired > 0
+        && workload.ready_on.is_empty()
+        && matches!(workload.problem, Some((WorkloadCause::Starting, _)))
+        && !before.iter().any(|it| it.name == workload.name && it.problem == workload.problem)
 }
 
 /// Describes the servers that are not known to reject the old token.
@@ -168,4 +166,23 @@ async fn accepting_servers(run: &mut Run<'_>, expectation: &Expectation) -> Vec<
         shortfalls.push(format!("{name} does not reject the old token ({reason})"));
     }
     shortfalls
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_that_was_stuck_before_the_command_is_not_awaited() {
+        let with = |cause, reason: &str| {
+            let mut workload = WorkloadState::default();
+            (workload.name, workload.desired) = ("Deployment shop/web".to_owned(), 1);
+            workload.problem = Some((cause, reason.to_owned()));
+            workload
+        };
+        let starting = with(WorkloadCause::Starting, "a pod is starting");
+        assert!(is_starting(&starting, &[with(WorkloadCause::Cluster, "its node is not Ready")]));
+        assert!(!is_starting(&starting, std::slice::from_ref(&starting)));
+        assert!(!is_starting(&with(WorkloadCause::Application, "CrashLoopBackOff"), &[]));
+    }
 }

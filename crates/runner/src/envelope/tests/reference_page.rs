@@ -17,7 +17,7 @@ fn row(spec: &OperationSpec) -> String {
         Goal::Working(_) => "The nodes are ready",
         Goal::Upgraded => "The nodes run the new version",
         Goal::Removed => "The node is no longer listed",
-        Goal::Replaced => "The new node is ready",
+        Goal::Replaced => "The new node is ready, and no application is still starting",
         Goal::Recertified => "The nodes are ready; built-in servers have new certificates",
         Goal::Revoked => "The servers reject the old token",
         Goal::Restored(_) | Goal::Started => "The nodes are ready, and one accepts pods",
