@@ -67,6 +67,21 @@ impl Remedy {
         Self::of(Action::Manual(step.into()))
     }
 
+    /// Advises running kubectl with `arguments` in `namespace`.
+    pub fn kubectl(namespace: &str, arguments: &str) -> Self {
+        Self::manual(format!("run `kubectl -n {namespace} {arguments}`"))
+    }
+
+    /// Advises deleting an object. `name` may be followed by options.
+    pub fn delete_object(namespace: &str, kind: &str, name: &str) -> Self {
+        Self::kubectl(namespace, &format!("delete {} {name}", kind.to_lowercase()))
+    }
+
+    /// Advises replacing the pods of a workload one at a time.
+    pub fn restart_workload(namespace: &str, kind: &str, name: &str) -> Self {
+        Self::kubectl(namespace, &format!("rollout restart {}/{name}", kind.to_lowercase()))
+    }
+
     /// Advises running k3sup-rs with `arguments`. The inventory is added when the advice is printed.
     pub fn run(arguments: &str) -> Self {
         Self::of(Action::Command(arguments.to_owned()))

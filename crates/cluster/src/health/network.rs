@@ -101,10 +101,9 @@ fn host_ports(objects: &ClusterObjects, host: &HostHealthFacts) -> Vec<Assessmen
              its rules",
             port.address, port.pod
         );
-        let step = format!(
-            "run `kubectl -n {namespace} delete pod {name}`, so that a new pod gets new rules"
-        );
-        Some(Assessment::bad(Aspect::HostPorts, message).advise(step))
+        let delete =
+            Remedy::delete_object(namespace, "Pod", name).because("a new pod gets new rules");
+        Some(Assessment::bad(Aspect::HostPorts, message).advise(delete))
     };
     objects.host_ports.iter().filter_map(assess).collect()
 }

@@ -167,14 +167,10 @@ fn failed_job(name: &ObjectName, job: &Json) -> Option<Consequence> {
         conditions.find(|it| text(it, "/type") == "Failed" && text(it, "/status") == "True")?;
     Some(Consequence {
         effect: format!("it has failed ({})", text(failure, "/reason")),
-        remedy: delete_job(name.effective_namespace(), &name.name)
+        remedy: Remedy::delete_object(name.effective_namespace(), "Job", &name.name)
             .to("run it again")
             .then(Remedy::up()),
     })
-}
-
-fn delete_job(namespace: &str, name: &str) -> Remedy {
-    Remedy::manual(format!("run `kubectl -n {namespace} delete job {name}`"))
 }
 
 /// A Job that cannot start never ends, and correcting its `CronJob` does not reach it.
@@ -182,7 +178,8 @@ fn blocking_job(edit: &Edit<'_>) -> Option<Consequence> {
     let job = edit.live.pointer("/status/active/0/name")?.as_str()?;
     (text(edit.next, "/spec/concurrencyPolicy") == "Forbid").then(|| Consequence {
         effect: "no new Job starts while the earlier one is active".to_owned(),
-        remedy: delete_job(edit.desired.name.effective_namespace(), job).when("that is stuck"),
+        remedy: Remedy::delete_object(edit.desired.name.effective_namespace(), "Job", job)
+            .when("that is stuck"),
     })
 }
 

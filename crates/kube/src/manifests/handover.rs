@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::__private::Remedy;
 use serde_json::Value as Json;
 
 use super::chart_settings::is_changed;
@@ -64,12 +65,10 @@ pub(super) fn unapplied_edit(desired: &Desired<'_>) -> Option<String> {
         !writers.is_empty() && writers.iter().all(|it| text(it, "/manager") == FIELD_MANAGER);
     let ObjectName { kind, name, .. } = &desired.name;
     (is_ours && contents(&desired.object) != contents(live)).then(|| {
-        desired.message(&format!(
-            "its new data is not applied, because of `install_once`; to apply it, run `kubectl -n {} delete {} {name}` \
-             and then `k3sup-rs up`",
-            desired.name.effective_namespace(),
-            kind.to_lowercase()
-        ))
+        let delete = Remedy::delete_object(desired.name.effective_namespace(), kind, name);
+        let remedy = delete.then(Remedy::up()).to("apply it");
+        desired
+            .message(&format!("its new data is not applied, because of `install_once`; {remedy}"))
     })
 }
 

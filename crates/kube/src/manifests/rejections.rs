@@ -62,12 +62,9 @@ impl Rejection {
 
     pub(super) fn remedy(&self, desired: &Desired<'_>) -> Remedy {
         let Desired { name, object, .. } = desired;
-        let (namespace, kind) = (name.effective_namespace(), name.kind.to_lowercase());
         let delete = |options: &str| {
-            Remedy::manual(format!(
-                "run `kubectl -n {namespace} delete {kind} {}{options}`",
-                name.name
-            ))
+            let arguments = format!("{}{options}", name.name);
+            Remedy::delete_object(name.effective_namespace(), &name.kind, &arguments)
         };
         let is_replaceable = REPLACEABLE.contains(&(name.group(), &name.kind));
         match self {
@@ -94,7 +91,7 @@ impl Rejection {
     }
 }
 
-/// Returns the advice for an Ingress that a webhook has rejected while a `stale` one still has its host.
+/// Returns the advice for an Ingress that a webhook or a policy has rejected while a `stale` one still has its host.
 pub(super) fn predecessor_remedy(
     object: &Json,
     error: &ApiError,
@@ -103,10 +100,10 @@ pub(super) fn predecessor_remedy(
     let shares_a_host = |old: &&StaleObject| {
         old.is_deleted() && hosts(&old.live).any(|host| hosts(object).any(|it| it == host))
     };
-    let old = &stale.iter().find(shares_a_host).filter(|_| error.is("BadRequest"))?.name;
-    let command =
-        format!("run `kubectl -n {} delete ingress {}`", old.effective_namespace(), old.name);
-    let remedy = Remedy::manual(command).which("interrupts its requests").then(Remedy::up());
+    let is_denied = error.is("BadRequest") || error.is("Forbidden");
+    let old = &stale.iter().find(shares_a_host).filter(|_| is_denied)?.name;
+    let delete = Remedy::delete_object(old.effective_namespace(), &old.kind, &old.name);
+    let remedy = delete.which("interrupts its requests").then(Remedy::up());
     Some(remedy.when(&format!("the reason is that {old} still has its host")))
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_cluster::protocol::ApiError;
+use k3sup_rs_core::__private::Remedy;
 
 use super::{read_controllers, split};
 use crate::Client;
@@ -60,15 +61,10 @@ pub(super) fn describe(
         let step = match controller {
             Some((_, it)) if replaces(it, pod) => continue,
             Some((_, it)) if follows_a_restart(it) => {
-                format!(
-                    "run `kubectl -n {namespace} rollout restart {}/{name}`",
-                    kind.to_lowercase()
-                )
+                Remedy::restart_workload(namespace, kind, name)
             }
-            _ => format!(
-                "replace them one at a time, beginning with `kubectl -n {namespace} delete pod {}`",
-                pod.metadata.name
-            ),
+            _ => Remedy::delete_object(namespace, "Pod", &pod.metadata.name)
+                .then(Remedy::manual("replace any other pods in the same way, one at a time")),
         };
         let warning = format!(
             "the pods of {workload} keep the old values of {}, which they read only when they start; to apply the change, {step}",

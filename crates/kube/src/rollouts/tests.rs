@@ -239,6 +239,10 @@ fn a_missed_edit_is_reported_with_a_working_command_until_its_container_has_ende
         let controllers = [("StatefulSet", set(spec, &pods))];
         let warnings = outdated::describe(outdated::find(&entries, &pods), &controllers);
         let warning = warnings.get("StatefulSet shop/db");
-        assert_eq!(warning.and_then(|it| it.get(it.find('`')?..)), expected, "{warning:?}");
+        assert_eq!(
+            warning.and_then(|it| it.get(it.find('`')?..=it.rfind('`')?)),
+            expected,
+            "{warning:?}"
+        );
     }
 }

@@ -60,10 +60,8 @@ fn correction(failed: &[&Rollout]) -> Remedy {
     let mut remedy = Remedy::manual("correct the manifest or chart");
     for (kind, namespace, name) in failed.iter().map(|it| split(&it.object)) {
         if matches!(kind, "Job" | "Pod") {
-            let step =
-                format!("run `kubectl -n {namespace} delete {} {name}`", kind.to_lowercase());
-            remedy =
-                remedy.then(Remedy::manual(step).because(&format!("a {kind} cannot be edited")));
+            let delete = Remedy::delete_object(namespace, kind, name);
+            remedy = remedy.then(delete.because(&format!("a {kind} cannot be edited")));
         }
     }
     remedy.then_again()
@@ -72,10 +70,7 @@ fn correction(failed: &[&Rollout]) -> Remedy {
 /// A kubelet's pause before it starts a crashed container again grows beyond `manifests_timeout`.
 fn retry(failed: &[&Rollout]) -> Option<Remedy> {
     let crashing = failed.iter().filter(|it| it.has_crashed).map(|it| split(&it.object));
-    let restart = |(kind, namespace, name): (&str, &str, &str)| {
-        let kind = kind.to_lowercase();
-        Remedy::manual(format!("run `kubectl -n {namespace} rollout restart {kind}/{name}`"))
-    };
+    let restart = |(kind, namespace, name)| Remedy::restart_workload(namespace, kind, name);
     let restarts =
         crashing.filter(|(kind, ..)| matches!(*kind, "Deployment" | "StatefulSet" | "DaemonSet"));
     let remedy = restarts.map(restart).reduce(Remedy::then)?;
