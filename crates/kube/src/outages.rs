@@ -13,17 +13,22 @@ pub(crate) const DNS_SERVICE: &str = "kube-system/kube-dns";
 
 /// Reads the cluster's workloads, and returns what depends on each node.
 pub async fn survey(client: &Client) -> Result<WorkloadFacts, ApiError> {
-    Ok(survey_with_data(client).await?.0)
+    Ok(with_data::survey_with_data(client).await?.0)
 }
 
-/// Like [`survey`], but also returns the Services whose pods have their data on their only node.
-#[doc(hidden)]
-pub async fn survey_with_data(client: &Client) -> Result<(WorkloadFacts, Vec<String>), ApiError> {
-    let nodes = client.list("/api/v1/nodes").await?;
-    let pods = client.list("/api/v1/pods").await?;
-    let services = client.list("/api/v1/services").await?;
-    let volumes = client.list("/api/v1/persistentvolumes").await?;
-    Ok(analyze(&nodes, &pods, &services, &volumes))
+pub(crate) mod with_data {
+    use super::{ApiError, Client, WorkloadFacts, analyze};
+
+    /// Like [`super::survey`], but also returns the Services whose pods have their data on their only node.
+    pub async fn survey_with_data(
+        client: &Client,
+    ) -> Result<(WorkloadFacts, Vec<String>), ApiError> {
+        let nodes = client.list("/api/v1/nodes").await?;
+        let pods = client.list("/api/v1/pods").await?;
+        let services = client.list("/api/v1/services").await?;
+        let volumes = client.list("/api/v1/persistentvolumes").await?;
+        Ok(analyze(&nodes, &pods, &services, &volumes))
+    }
 }
 
 fn analyze(

@@ -62,23 +62,29 @@ pub fn check(facts: &WorkloadFacts) -> Vec<Finding> {
 
 /// Like [`check`], but leaves the Nodes and the cluster's DNS to [`crate::health`].
 pub fn check_applications(facts: &WorkloadFacts) -> Vec<Finding> {
-    check_applications_with(facts, &[])
+    with_data::check_applications_with(facts, &[])
 }
 
-/// Like [`check_applications`], given the Services whose pods have their data on their node.
-#[doc(hidden)]
-pub fn check_applications_with(facts: &WorkloadFacts, stateful: &[String]) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    // That everything depends on the only node is no news.
-    for node in facts.nodes.iter().filter(|_| facts.nodes.len() > 1) {
-        let found = [check_services(node, stateful), check_volumes(node)];
-        findings.extend(found.map(|finding| finding.for_host(&node.node)));
+pub(crate) mod with_data {
+    use super::{Finding, WorkloadFacts, check_network, check_services, check_volumes};
+
+    /// Like [`super::check_applications`], given the Services whose pods have their data on their node.
+    pub fn check_applications_with(facts: &WorkloadFacts, stateful: &[String]) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        // That everything depends on the only node is no news.
+        for node in facts.nodes.iter().filter(|_| facts.nodes.len() > 1) {
+            let found = [check_services(node, stateful), check_volumes(node)];
+            findings.extend(found.map(|finding| finding.for_host(&node.node)));
+        }
+        let has_dns = facts.dns_nodes.is_some();
+        findings.extend(
+            facts
+                .network
+                .iter()
+                .map(|result| check_network(result, has_dns).for_host(&result.node)),
+        );
+        findings
     }
-    let has_dns = facts.dns_nodes.is_some();
-    findings.extend(
-        facts.network.iter().map(|result| check_network(result, has_dns).for_host(&result.node)),
-    );
-    findings
 }
 
 /// Returns the finding for workloads that could not be read.

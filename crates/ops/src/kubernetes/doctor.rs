@@ -2,10 +2,12 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::__private::{ConditionProblem, ConditionRequest, ConditionState};
+use k3sup_rs_cluster::__private::{
+    ConditionProblem, ConditionRequest, ConditionState, check_applications_with,
+};
 use k3sup_rs_cluster::checks::{Check, Finding, workloads};
-use k3sup_rs_kube::__private::{check_conditions, lasting_budgets};
-use k3sup_rs_kube::{Client, network_test, outages};
+use k3sup_rs_kube::__private::{check_conditions, lasting_budgets, survey_with_data};
+use k3sup_rs_kube::{Client, network_test};
 use k3sup_rs_runner::envelope::__private::ConditionSettings;
 use k3sup_rs_runner::reach::InventoryConnector;
 
@@ -24,7 +26,7 @@ pub(crate) async fn examine(inventory: &Inventory, connector: &InventoryConnecto
             return findings;
         }
     };
-    let (mut facts, stateful) = match outages::survey_with_data(&client).await {
+    let (mut facts, stateful) = match survey_with_data(&client).await {
         Ok(survey) => survey,
         Err(error) => {
             findings.push(workloads::unreadable(Check::Workloads, &error.to_string()));
@@ -41,7 +43,7 @@ pub(crate) async fn examine(inventory: &Inventory, connector: &InventoryConnecto
             }
         }
     }
-    findings.extend(workloads::check_applications_with(&facts, &stateful));
+    findings.extend(check_applications_with(&facts, &stateful));
     findings.extend(Box::pin(examine_conditions(inventory, &client)).await);
     // The only node is never drained.
     if facts.nodes.len() > 1 {
