@@ -86,7 +86,7 @@ fn full_disks(fleet: &Fleet) {
     );
     let output = up(fleet, &["--limit", "agent1"]);
     fleet.on("agent1", &format!("umount {cache}"));
-    refused(&output, 4, &["no space left on the host"]);
+    refused(&output, 4, &["No space left on device", "free up space"]);
     fleet.on("server1", "mount -t tmpfs -o size=1m tmpfs /usr/local/bin");
     let output = up(fleet, &["--limit", "server1"]);
     assert_eq!(fleet.on("server1", "ls -A /usr/local/bin"), "", "a partial file remains");

@@ -3,11 +3,11 @@
 use serde_json::{Value as Json, json};
 
 use super::{
-    assert_absent, assert_contains, claim, config_map, create, get, job, object, owned_by, send,
-    set_pod_status, set_status_of_pod, up, up_with, workload, write,
+    assert_absent, assert_contains, claim, config_map, create, follow, get, job, object, owned_by,
+    send, set_pod_status, set_status_of_pod, up, up_with, workload, write,
 };
 use crate::support::Lab;
-use crate::support::kubernetes::kubectl;
+use crate::support::kubernetes::{self, kubectl};
 
 const PLAIN_FILES: [&str; 5] = [
     "data:\n  run.sh: |\n    count=${#files[@]}\n    echo ${#}",
@@ -145,8 +145,42 @@ pub(super) fn ordinary_edits_succeed(lab: &Lab) {
     assert_eq!(get(lab, "deployment cache")["spec"]["strategy"]["type"], "RollingUpdate");
 
     after[1]["spec"]["serviceName"] = "other".into();
-    assert_contains(&up_with(lab, &after, &[], 2), "to replace the object, rename it");
+    let output = up_with(lab, &after, &[], 2);
+    assert_contains(&output, "to replace the object, rename it");
     get(lab, "service entry");
+    follow(lab, &output);
+    up_with(lab, &after, &[], 0);
+    assert_eq!(get(lab, "statefulset queue")["spec"]["serviceName"], "other");
+}
+
+/// The policy rejects a second Ingress for a host, as the webhook of ingress-nginx does.
+pub(super) fn an_ingress_takes_the_host_of_its_predecessor(lab: &Lab) {
+    let ingress = |name: &str| {
+        let spec = json!({ "spec": { "rules": [{ "host": "shop.example" }] } });
+        object("networking.k8s.io/v1", "Ingress", name, spec)
+    };
+    up_with(lab, &[ingress("old")], &[], 0);
+    let version = "admissionregistration.k8s.io/v1";
+    let rule = json!({ "apiGroups": ["networking.k8s.io"], "apiVersions": ["v1"], "resources": ["ingresses"], "operations": ["CREATE"] });
+    let policy = json!({ "spec": {
+        "paramKind": { "apiVersion": "networking.k8s.io/v1", "kind": "Ingress" },
+        "matchConstraints": { "resourceRules": [rule] },
+        "validations": [{ "expression": "object.spec.rules != params.spec.rules", "reason": "Forbidden" }],
+    } });
+    let binding = json!({ "spec": {
+        "policyName": "hosts", "validationActions": ["Deny"],
+        "paramRef": { "name": "old", "parameterNotFoundAction": "Allow" },
+    } });
+    create(lab, &object(version, "ValidatingAdmissionPolicy", "hosts", policy));
+    create(lab, &object(version, "ValidatingAdmissionPolicyBinding", "hosts", binding));
+    let path = write(lab, "new.json", ingress("new").to_string());
+    let trial = format!("create --dry-run=server -f {}", path.display());
+    crate::support::wait_for("the policy to apply", || {
+        (!kubernetes::try_kubectl(lab, &trial).status.success()).then_some(())
+    });
+    follow(lab, &up_with(lab, &[ingress("new")], &["-e", "manifests_timeout=1"], 2));
+    up_with(lab, &[ingress("new")], &[], 0);
+    kubectl(lab, "delete validatingadmissionpolicybinding/hosts ingress/new");
 }
 
 pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {

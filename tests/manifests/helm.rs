@@ -123,14 +123,19 @@ pub(super) fn errors_have_a_remedy(lab: &Lab) {
         "edge",
         "kind: PriorityClass\napiVersion: scheduling.k8s.io/v1\nmetadata: {name: edge}",
     );
-    write(lab, "built/kustomization.yaml", "helmCharts: [{name: edge}]");
+    write(lab, "base/kustomization.yaml", "helmCharts: [{name: edge}]");
+    write(lab, "built/kustomization.yaml", "resources: [../base]");
     shell(lab, "./helm install edge edge");
     let registry = Mirror::start(lab.dir.path()).url.replace("https", "oci");
     let check = |variables: &str, code, expected| {
         assert_contains(&up_online(lab, variables, code), expected);
     };
     crate::scenarios![
-        check("helm_binary: helm, charts: [{name: edge, chart: edge}]", 2, "without either entry"),
+        check(
+            "helm_binary: helm, charts: [{name: edge, chart: edge}]",
+            2,
+            "is to leave the release default/edge"
+        ),
         check(&chart("a", &format!("repo: '{registry}', version: 1.0.0")), 2, "/shop:1.0.0"),
         check("manifests: [built]", 5, "to the variable `charts`"),
         check(&chart("a", "values: {b: 'in {{namespace}}'}"), 5, "`charts[0].values.b`"),

@@ -44,6 +44,7 @@ fn the_cluster_follows_the_manifests() {
         applying::an_entry_sets_the_default_namespace(fresh()),
         applying::warnings_and_missing_namespaces_are_reported(fresh()),
         applying::ordinary_edits_succeed(fresh()),
+        applying::an_ingress_takes_the_host_of_its_predecessor(fresh()),
         applying::the_plan_names_what_valid_objects_would_do(fresh()),
         applying::a_secret_stays_masked_once_the_inventory_has_lost_it(fresh()),
         applying::an_edit_that_pods_do_not_see_is_announced(fresh()),
@@ -146,6 +147,19 @@ fn up(lab: &Lab, variables: &str, options: &[&str], code: i32) -> String {
 fn up_with(lab: &Lab, objects: &[Json], options: &[&str], code: i32) -> String {
     write(lab, "objects.json", json!({ "kind": "List", "items": objects }).to_string());
     up(lab, "manifests: [objects.json]", options, code)
+}
+
+/// Runs the kubectl commands that `output` advises, in their order.
+#[track_caller]
+fn follow(lab: &Lab, output: &str) {
+    let mut commands: Vec<&str> = Vec::new();
+    for command in output.split('`').filter_map(|it| it.strip_prefix("kubectl ")) {
+        if !commands.contains(&command) {
+            kubectl(lab, command);
+            commands.push(command);
+        }
+    }
+    assert!(!commands.is_empty(), "no advice in {output}");
 }
 
 /// Passes `object` to a kubectl command, and returns the stored object.

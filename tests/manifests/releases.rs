@@ -8,8 +8,8 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    assert_absent, assert_contains, claim, config_map, get, job, object, up, up_with, workload,
-    write,
+    assert_absent, assert_contains, claim, config_map, follow, get, job, object, up, up_with,
+    workload, write,
 };
 use crate::support::kubernetes::{VERSION, kubectl, programs};
 use crate::support::mirror::Mirror;
@@ -132,11 +132,7 @@ pub(super) fn an_object_moves_from_the_manifests_into_a_release(lab: &Lab) {
     up_with(lab, &[object("v1", "Namespace", "charts", json!({})), map], &[], 0);
     let uid = get(lab, "-n charts configmap moved")["metadata"]["uid"].take();
     let variables = format!("manifests: [], {}", chart("moved", ""));
-    assert_contains(&up(lab, &variables, &[], 2), "give it that label and those annotations");
-    kubectl(lab, "-n charts label configmap moved app.kubernetes.io/managed-by=Helm");
-    for annotation in ["name=moved", "namespace=charts"] {
-        kubectl(lab, &format!("-n charts annotate cm moved meta.helm.sh/release-{annotation}"));
-    }
+    follow(lab, &up(lab, &variables, &[], 2));
     up(lab, &variables, &[], 0);
     assert_eq!(get(lab, "-n charts configmap moved")["metadata"]["uid"], uid);
     up(lab, "charts: [], helm_binary: helm", &[], 0);

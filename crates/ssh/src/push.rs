@@ -342,20 +342,17 @@ fn push_failure(response: &str, errors: &str) -> RemoteError {
     let (reason, hint) = match response {
         "failed place" => (
             "neither ~/.cache nor /var/tmp can hold executable files",
-            "make one of them writable, and not mounted noexec",
+            "make one of them writable, with free space and inodes, and not mounted noexec",
         ),
         "failed hash" => (
             "the received file does not match its checksum",
             "run again; if the error persists, check the host's disk and memory",
         ),
-        _ if errors.contains("No space left") || errors.contains("quota") => (
-            "no space left on the host",
-            "free up space (or inodes) in the login user's ~/.cache, or in /var/tmp",
+        // The script has just created a small file in the same directory.
+        _ => (
+            "the host could not write the file",
+            "free up space in the login user's ~/.cache, or in /var/tmp, and check the user's quota",
         ),
-        _ if errors.contains("Read-only file system") => {
-            ("the file system is read-only", "remount the file system read-write, then run again")
-        }
-        _ => ("the host could not write the file", "see the host's error output"),
     };
     RemoteError::Executor {
         message: format!("cannot push the executor: {reason}{errors}"),

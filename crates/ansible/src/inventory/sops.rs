@@ -128,7 +128,7 @@ fn run(file_type: &str, text: &str) -> Result<Secret, String> {
             .map(str::trim)
             .find(|line| !line.is_empty())
             .unwrap_or("it gave no reason");
-        let advice = if reason.contains("metadata not found") {
+        let advice = if file_type == "yaml" && begins_with_plain_document(text) {
             "encrypt the whole file, or move its other documents into a file of their own"
         } else {
             "run `sops --decrypt` on it for the details, and give it the key, for example in SOPS_AGE_KEY_FILE"
@@ -138,6 +138,13 @@ fn run(file_type: &str, text: &str) -> Result<Secret, String> {
     String::from_utf8(output.stdout)
         .map(Secret::new)
         .map_err(|_| "what SOPS has encrypted is not UTF-8 text".to_owned())
+}
+
+/// Returns whether the first YAML document lacks the metadata, which `sops` reads only from there.
+fn begins_with_plain_document(text: &str) -> bool {
+    let is_content = |line: &str| !line.trim().is_empty() && !line.starts_with(['#', '-']);
+    let first = text.split("\n---").find(|document| document.lines().any(is_content));
+    first.is_some_and(|document| document.lines().all(|line| line.trim_end() != "sops:"))
 }
 
 /// Splits `decrypted` into the variables that SOPS has left readable in `original`, as with
@@ -195,6 +202,12 @@ pub(super) fn stray_values(node: &Node) -> Vec<SourceDiagnostic> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_first_document_without_metadata_is_blamed() {
+        assert!(begins_with_plain_document("a: 1\n---\nb: ENC\nsops:\n  mac: ENC"));
+        assert!(!begins_with_plain_document("# Secret\n---\nb: ENC\nsops:\n  mac: ENC\n---\na: 1"));
+    }
 
     #[test]
     fn the_content_gives_the_type_of_an_encrypted_file() {

@@ -305,12 +305,15 @@ async fn compare<'a>(
         lacks_namespace = client.find::<Json>(&namespace).await?.is_none();
         result = error_in_other_namespace(client, desired, &path).await.map_or(result, Err);
     }
-    if live.as_ref().is_some_and(|live| ownership::prepared(live, &desired.object).is_some()) {
+    if let Some(live) =
+        live.as_ref().filter(|it| ownership::prepared(it, &desired.object).is_some())
+    {
         let error = validate_alone(client, &path, &desired.object).await;
         needs_preparation = !is_partial(error.as_ref());
         // The dry run has merged the manifest with fields that the preparation removes.
         if error.is_none()
-            && result.as_ref().is_err_and(|error| error.is("Invalid") && !is_immutable(error))
+            && result.as_ref().is_err_and(|error| error.is("Invalid"))
+            && Box::pin(may_replace(client, &path, live, &desired.object)).await
         {
             result = Ok((desired.object.clone(), Vec::new()));
         }
@@ -324,10 +327,16 @@ async fn compare<'a>(
     Ok(Comparison { desired, path, live, result, rejection, needs_preparation, lacks_namespace })
 }
 
-/// Returns whether `error` says that a field cannot be changed, so that no preparation would help.
-fn is_immutable(error: &ApiError) -> bool {
-    let phrases = ["is immutable", "may not change", "cannot change", "Forbidden: updates to"];
-    phrases.iter().any(|phrase| error.message.contains(phrase))
+/// Returns whether `object` could take the place of `live` without any of its fields. If not, it changes an
+/// immutable field, and no preparation would help.
+async fn may_replace(client: &Client, path: &str, live: &Json, object: &Json) -> bool {
+    let mut object = object.clone();
+    if let Some(metadata) = object.get_mut("metadata").and_then(Json::as_object_mut) {
+        let version = super::text(live, "/metadata/resourceVersion");
+        metadata.insert("resourceVersion".to_owned(), version.into());
+    }
+    let result = client.write(ApiVerb::Update, &format!("{path}?dryRun=All"), &object).await;
+    !result.is_err_and(|error| error.is("Invalid"))
 }
 
 pub(super) async fn dry_run(

@@ -5,12 +5,17 @@ use std::path::Path;
 use std::process::Command;
 
 use k3sup_rs_ansible::__private::sops;
+use k3sup_rs_core::yaml;
+use k3sup_rs_kube::__private::items;
 
 pub(super) const FILE_NAMES: [&str; 3] =
     ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 
 /// `$ANSIBLE_VAULT;` in base64, as a generated Secret would have it.
 const ENCODED_VAULT_HEADER: &str = "JEFOU0lCTEVfVkFVTFQ7";
+
+/// The number of nested bases that are searched for charts. They may form a cycle.
+const DEPTH_MAX: usize = 4;
 
 /// Returns the objects of the kustomization in `dir` as YAML, and the program's warnings.
 pub(super) fn build(dir: &Path) -> Result<(String, String), String> {
@@ -23,7 +28,7 @@ pub(super) fn build(dir: &Path) -> Result<(String, String), String> {
         };
         let messages = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         if !output.status.success() {
-            let advice = if messages.contains("--enable-helm") {
+            let advice = if has_charts(dir, DEPTH_MAX) {
                 "; `helmCharts` is not supported: move these entries to the variable `charts`"
             } else {
                 ""
@@ -43,4 +48,14 @@ pub(super) fn build(dir: &Path) -> Result<(String, String), String> {
         return Ok((objects, messages));
     }
     Err("a kustomization needs kustomize or kubectl on the control node: install one".to_owned())
+}
+
+/// Returns whether the kustomization in `dir`, or a local one that it includes, has a Helm chart.
+fn has_charts(dir: &Path, depth: usize) -> bool {
+    let text = FILE_NAMES.iter().find_map(|name| std::fs::read_to_string(dir.join(name)).ok());
+    let Some(document) = text.and_then(|text| yaml::parse("", &text).ok()) else { return false };
+    let file = document.root().to_json();
+    let parts = ["/resources", "/bases", "/components"].into_iter().flat_map(|it| items(&file, it));
+    let mut parts = parts.filter_map(|it| Some(dir.join(it.as_str()?)));
+    file.get("helmCharts").is_some() || (depth > 0 && parts.any(|it| has_charts(&it, depth - 1)))
 }

@@ -13,16 +13,13 @@ use super::facts::ALL_FACTS;
 use super::input::{Input, contains_template, is_template};
 use super::node_settings::{CONFIG, DATASTORE_SETTING, NAME_SETTING, merge};
 use super::normalize::{Normalizer, Problems};
-use super::references::{is_known_later, references};
+use super::references::{is_known_later, references, template_of};
 use super::syntax::Syntax;
 use crate::template::{Engine, ErrorKind, Trust, UndefinedValue, Var, Vars, detection};
 
 /// The variables that are merged into `config`, from the lowest precedence to the highest.
 pub(super) const SETTINGS: [&str; 5] =
     ["server_config_yaml", "agent_config_yaml", "extra_server_args", "extra_agent_args", CONFIG];
-
-/// The variable by which inventories of k3s-ansible select the facts of an interface.
-const INTERFACE: &str = "flannel_iface";
 
 /// The variables that a run reads before its first task, taking one that fails for unset.
 const READ_BY_RUN: [&str; 8] = [
@@ -172,13 +169,6 @@ impl HostChecker<'_> {
         let normal = HostChecker { vars, ..*self }.normal_value(assignment, problems);
         // With the host's facts, more names count as variables.
         assignment.value = written;
-        for problem in problems
-            .invalid
-            .iter_mut()
-            .filter(|it| normal.is_none() && it.message.contains(".values"))
-        {
-            problem.message.push_str("; if the text is not Jinja, tag it with `!unsafe`");
-        }
         normal
     }
 
@@ -283,7 +273,12 @@ impl HostChecker<'_> {
             return;
         }
         let Err(error) = self.engine.evaluate_with_cause(input.value, self.vars) else { return };
-        let finding = |reason: &str| input.mark.finding(format!("`{}`: {reason}", input.path));
+        // The values of a chart may be templates of another language.
+        let is_value = input.path.starts_with("charts") && input.path.contains(".values");
+        let advice =
+            if is_value { "; if the text is not Jinja, tag it with `!unsafe`" } else { "" };
+        let finding =
+            |reason: &str| input.mark.finding(format!("`{}`: {reason}{advice}", input.path));
         if error.kind == ErrorKind::Syntax {
             problems.invalid.push(finding(&error.message));
         }
@@ -324,26 +319,44 @@ impl HostChecker<'_> {
             let host = self.vars.host().unwrap_or_default();
             let diagnostic = finding(&format!("on {host}, {reason}"));
             problems.invalid.push(if self.has_facts {
-                diagnostic.hint(self.missing_fact_hint(&names))
+                diagnostic.hint(self.missing_fact_hint(input.value, &names))
             } else {
                 diagnostic
             });
         }
     }
 
-    /// Returns the advice for a template that needs a fact that the host lacks. It refers to the variables `names`.
-    fn missing_fact_hint(&self, names: &BTreeSet<String>) -> String {
-        let interfaces =
-            self.engine.evaluate(&"{{ ansible_interfaces | join(', ') }}".into(), self.vars);
-        let interfaces = interfaces.ok().filter(|_| names.contains(INTERFACE));
-        match interfaces.as_ref().and_then(|it| it.value.as_str()) {
-            Some(all) => {
-                format!("set `{INTERFACE}` to an interface that has an address; the host has {all}")
+    /// Returns the advice for a `template` that needs a fact that the host lacks. It refers to the variables `names`.
+    fn missing_fact_hint(&self, template: &Json, names: &BTreeSet<String>) -> String {
+        let value = |name: &str| {
+            self.engine
+                .evaluate(&format!("{{{{ {name} }}}}").into(), self.vars)
+                .ok()
+                .map(|it| it.value)
+        };
+        let interfaces = value("ansible_interfaces").unwrap_or_default();
+        let interfaces = interfaces.as_array().into_iter().flatten().filter_map(Json::as_str);
+        let is_literal = |name: &&String| {
+            let var = self.vars.get(name).and_then(template_of);
+            var.is_some_and(|it| it.is_string() && !is_template(it))
+        };
+        for name in names.iter().filter(is_literal) {
+            let works = |interface: &&str| {
+                let mut vars = self.vars.clone();
+                vars.set(name, Var::Plain((*interface).into()));
+                *interface != "lo" && self.engine.evaluate(template, &vars).is_ok()
+            };
+            let working: Vec<&str> = interfaces.clone().filter(works).collect();
+            if !working.is_empty() {
+                return format!(
+                    "set `{name}` to an interface of this host: {}",
+                    working.join(", ")
+                );
             }
-            None => "a fact that is not available can be given with `-e`, such as \
-                     `-e '{ansible_eth1: {ipv4: {address: 192.0.2.11}}}'`"
-                .to_owned(),
         }
+        "a fact that is not available can be given with `-e`, such as \
+         `-e '{ansible_eth1: {ipv4: {address: 192.0.2.11}}}'`"
+            .to_owned()
     }
 
     /// Returns the cause of an undefined value, if it lies in the template of another variable.

@@ -318,8 +318,15 @@ fn templates_that_need_facts_are_checked_with_them() {
 
     let text = "ip: \"{{ ansible_facts[flannel_iface]['ipv4']['address'] }}\"\nflannel_iface: eth1\nextra_server_args: --node-ip {{ ip }}";
     let mut vars = resolve_valid(&k3s(text)).host("s1").unwrap().vars.clone();
-    vars.set("ansible_facts", Var::Plain(json!({ "ens18": {} })));
-    vars.set("ansible_interfaces", Var::Plain(json!(["ens18", "lo"])));
+    vars.set(
+        "ansible_facts",
+        Var::Plain(json!({ "ens18": { "ipv4": { "address": "10.0.0.1" } }, "ens19": {} })),
+    );
+    vars.set("ansible_interfaces", Var::Plain(json!(["ens18", "ens19", "lo"])));
     let missing = report(&complete(&Engine::new(), &vars).unwrap_err());
-    assert!(missing.contains("the host has ens18, lo"), "{missing}");
+    assert!(
+        missing.contains("`flannel_iface` to an interface of this host: ens18")
+            && !missing.contains("ens19"),
+        "{missing}"
+    );
 }

@@ -148,6 +148,13 @@ impl<'a> Helm<'a> {
         Ok(self.run(command, Some(release)).await?.stdout)
     }
 
+    /// Returns the chart's objects without hooks, as far as they can be rendered without the cluster.
+    pub(super) async fn template(&self, release: &HelmRelease) -> Result<String, ApiError> {
+        let mut command = self.chart_command(release, &["template", "--no-hooks", "--values=-"])?;
+        command.args([&release.name, &release.chart]);
+        Ok(self.run(command, Some(release)).await?.stdout)
+    }
+
     fn timeout_option(&self) -> String {
         format!("--timeout={}s", self.hook_timeout.as_secs())
     }

@@ -166,7 +166,7 @@ impl<'a> Releases<'a> {
         if next.is_upgrade() {
             self.check_upgrade(&name, (&next.old_objects, &new?), staying).await?;
         }
-        next.check_hooks(self.client).await?;
+        next.check_hooks().await?;
         rollouts::pending::record(self.client, &[name.qualified()].into(), &BTreeSet::new())
             .await?;
         next.deploy().await

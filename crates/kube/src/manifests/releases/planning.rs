@@ -100,7 +100,7 @@ impl Releases<'_> {
                 return if may_work { Ok(Preview::Unavailable(error.message)) } else { Err(error) };
             }
         };
-        next.check_hooks(self.client).await?;
+        next.check_hooks().await?;
         let old = next.old_objects;
         self.check_upgrade(&name, (&old, &new), staying).await?;
         Ok(Preview::Changes(differences(&old, &new, release.is_secret || history.is_secret())))

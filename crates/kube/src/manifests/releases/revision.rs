@@ -1,13 +1,17 @@
 //! Prepares the next revision of a release, and names the effects that its entry does not show.
 
+use std::fmt;
+
 use k3sup_rs_cluster::protocol::{ApiError, HelmRelease};
+use k3sup_rs_core::__private::Remedy;
 use serde_json::Value as Json;
 
 use super::helm::{Helm, Output, parse};
 use super::history::History;
-use super::{has_namespace, name_of};
+use super::{HELM_NAMESPACE, has_namespace, name_of};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
+use crate::manifests::dependents::HELM_RELEASE;
 use crate::manifests::{apply_path, find, items, text};
 
 /// The kinds of hooks that hold data. Helm itself spares definitions.
@@ -15,11 +19,11 @@ const KINDS_WITH_DATA: [&str; 3] = ["Namespace", "PersistentVolume", "Persistent
 
 /// An installation or upgrade that is due.
 pub(super) struct NextRevision<'a> {
+    client: &'a Client,
     helm: &'a Helm<'a>,
     history: &'a History,
     /// The entry, with the version that it gets.
     release: HelmRelease,
-    keeps_version: bool,
     arguments: Vec<&'static str>,
     labels: String,
     /// The metadata of the revision that is upgraded.
@@ -33,17 +37,17 @@ pub(super) struct NextRevision<'a> {
 
 impl<'a> NextRevision<'a> {
     pub(super) async fn prepare(
-        client: &Client,
+        client: &'a Client,
         helm: &'a Helm<'a>,
         release: &HelmRelease,
         history: &'a History,
         warnings: &'a mut Vec<String>,
     ) -> Result<Self, ApiError> {
         let mut next = Self {
+            client,
             helm,
             history,
             release: release.clone(),
-            keeps_version: false,
             arguments: vec!["install", "--replace"],
             labels: format!("--labels={}", history.next_labels(release)),
             base: None,
@@ -52,7 +56,7 @@ impl<'a> NextRevision<'a> {
             warnings,
         };
         if let Some(revision) = history.base_revision(release) {
-            next.prepare_upgrade(client, revision).await?;
+            next.prepare_upgrade(revision).await?;
         } else if !has_namespace(client, &release.namespace).await? {
             next.arguments.push("--create-namespace");
         }
@@ -66,18 +70,18 @@ impl<'a> NextRevision<'a> {
         Ok(next)
     }
 
-    async fn prepare_upgrade(&mut self, client: &Client, revision: u64) -> Result<(), ApiError> {
+    async fn prepare_upgrade(&mut self, revision: u64) -> Result<(), ApiError> {
         let (helm, name) = (self.helm, name_of(&self.release));
         // Without this option, Helm keeps the previous values if the new ones are empty.
         self.arguments = vec!["upgrade", "--reset-values"];
         self.old_objects = helm.objects(&name, revision).await?;
         let base = self.base.insert(helm.recorded("metadata", &name, revision).await?);
         let release = &mut self.release;
-        self.keeps_version = release.version.is_none()
+        let keeps_version = release.version.is_none()
             && release.files.is_empty()
             && release.chart.rsplit('/').next() == Some(text(base, "/chart"))
             && self.history.deployed_revision().is_some();
-        if self.keeps_version {
+        if keeps_version {
             release.version = Some(text(base, "/version").to_owned());
         }
         if !self.history.is_ours() {
@@ -91,8 +95,13 @@ impl<'a> NextRevision<'a> {
                 ));
             }
         }
-        let definitions = helm.definitions(&self.release).await.map_err(|it| self.explain(it))?;
-        let outdated = outdated_definitions(client, &name, &definitions).await;
+        let definitions = helm.definitions(&self.release).await.map_err(|error| {
+            explained(
+                error,
+                keeps_version.then_some("an entry without `version` keeps the installed one"),
+            )
+        })?;
+        let outdated = outdated_definitions(self.client, &name, &definitions).await;
         let outdated = outdated.unwrap_or_else(|error| vec![format!("unknown ({error})")]);
         if !outdated.is_empty() {
             self.warn(&format!(
@@ -110,7 +119,10 @@ impl<'a> NextRevision<'a> {
 
     /// Returns the objects that [`Self::deploy`] would apply.
     pub(super) async fn render(&mut self) -> Result<Vec<Json>, ApiError> {
-        let output = self.run(&["--dry-run=server"]).await?;
+        let output = match self.run(&["--dry-run=server"]).await {
+            Ok(output) => output,
+            Err(error) => return Err(explained(error, Box::pin(self.conflict_remedy()).await)),
+        };
         // Messages about the download may precede the result.
         let result = output.lines().rev().find_map(|line| serde_json::from_str::<Json>(line).ok());
         let result = result.ok_or_else(|| ApiError::other("Helm's dry run printed no release"))?;
@@ -154,7 +166,8 @@ impl<'a> NextRevision<'a> {
     }
 
     /// Refuses hooks that would delete data. Helm ignores their resource policy.
-    pub(super) async fn check_hooks(&self, client: &Client) -> Result<(), ApiError> {
+    pub(super) async fn check_hooks(&self) -> Result<(), ApiError> {
+        let client = self.client;
         for name in self.recreated_hooks.iter().map(ObjectName::of) {
             if find(client, &mut Discovery::new(client), &name).await?.is_some() {
                 return Err(ApiError::other(format!(
@@ -172,8 +185,7 @@ impl<'a> NextRevision<'a> {
 
     async fn run(&mut self, options: &[&str]) -> Result<String, ApiError> {
         let arguments = [&self.arguments, options, &[self.labels.as_str()]].concat();
-        let output = self.helm.install(&self.release, &arguments).await;
-        let Output { stdout, warnings } = output.map_err(|error| self.explain(error))?;
+        let Output { stdout, warnings } = self.helm.install(&self.release, &arguments).await?;
         for warning in warnings {
             self.warn(&warning);
         }
@@ -187,23 +199,49 @@ impl<'a> NextRevision<'a> {
         }
     }
 
-    fn explain(&self, mut error: ApiError) -> ApiError {
-        let has = |phrase| error.message.contains(phrase);
-        let advice =
-            if has(r#"release-name" must equal"#) || has(r#"release-namespace" must equal"#) {
-                "; it belongs to another release. If that has left `charts`, run `up` once without \
-             either entry, which uninstalls it"
-            } else if has("invalid ownership metadata") {
-                "; to move an object into the release without deleting it, give it that label and \
-             those annotations with kubectl, and remove it from `manifests` if it is there"
-            } else if self.keeps_version && has("not found") {
-                "; an entry without `version` keeps the installed one"
-            } else {
-                ""
-            };
-        error.message.push_str(advice);
-        error
+    /// Returns the advice for the first of the chart's objects that exists outside the release.
+    async fn conflict_remedy(&self) -> Option<Remedy> {
+        let (release, mut discovery) = (name_of(&self.release), Discovery::new(self.client));
+        let output = self.helm.template(&self.release).await.ok()?;
+        // Messages about the download may precede the objects.
+        let objects = parse(&release, output.get(output.find("---\n")?..)?).ok()?;
+        for name in objects.iter().map(ObjectName::of) {
+            if let Some((_, live)) = find(self.client, &mut discovery, &name).await.ok()?
+                && let Some(remedy) = move_into(&release, &name, &live)
+            {
+                return Some(remedy);
+            }
+        }
+        None
     }
+}
+
+fn explained(mut error: ApiError, advice: Option<impl fmt::Display>) -> ApiError {
+    error.message.extend(advice.map(|it| format!("; {it}")));
+    error
+}
+
+/// Returns the steps that make the `live` object `name` a part of `release`, unless it is one.
+fn move_into(release: &ObjectName, name: &ObjectName, live: &Json) -> Option<Remedy> {
+    let annotation = |key| live.pointer("/metadata/annotations")?.get(key)?.as_str();
+    let owner = annotation(HELM_NAMESPACE).zip(annotation(HELM_RELEASE));
+    if let Some((namespace, other)) = owner {
+        let steps = Remedy::manual(format!("remove the entry of {} for now", release.name))
+            .then(Remedy::up().which(&format!("uninstalls {other}")))
+            .then(Remedy::manual("add the entry again"));
+        let condition = format!(
+            "{name} is to leave the release {namespace}/{other}, which is no longer in `charts`"
+        );
+        return (namespace != release.namespace || other != release.name)
+            .then(|| steps.when(&condition).then(Remedy::up()));
+    }
+    let object = format!("{} {} --overwrite", name.kind.to_lowercase(), name.name);
+    let kubectl = |arguments: String| Remedy::kubectl(name.effective_namespace(), &arguments);
+    let owner = format!("{HELM_RELEASE}={} {HELM_NAMESPACE}={}", release.name, release.namespace);
+    let steps = kubectl(format!("label {object} app.kubernetes.io/managed-by=Helm"))
+        .then(kubectl(format!("annotate {object} {owner}")))
+        .then(Remedy::manual("remove it from `manifests` if it is there"));
+    Some(steps.to(&format!("move {name} into the release without deleting it")).then(Remedy::up()))
 }
 
 /// Returns the paths of the values in `old` that `new` does not set.
