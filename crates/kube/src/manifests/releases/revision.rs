@@ -226,9 +226,13 @@ fn move_into(release: &ObjectName, name: &ObjectName, live: &Json) -> Option<Rem
     let annotation = |key| live.pointer("/metadata/annotations")?.get(key)?.as_str();
     let owner = annotation(HELM_NAMESPACE).zip(annotation(HELM_RELEASE));
     if let Some((namespace, other)) = owner {
-        let steps = Remedy::manual(format!("remove the entry of {} for now", release.name))
-            .then(Remedy::up().which(&format!("uninstalls {other}")))
-            .then(Remedy::manual("add the entry again"));
+        // Without its entry, a release that is installed already would be uninstalled too.
+        let steps = Remedy::manual(format!(
+            "take back the addition or the edit of the entry {} for now",
+            release.name
+        ))
+        .then(Remedy::up().which(&format!("uninstalls {other}")))
+        .then(Remedy::manual("make that change again"));
         let condition = format!(
             "{name} is to leave the release {namespace}/{other}, which is no longer in `charts`"
         );
