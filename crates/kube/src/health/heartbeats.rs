@@ -46,31 +46,34 @@ struct LastWrite {
     time: Option<String>,
 }
 
+/// How long a kubelet has not renewed its Lease, which it does four times within the Lease's duration.
+#[derive(Clone, Copy)]
+pub(crate) enum Silence {
+    /// It has missed one renewal.
+    Late,
+    /// It has missed two.
+    Overdue,
+}
+
 impl NodeLease {
-    /// Returns whether the kubelet has been silent for longer than this fraction of the Lease's duration.
-    fn is_silent_for(&self, divisor: u32) -> bool {
+    fn shows(&self, silence: Silence) -> bool {
         let own = self.metadata.managed_fields.iter().filter(|it| it.manager != FIELD_MANAGER);
-        let silence = own.map(|it| age(it.time.as_deref())).min();
         let duration = Duration::from_secs(self.spec.lease_duration_seconds);
-        silence.is_some_and(|it| it > duration / divisor)
-    }
-
-    /// A kubelet renews its Lease four times within the duration, so this takes two missed renewals.
-    fn is_overdue(&self) -> bool {
-        self.is_silent_for(2)
+        let limit = match silence {
+            Silence::Late => duration / 3,
+            Silence::Overdue => duration / 2,
+        };
+        own.map(|it| age(it.time.as_deref())).min().is_some_and(|it| it > limit)
     }
 }
 
-/// Returns the Nodes whose kubelets have stopped renewing their Leases.
-pub(crate) async fn silent_nodes(client: &Client) -> Result<Vec<String>, ApiError> {
+/// Returns the Nodes whose Leases show at least this `silence`.
+pub(crate) async fn silent_nodes(
+    client: &Client,
+    silence: Silence,
+) -> Result<Vec<String>, ApiError> {
     let leases = super::list::<NodeLease>(client, LEASES).await?;
-    Ok(leases.into_iter().filter(NodeLease::is_overdue).map(|it| it.metadata.name).collect())
-}
-
-/// Returns the Nodes whose kubelets have missed a heartbeat.
-pub(crate) async fn late_nodes(client: &Client) -> Result<Vec<String>, ApiError> {
-    let leases = super::list::<NodeLease>(client, LEASES).await?;
-    Ok(leases.into_iter().filter(|it| it.is_silent_for(3)).map(|it| it.metadata.name).collect())
+    Ok(leases.into_iter().filter(|it| it.shows(silence)).map(|it| it.metadata.name).collect())
 }
 
 /// Returns those of `nodes` that have missed a heartbeat, and whose ready endpoints all accept connections.
@@ -78,7 +81,7 @@ pub(crate) async fn serving_silent(
     client: &Client,
     mut nodes: Vec<String>,
 ) -> Result<Vec<String>, ApiError> {
-    let late = late_nodes(client).await?;
+    let late = silent_nodes(client, Silence::Late).await?;
     nodes.retain(|node| late.contains(node));
     if nodes.is_empty() {
         return Ok(nodes);
@@ -162,7 +165,7 @@ mod tests {
                 "metadata": { "managedFields": [{ "time": ago(9999) }, { "time": ago(written) }, ours] },
                 "spec": { "leaseDurationSeconds": duration, "renewTime": ago(9999) },
             }));
-            assert_eq!(lease.is_overdue(), expected, "{written} of {duration}");
+            assert_eq!(lease.shows(Silence::Overdue), expected, "{written} of {duration}");
         }
     }
 

@@ -40,8 +40,11 @@ pub(crate) async fn read_all(client: &Client) -> Result<ClusterObjects, ApiError
             client.find::<Endpoints>("/api/v1/namespaces/default/endpoints/kubernetes"),
         )
     };
-    let (objects, silent_nodes, workloads) =
-        futures::join!(read_nodes(client), heartbeats::silent_nodes(client), workloads);
+    let (objects, silent_nodes, workloads) = futures::join!(
+        read_nodes(client),
+        heartbeats::silent_nodes(client, heartbeats::Silence::Overdue),
+        workloads
+    );
     let mut objects = objects?;
     objects.silent_nodes = record(&mut objects, Aspect::Node, silent_nodes).unwrap_or_default();
     let (mut pods, services, policies, endpoints) = match workloads {

@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 
 use super::Record;
 use super::recovery::Workload;
-use crate::health::heartbeats::silent_nodes;
+use crate::health::heartbeats::{Silence, silent_nodes};
 use crate::json::text;
 use crate::objects::{Claim, DisruptionBudget, Node, PersistentVolume, Pod};
 use crate::workloads::name_of;
@@ -95,7 +95,7 @@ impl Surroundings {
         if request.drain.is_some() {
             let unready = all.nodes.iter().filter(|it| it.problem().is_some());
             all.lost_nodes = unready.map(|it| it.metadata.name.clone()).collect();
-            all.lost_nodes.extend(silent_nodes(client).await.unwrap_or_default());
+            all.lost_nodes.extend(silent_nodes(client, Silence::Overdue).await.unwrap_or_default());
         }
         let workloads = all.workloads().into_iter().filter(|_| request.drain.is_some());
         let controllers = workloads.map(|workload| async move {

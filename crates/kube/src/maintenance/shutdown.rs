@@ -16,9 +16,9 @@ use super::recovery::{self, Workload};
 use super::{Record, finish};
 use crate::client::retry;
 use crate::health::extensions::webhooks;
-use crate::health::heartbeats::late_nodes;
+use crate::health::heartbeats::{Silence, silent_nodes};
 use crate::json::items;
-use crate::node_metadata::node_path;
+use crate::node_metadata::{node_path, set_annotation};
 use crate::objects::{ApiService, Metadata, Node, Pod, Service};
 use crate::watch::{PODS, Watch};
 use crate::{Client, escape};
@@ -126,8 +126,10 @@ pub async fn stop_applications(
 async fn wait_for_current_status(client: &Client) -> Result<(), ApiError> {
     let deadline = Instant::now() + DETECTION_TIME;
     loop {
-        let (nodes, late) =
-            (client.list::<Node>("/api/v1/nodes").await?, late_nodes(client).await?);
+        let (nodes, late) = (
+            client.list::<Node>("/api/v1/nodes").await?,
+            silent_nodes(client, Silence::Late).await?,
+        );
         let is_stale = |node: &Node| {
             Record::of(node).is_some_and(|it| it.is_stopped && it.cordoned)
                 && node.problem().is_none()
