@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures::future::try_join_all;
 use k3sup_rs_cluster::protocol::ApiError;
 use serde::Deserialize as _;
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use super::planning::tolerates_cordon;
 use super::recovery::{self, Workload};
@@ -22,6 +22,9 @@ use crate::node_metadata::{node_path, set_annotation};
 use crate::objects::{ApiService, Metadata, Node, Pod, Service};
 use crate::watch::{PODS, Watch};
 use crate::{Client, escape};
+
+/// Has the [`Record`] of a stop whose applications have not returned. Unlike that of a maintenance, it delays no drain.
+const UNRETURNED: &str = "k3sup-rs/unreturned";
 
 /// The lowest priority of the pods that others rely on. Longhorn has it, and the system's classes are above.
 const CRITICAL_PRIORITY: i64 = 1_000_000_000;
@@ -98,6 +101,7 @@ pub async fn stop_applications(
             record.add(&workloads);
             record.cordon(node);
             record.store(node);
+            set_annotation(node, UNRETURNED, None);
         };
         client.update(&node_path(&node.metadata.name), record).await?;
     }
@@ -143,28 +147,33 @@ async fn wait_for_current_status(client: &Client) -> Result<(), ApiError> {
 }
 
 /// Lifts the cordons of [`stop_applications`], and waits until the applications are ready. Returns a
-/// description of those that are not after `timeout`. No record of the stop remains in either case.
+/// description of those that are not after `timeout`. The next call waits for those again.
 pub async fn resume_applications(
     client: &Client,
     timeout: Duration,
 ) -> Result<Option<String>, ApiError> {
     wait_for_current_status(client).await?;
     let nodes: Vec<Node> = client.list("/api/v1/nodes").await?;
-    let (mut stopped, mut all) = (Vec::new(), Record::default());
+    let (mut stopped, mut awaited, mut all) = (Vec::new(), Vec::new(), Record::default());
     for node in &nodes {
-        if let Some(record) = Record::of(node).filter(|it| it.is_stopped) {
-            all.add(&record.workloads);
-            stopped.push(node.metadata.name.as_str());
+        let (name, record) =
+            (node.metadata.name.as_str(), Record::of(node).filter(|it| it.is_stopped));
+        stopped.extend(record.is_some().then_some(name));
+        let earlier = || serde_json::from_str(node.metadata.annotations.get(UNRETURNED)?).ok();
+        if let Some(Record { workloads, .. }) = record.or_else(earlier) {
+            all.add(&workloads);
+            awaited.push((name, Record { workloads, ..Record::default() }));
         }
     }
     try_join_all(stopped.iter().map(|node| finish(client, node, false, None))).await?;
     let missing = recovery::wait(client, &all.workloads, timeout, false).await.err();
-    for node in stopped {
+    for (node, record) in awaited {
         // A drain or another stop may have begun meanwhile.
         let forget = |node: &mut Json| {
             if Record::in_json(node).is_some_and(|it| it.is_stopped && !it.cordoned) {
                 Record::default().store(node);
             }
+            set_annotation(node, UNRETURNED, missing.is_some().then(|| json!(record).to_string()));
         };
         client.update(&node_path(node), forget).await?;
     }
@@ -173,10 +182,14 @@ pub async fn resume_applications(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
     use crate::objects::samples::{node, parse, pod};
+
+    #[test]
+    fn a_stored_list_of_unreturned_applications_is_read_whole() {
+        let text = include_str!("fixtures/unreturned.json").trim_end();
+        assert_eq!(json!(serde_json::from_str::<Record>(text).unwrap()).to_string(), text);
+    }
 
     #[test]
     fn the_pods_on_a_node_that_the_user_has_cordoned_stay() {
