@@ -52,6 +52,7 @@ pub static SHARED: &[(&str, &str)] = embed![
     "keepalived.conf.j2",
     "kube-vip.yaml.j2",
     "loadbalancer.yaml.j2",
+    "mounts.sh.j2",
     "nginx.conf.j2",
     "remove-tree.sh.j2",
     "require-mounts.sh.j2",

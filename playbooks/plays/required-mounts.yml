@@ -5,6 +5,7 @@
   hosts: servers:agents
   vars:
     guard: "{{ layout.unit_file }}.d/k3sup-mounts"
+    k3sup_snapshots: "{{ (k3s_config | default(config) | default({}, true))['etcd-snapshot-dir'] | default('', true) if role == 'server' else '' }}"
   tasks:
     - name: Record the disks of the node
       when: ansible_facts.service_mgr == 'systemd' and not ansible_facts.lab_root and not k3s_adopted | default(false)
@@ -34,7 +35,7 @@
           check_mode: false
           when: k3sup_disks.stdout_lines | default([]) | length > 0
         - name: Require the mounts at boot
-          when: k3sup_mounts.stdout | default('') | length > 0
+          when: k3sup_mounts.stdout | default('') | length > 0 or (k3sup_mounts.stdout is defined and k3sup_snapshots is truthy)
           block:
             - name: Create the service's drop-in directory
               file:

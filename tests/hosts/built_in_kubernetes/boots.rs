@@ -73,9 +73,18 @@ const VOLUME_DISK: Cause = Cause {
     ..NOTHING
 };
 
+const SNAPSHOT_DISK: Cause = Cause {
+    name: "a late disk of the snapshots",
+    begin: |site| site.plug("server3", false),
+    end: |site| site.plug("server3", true),
+    diagnosis: "/mnt/backup is not mounted",
+    ..NOTHING
+};
+
 const CAUSES: &[Cause] = &[
     DATA_DISK,
     VOLUME_DISK,
+    SNAPSHOT_DISK,
     Cause {
         name: "late addresses",
         begin: |site| site.cluster.fleet.machines().for_each(|it| it.delay_address(DELAY_SECONDS)),
@@ -95,7 +104,11 @@ const CAUSES: &[Cause] = &[
 #[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
 fn a_cluster_returns_by_itself_after_a_power_cut_and_after_stop() {
     let site = &mut Site::create(built_in(), false);
-    crate::scenarios![site.boot_with(&[&DATA_DISK, &VOLUME_DISK]), site.stop_and_return()];
+    crate::scenarios![
+        site.boot_with(&[&DATA_DISK, &VOLUME_DISK, &SNAPSHOT_DISK]),
+        site.stop_and_return(),
+        site.start_fails_until_the_application_returns(),
+    ];
 }
 
 #[test]
@@ -133,6 +146,13 @@ impl Site {
         );
         cluster.fleet.on("server1", &with_unit);
         cluster.fleet.on("server2", &with_fstab);
+        let for_snapshots = format!(
+            "{disk}; mkdir /mnt/backup
+            echo '/srv/port /mnt/backup none bind,nofail 0 0' >>/etc/fstab; mount /mnt/backup"
+        );
+        cluster.fleet.on("server3", &for_snapshots);
+        let snapshots = r#"config: {"etcd-snapshot-dir":"/mnt/backup/snapshots","#;
+        cluster.fleet.common = cluster.fleet.common.replacen("config: {", snapshots, 1);
         let stores = configure(&mut cluster);
         let services =
             if has_services { Services::start(&mut cluster) } else { Services::default() };
@@ -169,6 +189,7 @@ impl Site {
     pub fn run_table(&mut self) {
         crate::scenarios![
             self.stop_and_return(),
+            self.start_fails_until_the_application_returns(),
             self.update_the_system(),
             self.stop_without_a_host(),
             self.stop_and_return_without_a_host(),
@@ -260,8 +281,11 @@ impl Site {
         if is_plugged {
             paths.reverse();
             // Outside the machine, the mount point shows the directory below it.
-            let below = ["mnt/usb/files", "var/lib/k3sup/server", "var/lib/rancher/k3s"];
-            let below = if host == "server1" { &below[..1] } else { &below[1..] };
+            let below: &[&str] = match host {
+                "server1" => &["mnt/usb/files"],
+                "server2" => &["var/lib/k3sup/server", "var/lib/rancher/k3s"],
+                _ => &["mnt/backup/snapshots"],
+            };
             assert!(
                 below.iter().all(|it| !root.join(it).exists()),
                 "{host} has started without its disk"
@@ -334,6 +358,10 @@ impl Site {
 
     fn wait_for_services(&self) {
         let fleet = &self.cluster.fleet;
+        wait_for("the disk of the snapshots", || {
+            let test = fleet.network.on(fleet.machine("server3"), "test -d /mnt/backup/snapshots");
+            test.status.success().then_some(())
+        });
         for machine in fleet.machines() {
             wait_for("keepalived and the backups", || {
                 let states =
@@ -346,6 +374,21 @@ impl Site {
     fn assert_stopped_gracefully(&self) {
         let hook_has_run = self.cluster.fleet.machine("server1").root.join("srv/disk/files/.ended");
         fs::remove_file(hook_has_run).unwrap();
+    }
+
+    fn start_fails_until_the_application_returns(&mut self) {
+        let impatient = "start -e drain_ready_timeout=3";
+        // The running pod stays, but its successor has no node.
+        self.cluster.kubectl("taint node server1 broken:NoSchedule");
+        self.cluster.fleet.ok("stop", &["--yes", "-e", "stop_timeout=10"]);
+        for _ in 0..2 {
+            expect(&mut self.cluster, impatient, 2, "shop/files");
+        }
+        self.cluster.kubectl("taint node server1 broken-");
+        self.cluster.ok("start", &[]);
+        self.assert_stopped_gracefully();
+        assert_eq!(describe(&self.cluster, "shop"), self.files);
+        assert!(!self.cluster.kubectl("get nodes -o yaml").contains("k3sup-rs/unreturned"));
     }
 
     fn stop_and_return(&mut self) {

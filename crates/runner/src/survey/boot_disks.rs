@@ -5,18 +5,18 @@ use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 
 use super::reader::Reader;
+use crate::distribution::embedded_files;
 
 /// The options with which systemd does not require a file system at boot (systemd.mount(5)).
 const OPTIONAL: [&str; 4] = ["nofail", "noauto", "_netdev", "x-systemd.automount"];
 
+/// The shell functions that the check at boot uses too. They are plain text.
+const FUNCTIONS: &str = "templates/mounts.sh.j2";
+
 /// Prints the arguments that the host is still meant to mount and has not, and then whether the node has started since the boot.
 const UNMOUNTED_SCRIPT: &str = r#"
 for path; do
-    findmnt --fstab --mountpoint "$path" >/dev/null ||
-        [ -f "/etc/systemd/system/$(systemd-escape --path --suffix=mount -- "$path")" ] || continue
-    # A share whose server is down would block.
-    grep -qF " ${path%/} " /proc/self/mounts ||
-        grep -qF " $(timeout 2 readlink -m -- "$path" | sed 's/ /\\040/g') " /proc/self/mounts || printf '%s\n' "$path"
+    options_of "$path" >/dev/null && ! has_file_system "$path" && printf '%s\n' "$path"
 done
 [ ! -e /run/k3sup-mounts-passed ] || echo started
 "#;
@@ -24,9 +24,13 @@ done
 /// Notes the mount points that the check of `playbooks/plays/required-mounts.yml` requires, and that are not mounted.
 pub(super) fn inspect(layout: &Layout, reader: &mut Reader<'_>, inspection: &mut HostInspection) {
     let check = reader.text(&format!("{}.d/k3sup-mounts.sh", layout.unit_file));
-    let Some(points) = check.as_deref().map(required_by) else { return };
+    let Some(points) = check.as_deref().map(required_by).filter(|it| !it.is_empty()) else {
+        return;
+    };
     let arguments: Vec<&str> = points.iter().map(String::as_str).collect();
-    let output = reader.script(UNMOUNTED_SCRIPT, &arguments).unwrap_or_default();
+    let functions = embedded_files().find(|(path, _)| *path == FUNCTIONS).map_or("", |it| it.1);
+    let output =
+        reader.script(&[functions, UNMOUNTED_SCRIPT].concat(), &arguments).unwrap_or_default();
     let unmounted = output.lines().filter(|it| it.starts_with('/')).map(str::to_owned).collect();
     if output.lines().last() == Some("started") {
         inspection.lost_mounts = unmounted;
