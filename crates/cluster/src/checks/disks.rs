@@ -135,7 +135,10 @@ pub(super) fn check_lost_mounts(
         );
         let restart = Remedy::manual("delete the pods that use it").because("they do not see a new mount");
         let remedy = attach(host, point).then(restart).or_if(RELEASE);
-        Finding::failure(Check::Disk, "not mounted", message).with_action(remedy)
+        Finding {
+            why: "what a pod writes below a missing mount is hidden when the disk returns",
+            ..Finding::failure(Check::Disk, "not mounted", message).with_action(remedy)
+        }
     });
     let is_named = |point: &&String| {
         let all = inspection.lost_mounts.iter().chain(&inspection.awaited_mounts);
