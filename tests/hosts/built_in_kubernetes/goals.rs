@@ -29,10 +29,34 @@ pub fn run_scenarios(cluster: &mut Cluster, release: &str, versions: [&str; 2]) 
         a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster),
         the_advice_for_localhost_and_a_missed_edit_opens_the_service(cluster),
         the_advice_for_a_failed_job_runs_it_again(cluster),
+        the_advice_of_a_restore_gives_pods_the_restored_settings(cluster),
         a_later_failure_is_only_counted(cluster),
         the_disks_of_local_volumes_are_required_at_boot(cluster),
         the_advice_for_a_downgrade_undoes_the_upgrade(cluster, release, versions),
     ];
+}
+
+/// Follows the advice of `doctor` for an application with one replica, on a cluster with several nodes.
+pub fn the_advice_on_replicas_ends_the_warning(cluster: &mut Cluster) {
+    let objects = |replicas: u32| {
+        let lonely = workload("Deployment", "lonely", |it| {
+            it["replicas"] = json!(replicas);
+            it["template"]["spec"]["topologySpreadConstraints"] = json!([{
+                "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule",
+                "labelSelector": it["selector"],
+            }]);
+        });
+        [lonely, service("lonely", 8080)]
+    };
+    let mut report_with = |replicas: u32| {
+        apply(cluster, &objects(replicas));
+        cluster.wait_for_replicas("lonely", &replicas.to_string());
+        cluster.run("doctor", &["--output", "json"]).1
+    };
+    assert_has(&report_with(1), "run two or more replicas, and spread them");
+    let report = report_with(2);
+    assert!(!report.contains("default/lonely"), "{report}");
+    cluster.kubectl("delete deployment,service lonely");
 }
 
 fn object(version: &str, kind: &str, name: &str, spec: Json) -> Json {
@@ -284,6 +308,22 @@ fn the_advice_for_a_failed_job_runs_it_again(cluster: &mut Cluster) {
     follow(cluster, &output, "delete job");
     up(cluster, &objects("0"), &[], 0);
     cluster.wait_for_output("get job migrate -o jsonpath={.status.succeeded}", "1");
+}
+
+fn the_advice_of_a_restore_gives_pods_the_restored_settings(cluster: &mut Cluster) {
+    let reader = workload("Deployment", "reader", |it| {
+        it["template"]["spec"] = pod_with_settings("sleep 3600");
+    });
+    up(cluster, &[settings("saved"), reader], &[], 0);
+    cluster.ok("snapshot", &["save"]);
+    cluster.kubectl(r#"patch configmap settings -p '{"data": {"VALUE": "edited"}}'"#);
+    cluster.kubectl("delete pod -l app=reader");
+    let value = "exec deployment/reader -- sh -c 'echo $VALUE'";
+    cluster.wait_for_output(value, "edited\n");
+    let restore = ["--snapshot", "latest", "--namespace", "default", "--overwrite", "--yes"];
+    let output = cluster.ok("restore", &restore);
+    follow(cluster, &output, "rollout restart");
+    cluster.wait_for_output(value, "saved\n");
 }
 
 fn a_later_failure_is_only_counted(cluster: &mut Cluster) {
