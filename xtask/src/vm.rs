@@ -10,10 +10,16 @@ use crate::{install, process, tools};
 pub(crate) fn run(sh: &Shell, options: Vm) -> Result<()> {
     let Vm { containerd, k3s, only, program } = options;
     ensure!(process::is_root(sh)?, "the virtual machine's network needs root");
-    let for_k3s = k3s.as_ref().map(|_| "clock::manual_k3s".to_owned());
-    let filter = format!("vm::{}", only.or(for_k3s).unwrap_or_default());
+    // The image of K3s's hosts does not suit the built-in node.
+    let filters: Vec<String> = match only {
+        Some(only) => vec![format!("vm::{only}")],
+        None if k3s.is_some() => {
+            ["clock", "selinux"].map(|it| format!("vm::{it}::manual_k3s")).into()
+        }
+        None => vec!["vm::".to_owned()],
+    };
     let mut tests =
-        cmd!(sh, "cargo test --locked --test hosts {filter} -- --ignored --test-threads=1");
+        cmd!(sh, "cargo test --locked --test hosts -- --ignored --test-threads=1 {filters...}");
     if let Some(dir) = containerd {
         ensure!(dir.join("containerd").is_file(), "{} has no containerd", dir.display());
         tests = tests.env("K3SUP_TEST_CONTAINERD", dir.canonicalize()?);

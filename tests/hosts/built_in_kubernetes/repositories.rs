@@ -163,7 +163,8 @@ fn set_repositories(cluster: &Cluster, nodes: &[String], variables: &[Json]) {
     }
 }
 
-fn create_claim(cluster: &Cluster, name: &str, node: &str) {
+/// Creates a volume for the directory `/srv/data/NAME` on `node`, and its claim.
+pub fn create_claim(cluster: &Cluster, name: &str, node: &str) {
     let on_node = json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": [node] });
     let size = json!({ "storage": "1Mi" });
     let volume = json!({

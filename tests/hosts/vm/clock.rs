@@ -18,7 +18,7 @@ const UNIT: &str = "[Unit]\nDefaultDependencies=no\nBefore=sysinit.target\n\
     [Service]\nType=oneshot\nExecStart=/bin/sh /etc/wrong-clock\n[Install]\nWantedBy=sysinit.target";
 
 /// The kernel's arguments that leave out the slowest services, none of which a server without pods needs.
-const QUICK_BOOT: &str = "apparmor=0 systemd.mask=docker.service systemd.mask=docker.socket systemd.mask=containerd.service";
+pub(super) const QUICK_BOOT: &str = "apparmor=0 systemd.mask=docker.service systemd.mask=docker.socket systemd.mask=containerd.service";
 
 /// How long the clock stays wrong after the boot. The snapshot schedule is due once in that time.
 const WRONG_TIME: Duration = Duration::from_secs(75);

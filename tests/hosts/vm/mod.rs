@@ -1,9 +1,10 @@
-//! A stock Debian 13 with its own kernel: cgroup v2, modules, swap, ufw and Docker.
+//! A stock Debian 13 with its own kernel: cgroup v2, modules, swap, ufw, Docker and SELinux.
 //!
 //! Each test declares its virtual machine first, so that it outlives the pause of a failed fleet.
 
 mod clock;
 mod qemu;
+mod selinux;
 
 use serde_json::json;
 

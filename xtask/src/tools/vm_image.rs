@@ -1,6 +1,6 @@
 //! Builds the disk of the virtual machine in `tests/hosts/vm`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use xshell::{Shell, cmd};
@@ -18,7 +18,11 @@ const PROGRAMS: [(&str, &str); 3] = [
 
 const PACKAGES: &str = "systemd systemd-sysv dbus libpam-systemd udev kmod openssh-server sudo \
     iproute2 procps ca-certificates apparmor initramfs-tools zstd linux-image-cloud-amd64 ufw \
-    docker.io docker-cli busybox-static curl";
+    docker.io docker-cli busybox-static curl selinux-basics selinux-policy-default";
+
+/// Debian's policy does not let these services use the credentials through which the tests configure the machine.
+const PERMISSIVE: &str =
+    "(typepermissive systemd_tmpfiles_t)\n(typepermissive systemd_networkd_t)\n";
 
 /// Returns `target/vm`, which has `disk.img`, and the kernel in `rootfs`. After a change to the
 /// recipe, remove the directory.
@@ -39,7 +43,17 @@ pub(crate) fn install(sh: &Shell) -> Result<PathBuf> {
     cmd!(sh, "chroot {root} systemctl mask apt-daily.timer apt-daily-upgrade.timer")
         .run_to_stderr()?;
     sh.write_file(root.join("etc/hosts"), "127.0.0.1 localhost\n127.0.1.1 vm\n")?;
+    prepare_selinux(sh, &root)?;
     cmd!(sh, "mke2fs -q -t ext4 -d {root} {dir}/disk.part 10G").run_to_stderr()?;
     std::fs::rename(dir.join("disk.part"), dir.join("disk.img"))?;
     Ok(dir)
+}
+
+/// Labels the files. SELinux stays off unless the kernel gets `security=selinux`.
+fn prepare_selinux(sh: &Shell, root: &Path) -> Result<()> {
+    sh.write_file(root.join("root/tests.cil"), PERMISSIVE)?;
+    cmd!(sh, "chroot {root} semodule --noreload --install /root/tests.cil").run_to_stderr()?;
+    let contexts = "/etc/selinux/default/contexts/files/file_contexts";
+    cmd!(sh, "chroot {root} setfiles -m -F {contexts} /").run_to_stderr()?;
+    Ok(())
 }

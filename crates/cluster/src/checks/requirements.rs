@@ -65,6 +65,10 @@ pub enum Prerequisite {
     WritableScriptDirectory,
     /// K3s's policy for SELinux, on SUSE.
     SelinuxPolicy,
+    /// The access of the system's containerd to the built-in node's files, which Debian's policy for SELinux denies.
+    RuntimeAccess,
+    /// The start of K3s's containers, which that policy denies unless the user has extended it.
+    ContainerStart,
 }
 
 impl KubeletInspection {
@@ -149,11 +153,16 @@ pub(super) fn missing_bridge_filter() -> Finding {
 /// node that runs is not refused.
 pub(super) fn unmet(host: &HostObservation, prerequisite: Prerequisite) -> Finding {
     let finding = missing(prerequisite, ALWAYS);
-    if prerequisite == Prerequisite::SelinuxPolicy || host.view.is_some() {
+    let may_work =
+        matches!(prerequisite, Prerequisite::SelinuxPolicy | Prerequisite::ContainerStart);
+    if may_work || host.view.is_some() {
         return Finding { severity: Severity::Warning, ..finding };
     }
     finding.forceable()
 }
+
+const PERMISSIVE: &str =
+    "run `setenforce 0` on the host, and set `SELINUX=permissive` in /etc/selinux/config";
 
 fn missing(prerequisite: Prerequisite, target: Series) -> Finding {
     let (value, message, action) = match prerequisite {
@@ -199,6 +208,16 @@ fn missing(prerequisite: Prerequisite, target: Series) -> Finding {
             "no k3s-selinux",
             "SELinux is enabled, but K3s's policy is missing, and `up` does not install it on SUSE",
             "install the package k3s-selinux on the host, or set `k3s_selinux: false`",
+        ),
+        Prerequisite::RuntimeAccess => (
+            "SELinux",
+            "SELinux is enforcing, and this system's policy does not let containerd read the built-in node's files",
+            PERMISSIVE,
+        ),
+        Prerequisite::ContainerStart => (
+            "SELinux",
+            "SELinux is enforcing, and with this system's default policy no pod starts",
+            PERMISSIVE,
         ),
     };
     if prerequisite == Prerequisite::Glibc && target > LAST_WITH_GLIBC {

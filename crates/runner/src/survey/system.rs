@@ -74,7 +74,7 @@ pub(super) fn inspect_kubelet(
     kubelet
 }
 
-/// Returns what the inventory needs on Alpine or SUSE, and `up` cannot provide there.
+/// Returns what the inventory needs of the host's system, and `up` cannot provide there.
 pub(super) fn unmet_prerequisites(
     run: &Run<'_>,
     host: &HostRun,
@@ -82,7 +82,16 @@ pub(super) fn unmet_prerequisites(
     reader: &mut Reader<'_>,
 ) -> Vec<Prerequisite> {
     let Some(facts) = host.facts() else { return Vec::new() };
-    let is_suse = facts.os_id.contains("suse") || facts.os_like.contains("suse");
+    let is_like = |name: &str| facts.os_id.contains(name) || facts.os_like.contains(name);
+    if is_like("debian") && facts.selinux == "enforcing" && run.cluster.has_kubelet(host.name()) {
+        let is_k3s = location.k3s.is_some();
+        return vec![if is_k3s {
+            Prerequisite::ContainerStart
+        } else {
+            Prerequisite::RuntimeAccess
+        }];
+    }
+    let is_suse = is_like("suse");
     if !is_suse && facts.os_id != "alpine" {
         return Vec::new();
     }
