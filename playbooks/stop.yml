@@ -58,6 +58,13 @@
           service:
             name: "{{ layout.service }}"
             state: stopped
+          register: k3sup_stopped
+        - name: Report pods that no API server could end
+          set_fact:
+            k3sup_stop_failure: >-
+              no API server responded, so the applications were not stopped before their nodes, and their pods got only a
+              signal. After `k3sup-rs start`, check their data
+          when: k3sup_stopped is changed and k3sup_node.has_api and k3sup_api_servers | default([]) | length == 0
         - name: Stop the remaining containers
           command:
             argv: [sh, -s, "{{ k3sup_setting('stop_timeout') }}"]

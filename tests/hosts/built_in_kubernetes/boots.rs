@@ -108,6 +108,7 @@ fn a_cluster_returns_by_itself_after_a_power_cut_and_after_stop() {
         site.boot_with(&[&DATA_DISK, &VOLUME_DISK, &SNAPSHOT_DISK]),
         site.stop_and_return(),
         site.start_fails_until_the_application_returns(),
+        site.stop_without_an_api(),
     ];
 }
 
@@ -389,6 +390,20 @@ impl Site {
         self.assert_stopped_gracefully();
         assert_eq!(describe(&self.cluster, "shop"), self.files);
         assert!(!self.cluster.kubectl("get nodes -o yaml").contains("k3sup-rs/unreturned"));
+    }
+
+    fn stop_without_an_api(&mut self) {
+        for host in &SERVERS[1..] {
+            self.cluster.fleet.on(host, "systemctl stop k3sup");
+        }
+        let fleet = &self.cluster.fleet;
+        wait_for("the loss of the API", || {
+            let status = shown(&fleet.run(&["status", "-i", &fleet.inventory()]));
+            status.contains("no leader").then_some(())
+        });
+        let stop = "stop --yes -e stop_timeout=1";
+        expect(&mut self.cluster, stop, 2, "the applications were not stopped before their nodes");
+        expect(&mut self.cluster, stop, 0, "no snapshot is saved");
     }
 
     fn stop_and_return(&mut self) {

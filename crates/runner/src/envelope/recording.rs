@@ -83,8 +83,13 @@ pub(super) async fn start(
     envelope.state.lock().locks.extend(run.lock.paths(&run.hosts));
     if !envelope.is_recorded(run) {
         let spec = envelope.spec;
-        if is_serving && !spec.is_recorded() && spec.snapshot == SnapshotPolicy::IfPossible {
-            snapshot.save().await;
+        if !spec.is_recorded() && spec.snapshot == SnapshotPolicy::IfPossible {
+            if is_serving {
+                snapshot.save().await;
+            } else {
+                run.context
+                    .warn("no snapshot is saved, because the store has no leader".to_owned());
+            }
         }
         return Ok(());
     }
