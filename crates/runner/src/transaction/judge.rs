@@ -488,6 +488,13 @@ async fn compare(
             for case in &mut cases {
                 harms.extend(case.probe(run, waiter.elapsed()).await);
             }
+            // Without the lock, every probe fails.
+            if !harms.is_empty()
+                && let Err(failure) = run.lock.confirm(&run.context, &mut run.hosts).await
+                && failure.code == ExitCode::Locked
+            {
+                return Err(failure);
+            }
         }
         let (now, health) = (waiter.elapsed(), observe(run).await);
         harms.extend(cases.iter().flat_map(|it| it.policy.harms(&it.record, &health)));
