@@ -114,7 +114,7 @@ pub(super) fn check_eviction(host: &HostObservation, mount: Option<&str>) -> Opt
 }
 
 /// The way to make a node do without a disk.
-const RELEASE: &str = "it is lost, remove its entry from /etc/fstab or its mount unit, and run `k3sup-rs doctor` again";
+const RELEASE: &str = "it is lost, remove its entry from /etc/fstab or its mount unit, after which its applications start on an empty directory, and run `k3sup-rs doctor` again";
 
 fn attach(host: &HostObservation, points: &str) -> Remedy {
     Remedy::manual(format!("attach the disk or share of {points} to {}, and mount it", host.name))
