@@ -336,6 +336,7 @@ impl HostChecker<'_> {
         };
         let interfaces = value("ansible_interfaces").unwrap_or_default();
         let interfaces = interfaces.as_array().into_iter().flatten().filter_map(Json::as_str);
+        let interfaces = interfaces.filter(|it| *it != "lo" && !it.starts_with("veth"));
         let is_literal = |name: &&String| {
             let var = self.vars.get(name).and_then(template_of);
             var.is_some_and(|it| it.is_string() && !is_template(it))
@@ -344,7 +345,7 @@ impl HostChecker<'_> {
             let works = |interface: &&str| {
                 let mut vars = self.vars.clone();
                 vars.set(name, Var::Plain((*interface).into()));
-                *interface != "lo" && self.engine.evaluate(template, &vars).is_ok()
+                self.engine.evaluate(template, &vars).is_ok()
             };
             let working: Vec<&str> = interfaces.clone().filter(works).collect();
             if !working.is_empty() {
@@ -354,9 +355,14 @@ impl HostChecker<'_> {
                 );
             }
         }
-        "a fact that is not available can be given with `-e`, such as \
-         `-e '{ansible_eth1: {ipv4: {address: 192.0.2.11}}}'`"
-            .to_owned()
+        let advice = "a fact that is not available can be given with `-e`, such as \
+                      `-e '{ansible_eth1: {ipv4: {address: 192.0.2.11}}}'`";
+        match interfaces.collect::<Vec<_>>().join(", ") {
+            all if all.is_empty() => advice.to_owned(),
+            all => format!(
+                "if this names a network interface, use one of the host's: {all}. Otherwise, {advice}"
+            ),
+        }
     }
 
     /// Returns the cause of an undefined value, if it lies in the template of another variable.
