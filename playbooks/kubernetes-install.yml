@@ -112,9 +112,10 @@
     k3sup_flags: >-
       {{ [config[item ~ '-arg']] | flatten | map('regex_replace', '^([^=]*)$', '\1=true')
       | map('regex_replace', '^-*([^=]*?)[+-]*=', '--\1=') | list }}
-    k3sup_running_arguments: >-
-      {{ k3sup_started_with.content | default('') | b64decode | default('[]', true) | from_json
-      | batch(2) | selectattr('0', 'eq', '--' ~ item ~ '-arg') | map('last') | list }}
+    # The record is searched as text, so that a damaged one only causes this check.
+    k3sup_new_arguments: >-
+      {{ [config[item ~ '-arg']] | flatten | map('string') | map('to_json') | map('regex_replace', '^', '"--' ~ item ~ '-arg",')
+      | reject('in', k3sup_started_with.content | default('') | b64decode(encoding='latin-1')) | list }}
     # With --check, the release may not be on the host yet.
     k3sup_probe: |
       [ -x "$0" ] || exit 0
@@ -125,4 +126,4 @@
   loop: "{{ kubernetes_source.programs | map(attribute='name') | list }}"
   when:
     - config is defined and item ~ '-arg' in config
-    - kubernetes_source.version != kubernetes_source.current or [config[item ~ '-arg']] | flatten != k3sup_running_arguments
+    - kubernetes_source.version != kubernetes_source.current or k3sup_new_arguments | length > 0

@@ -143,6 +143,10 @@ fn a_wrong_argument_is_refused_or_rolled_back(lab: &Lab) {
     for arguments in [&["-e", typo, "--check"][..], &["-e", typo]] {
         let output = lab.refused("up", arguments, 2);
         assert!(output.contains("unknown flag: --leader-elct"), "{output}");
+        // The next runs must do without the record of the node's arguments.
+        let record = lab.host_dir("server1").join("var/lib/k3sup/node-args.json");
+        assert!(record.exists());
+        std::fs::write(record, b"[\"--kube-\xff").unwrap();
     }
     let policy = lab.host_dir("server1").join("etc/audit.yaml").display().to_string();
     let config = format!("config: {{kube-apiserver-arg: ['audit-policy-file={policy}']}}");
