@@ -98,7 +98,7 @@ config_path = {registry_dir}
             check: HealthCheck::Runtime(SOCKET.into()),
             needs: &[],
             early_start: None,
-            is_done_when_silent: false,
+            is_done_when_closed: false,
         }
     }
 }

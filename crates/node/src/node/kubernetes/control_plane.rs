@@ -273,7 +273,9 @@ impl<'a> ControlPlane<'a> {
             check: self.check(self.own_endpoint(), "/readyz"),
             needs: &[STORE],
             early_start: None,
-            is_done_when_silent: closes_its_port_last(&arguments),
+            // It then only waits up to two seconds for idle connections (`genericapiserver.go`,
+            // `RunWithContext`). The user's arguments may add work, such as sending an audit log.
+            is_done_when_closed: self.config.arguments.get(API_SERVER).is_none_or(Vec::is_empty),
         })
     }
 
@@ -355,17 +357,9 @@ impl<'a> ControlPlane<'a> {
                 authority: self.own_endpoint(),
                 path: AUTHENTICATION_SETTINGS,
             }),
-            is_done_when_silent: false,
+            is_done_when_closed: false,
         })
     }
-}
-
-/// Returns whether an API server with these `arguments` has finished its requests when it closes its port
-/// (`genericapiserver.go`, `RunWithContext`). It would then wait for up to two seconds for idle connections.
-/// An audit backend may still be sending its events.
-fn closes_its_port_last(arguments: &Arguments) -> bool {
-    arguments.get("shutdown-send-retry-after") == Some("true")
-        && arguments.get("audit-policy-file").is_none()
 }
 
 /// Returns where this host reaches its own supervisor.

@@ -1,5 +1,6 @@
 //! Supervises one component: starts it, forwards its log, checks its health and restarts it.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -8,6 +9,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -61,8 +63,8 @@ pub(super) struct Component {
     pub(super) needs: &'static [&'static str],
     /// A check whose success lets the first run start although the `needs` are not healthy yet.
     pub(super) early_start: Option<HealthCheck>,
-    /// Whether it has finished its work when it no longer responds after the request to stop.
-    pub(super) is_done_when_silent: bool,
+    /// Whether it has finished its work when it closes its port after the request to stop.
+    pub(super) is_done_when_closed: bool,
 }
 
 /// A failed health check.
@@ -124,7 +126,7 @@ impl HealthCheck {
                 Err(CheckFailure { has_responded: true, reason })
             }
             Self::Runtime(socket) => cri::check(socket).await.map_err(|error| CheckFailure {
-                has_responded: error.kind() == std::io::ErrorKind::Other,
+                has_responded: error.kind() == ErrorKind::Other,
                 reason: format!("{}: {error}", socket.display()),
             }),
             Self::Running => Ok(()),
@@ -244,10 +246,12 @@ impl Component {
 
     /// Waits until a stopping component has nothing left to do, if that shows before its exit.
     async fn wait_until_done(&self) {
-        if !self.is_done_when_silent {
+        let (true, HealthCheck::Http { authority, .. }) = (self.is_done_when_closed, &self.check)
+        else {
             return std::future::pending().await;
-        }
-        while self.check.run(&mut None).await.err().is_none_or(|it| it.has_responded) {
+        };
+        let is_refused = |error: std::io::Error| error.kind() == ErrorKind::ConnectionRefused;
+        while !TcpStream::connect(authority).await.is_err_and(is_refused) {
             sleep(STOP_CHECK_INTERVAL).await;
         }
     }
@@ -377,7 +381,7 @@ mod tests {
             check: HealthCheck::Running,
             needs: &[],
             early_start: None,
-            is_done_when_silent: false,
+            is_done_when_closed: false,
         }
     }
 
@@ -407,6 +411,20 @@ mod tests {
         futures::join!(server.supervise_with(&clients, &health, &stop), request_stop);
         let order = std::fs::read_to_string(directory.path().join("order")).unwrap();
         assert_eq!(order, "client\nserver\n");
+    }
+
+    #[tokio::test]
+    async fn a_stopping_server_is_done_when_its_port_closes_and_not_when_it_is_slow() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let check = HealthCheck::Http {
+            connector: Connector::plain(Duration::from_millis(1)),
+            authority: listener.local_addr().unwrap().to_string(),
+            path: "/",
+        };
+        let server = Component { check, is_done_when_closed: true, ..shell("") };
+        assert!(timeout(3 * STOP_CHECK_INTERVAL, server.wait_until_done()).await.is_err());
+        drop(listener);
+        server.wait_until_done().await;
     }
 
     #[tokio::test]

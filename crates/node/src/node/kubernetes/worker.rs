@@ -243,7 +243,7 @@ fn kubelet(
             &[]
         },
         early_start: None,
-        is_done_when_silent: false,
+        is_done_when_closed: false,
     })
 }
 
@@ -272,7 +272,7 @@ fn kube_proxy(
         // It reads its Node, which exists by then.
         needs: &[pod_network::REGISTERED],
         early_start: None,
-        is_done_when_silent: false,
+        is_done_when_closed: false,
     }
 }
 
