@@ -83,7 +83,9 @@ pub(in crate::envelope) async fn observe(
     let leaving = leaving.as_slice();
     // The pods that an earlier attempt has evicted, or that ended with their node, are in no baseline of this run.
     let awaits_pods = goal == Goal::Replaced && !keeps_changes(run);
-    let start_time = workload_timeout(run, 0) * u32::from(awaits_pods);
+    // A node that has left the inventory has no variables of its own.
+    let replaced = run.hosts.iter().position(|host| leaving.iter().any(|it| it.0 == host.name()));
+    let start_time = workload_timeout(run, replaced.unwrap_or(0)) * u32::from(awaits_pods);
     let mut waiter = Waiter::new("the cluster", TIMEOUT.max(start_time), POLL_INTERVAL);
     loop {
         run.reobserve_cluster().await;
