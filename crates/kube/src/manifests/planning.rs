@@ -20,6 +20,7 @@ use super::resolving::resolve;
 use super::takeover::SharedObjects;
 use super::unchanged::is_applied;
 use super::{Desired, apply_path, handover, is_invalid, ownership, readers, services, text, uid};
+use crate::client::{is_transient, retry};
 use crate::discovery::Discovery;
 use crate::{Client, escape};
 
@@ -305,17 +306,17 @@ async fn compare<'a>(
         lacks_namespace = client.find::<Json>(&namespace).await?.is_none();
         result = error_in_other_namespace(client, desired, &path).await.map_or(result, Err);
     }
-    if let Some(live) =
-        live.as_ref().filter(|it| ownership::prepared(it, &desired.object).is_some())
-    {
+    if live.as_ref().is_some_and(|live| ownership::prepared(live, &desired.object).is_some()) {
         let error = validate_alone(client, &path, &desired.object).await;
         needs_preparation = !is_partial(error.as_ref());
         // The dry run has merged the manifest with fields that the preparation removes.
-        if error.is_none()
-            && result.as_ref().is_err_and(|error| error.is("Invalid"))
-            && Box::pin(may_replace(client, &path, live, &desired.object)).await
-        {
-            result = Ok((desired.object.clone(), Vec::new()));
+        if error.is_none() && result.as_ref().is_err_and(|error| error.is("Invalid")) {
+            result = match Box::pin(dry_run_replacement(client, &path, &desired.object)).await {
+                Ok(()) => Ok((desired.object.clone(), Vec::new())),
+                Err(error) if error.is("Invalid") => result,
+                Err(error) if is_transient(&error) => return Err(error),
+                Err(denial) => Err(denial),
+            };
         }
     }
     let rejection = match (&live, &result) {
@@ -327,16 +328,21 @@ async fn compare<'a>(
     Ok(Comparison { desired, path, live, result, rejection, needs_preparation, lacks_namespace })
 }
 
-/// Returns whether `object` could take the place of `live` without any of its fields. If not, it changes an
-/// immutable field, and no preparation would help.
-async fn may_replace(client: &Client, path: &str, live: &Json, object: &Json) -> bool {
-    let mut object = object.clone();
-    if let Some(metadata) = object.get_mut("metadata").and_then(Json::as_object_mut) {
-        let version = super::text(live, "/metadata/resourceVersion");
-        metadata.insert("resourceVersion".to_owned(), version.into());
-    }
-    let result = client.write(ApiVerb::Update, &format!("{path}?dryRun=All"), &object).await;
-    !result.is_err_and(|error| error.is("Invalid"))
+/// Tries `object` in the place of the live one, without any of that one's fields. If this is invalid too, the edit
+/// concerns an immutable field, and no preparation would help.
+///
+/// The replacement of a Job or a bound claim is always invalid, because it lacks the generated fields. That result
+/// holds all the same: the preparation cannot remove anything from their immutable specifications either.
+async fn dry_run_replacement(client: &Client, path: &str, object: &Json) -> Result<(), ApiError> {
+    retry(|| async {
+        let (live, mut object): (Json, _) = (client.get(path).await?, object.clone());
+        if let Some(metadata) = object.get_mut("metadata").and_then(Json::as_object_mut) {
+            let version = text(&live, "/metadata/resourceVersion");
+            metadata.insert("resourceVersion".to_owned(), version.into());
+        }
+        client.write(ApiVerb::Update, &format!("{path}?dryRun=All"), &object).await.map(drop)
+    })
+    .await
 }
 
 pub(super) async fn dry_run(
