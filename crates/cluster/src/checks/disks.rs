@@ -116,8 +116,16 @@ pub(super) fn check_eviction(host: &HostObservation, mount: Option<&str>) -> Opt
 /// The way to make a node do without a disk.
 const RELEASE: &str = "it is lost, remove its entry from /etc/fstab or its mount unit, after which its applications start on an empty directory, and run `k3sup-rs doctor` again";
 
-fn attach(host: &HostObservation, points: &str) -> Remedy {
-    Remedy::manual(format!("attach the disk or share of {points} to {}, and mount it", host.name))
+fn attach(host: &str, points: &str) -> Remedy {
+    Remedy::manual(format!("attach the disk or share of {points} to {host}, and mount it"))
+}
+
+/// Describes a node that does not start until `points` are mounted on its `host`, if there are any.
+pub fn check_awaited_mounts(host: &str, points: &[String]) -> Option<Finding> {
+    let points = Some(points.join(" and ")).filter(|it| !it.is_empty())?;
+    let message = format!("its node waits for {points} to be mounted");
+    let remedy = attach(host, &points).or_if(RELEASE);
+    Some(Finding::failure(Check::Disk, "not mounted", message).with_action(remedy))
 }
 
 /// Checks the disks without which a node keeps running.
@@ -134,7 +142,7 @@ pub(super) fn check_lost_mounts(
              a boot the node waits for it"
         );
         let restart = Remedy::manual("delete the pods that use it").because("they do not see a new mount");
-        let remedy = attach(host, point).then(restart).or_if(RELEASE);
+        let remedy = attach(&host.name, point).then(restart).or_if(RELEASE);
         Finding {
             why: "what a pod writes below a missing mount is hidden when the disk returns",
             ..Finding::failure(Check::Disk, "not mounted", message).with_action(remedy)
@@ -147,8 +155,8 @@ pub(super) fn check_lost_mounts(
     let snapshots =
         inspection.missing_snapshot_mount.iter().filter(|it| !is_named(it)).map(|point| {
             let message = format!("{point} is not mounted, so no snapshot is saved on that disk");
-            let remedy =
-                attach(host, point).or_if("it is lost, change `etcd-snapshot-dir` in `config`");
+            let remedy = attach(&host.name, point)
+                .or_if("it is lost, change `etcd-snapshot-dir` in `config`");
             Finding::failure(Check::Snapshots, "not mounted", message).with_action(remedy)
         });
     volumes.chain(snapshots).collect()
@@ -158,11 +166,8 @@ pub(super) fn check_lost_mounts(
 /// and the next mount would bring back the data of the member that it has replaced. After a boot, the
 /// node also waits for the disks of its volumes.
 pub(super) fn check_mount(host: &HostObservation, inspection: &HostInspection) -> Option<Finding> {
-    if !inspection.awaited_mounts.is_empty() && host.view.is_none() {
-        let points = inspection.awaited_mounts.join(" and ");
-        let message = format!("its node waits for {points} to be mounted");
-        let remedy = attach(host, &points).or_if(RELEASE);
-        return Some(Finding::failure(Check::Disk, "not mounted", message).with_action(remedy));
+    if host.view.is_none() && !inspection.awaited_mounts.is_empty() {
+        return check_awaited_mounts(&host.name, &inspection.awaited_mounts);
     }
     let point = inspection.missing_mount.as_ref()?;
     let message = format!("/etc/fstab has a disk for the node's data, but {point} is not mounted");

@@ -14,7 +14,7 @@ mod cluster_facts;
 pub mod counters;
 mod data;
 mod diagnosis;
-mod disks;
+pub(crate) mod disks;
 mod finding;
 mod firewall;
 mod identity;

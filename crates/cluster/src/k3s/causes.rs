@@ -57,10 +57,6 @@ causes! {
     Snapshotter ["snapshotter cannot be enabled"]
         "the file system of the data directory does not support containerd's snapshotter"
         "set `snapshotter` in `config` to one that the log suggests";
-    MissingMount ["is not mounted, and the node has files there"]
-        "the node waits for the disk that the log names"
-        "attach that disk. If it is lost, delete its line in /etc/fstab or its mount unit; the \
-         applications that used it then start on an empty directory";
     FlannelInterface ["unable to find interface"]
         "the host has no interface of the name in `flannel-iface`"
         "set `flannel-iface` in `config` to an interface that `ip address` lists on this host";
@@ -285,7 +281,6 @@ mod tests {
     const CASES: &[(&str, &str)] = &[
         (r#"server is not ready: \"overlayfs\" snapshotter cannot be enabled for"#, "snapshotter"),
         ("please drain node and remove policy state file", "cpu-manager-policy"),
-        ("error: /srv is not mounted, and the node has files there; attach", "waits for the disk"),
         (
             "level=fatal msg=\"starting kubernetes: preparing server: token CA hash does not match the Cluster \
              CA certificate hash: ab != cd\"",

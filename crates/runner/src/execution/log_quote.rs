@@ -1,6 +1,6 @@
 //! Quotes the lines of a log that explain why a service failed.
 
-use k3sup_rs_cluster::__private::{LogCause, classify};
+use k3sup_rs_cluster::__private::{LogCause, check_awaited_mounts, classify};
 use k3sup_rs_cluster::k3s::log::{failure_message, relevant_lines};
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::logs::{
@@ -13,6 +13,7 @@ use k3sup_rs_cluster::protocol::{
 use crate::context::RunContext;
 use crate::distribution::provisioner;
 use crate::hosts::host::HostRun;
+use crate::survey::boot_disks;
 
 /// The number of lines that are quoted.
 const QUOTED_LINES: u16 = 20;
@@ -53,6 +54,11 @@ struct QuoteReader<'a, 'c> {
 
 impl QuoteReader<'_, '_> {
     async fn quote_node(&mut self, layout: &Layout, problem: &str) -> Option<String> {
+        // Such a node has not run, so its log is about an earlier start.
+        let points = boot_disks::awaited(layout, async |read| self.read(read).await).await;
+        if let Some(finding) = check_awaited_mounts(self.host.name(), &points.unwrap_or_default()) {
+            return Some(format!("{}: {}", finding.message, finding.action?));
+        }
         let (writer, service) = (node_writer(self.host.distribution), &layout.service);
         if writer == LogWriter::BuiltIn {
             let query = LogQuery::new(LogSource::Service(service.clone()), writer, SEARCHED_LINES);

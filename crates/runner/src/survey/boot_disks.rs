@@ -1,5 +1,6 @@
 //! Finds the disks without which a host would not finish its next boot, or its node does not start.
 
+use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_cluster::checks::HostInspection;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
@@ -36,6 +37,21 @@ pub(super) fn inspect(layout: &Layout, reader: &mut Reader<'_>, inspection: &mut
         inspection.lost_mounts = unmounted;
     } else {
         inspection.awaited_mounts = unmounted;
+    }
+}
+
+/// Returns the mount points for which a node is waiting. `read` asks its host, and gives `None` if that fails.
+pub(crate) async fn awaited(
+    layout: &Layout,
+    mut read: impl AsyncFnMut(Read) -> Option<ReadResult>,
+) -> Option<Vec<String>> {
+    let (mut state, mut inspection) = (HostState::default(), HostInspection::default());
+    loop {
+        let mut reader = Reader::new(&state);
+        inspect(layout, &mut reader, &mut inspection);
+        let Some(next) = reader.into_wanted().pop() else { return Some(inspection.awaited_mounts) };
+        let answer = read(next.clone()).await?;
+        state.insert(next, Ok(answer));
     }
 }
 

@@ -5,7 +5,7 @@
 //! that must be reachable, and then probes and disk speed. Results are never cached.
 
 mod balancer;
-mod boot_disks;
+pub(crate) mod boot_disks;
 pub(crate) mod components;
 pub(crate) mod drop_ins;
 pub(crate) mod inspection;
