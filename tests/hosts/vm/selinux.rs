@@ -13,19 +13,21 @@ use crate::support::kubernetes::VERSION;
 
 /// Boots the machine in permissive mode.
 fn boot(cluster: &mut Cluster) -> VirtualMachine {
+    // None of the containers' adjustments apply.
+    cluster.fleet.vars.insert("agents", json!({ "config": { "pause-image": IMAGE } }).to_string());
     VirtualMachine::boot(&mut cluster.fleet, "agents", &format!("{QUICK_BOOT} security=selinux"))
 }
 
 #[test]
 #[ignore = "needs QEMU and root: run `cargo xtask vm`"]
-fn manual_the_built_in_node_is_refused_before_any_change() {
+fn manual_the_built_in_node_is_refused_until_the_advice_is_followed() {
     let (machine, mut cluster);
     cluster = Cluster::boot(VERSION, &HOSTS[..1]);
     machine = boot(&mut cluster);
     run(&cluster.fleet, "setenforce 1");
     expect(&mut cluster, "up --yes", 6, "`setenforce 0`");
     run(&cluster.fleet, "test ! -e /var/lib/k3sup; setenforce 0");
-    cluster.ok("preflight", &[]);
+    pods_run_and_a_volume_keeps_its_labels(&mut cluster);
     drop(machine);
 }
 
@@ -35,16 +37,19 @@ fn manual_k3s_runs_pods_and_keeps_the_labels_of_a_volume() {
     let (machine, mut cluster);
     cluster = Cluster { fleet: k3s::fleet(&HOSTS[..1]) };
     machine = boot(&mut cluster);
-    // None of the containers' adjustments apply.
-    cluster.fleet.vars.insert("agents", json!({ "config": { "pause-image": IMAGE } }).to_string());
-    let _stores = configure(&mut cluster);
+    pods_run_and_a_volume_keeps_its_labels(&mut cluster);
+    drop(machine);
+}
+
+fn pods_run_and_a_volume_keeps_its_labels(cluster: &mut Cluster) {
+    let _stores = configure(cluster);
     cluster.ok("up", &["--yes"]);
-    assert_a_pod_runs(&cluster);
+    assert_a_pod_runs(cluster);
 
     let file = "/srv/data/notes/file";
     let create = format!("mkdir -p /srv/data/notes; echo notes >{file}; chcon -t etc_t {file}");
     run(&cluster.fleet, &create);
-    create_claim(&cluster, "notes", NAME);
+    create_claim(cluster, "notes", NAME);
     cluster.ok("volume", &["backup", "--no-snapshot"]);
     run(&cluster.fleet, &format!("rm {file}"));
     cluster.ok("volume", &["restore", "default/notes", "--yes"]);
@@ -52,11 +57,10 @@ fn manual_k3s_runs_pods_and_keeps_the_labels_of_a_volume() {
     assert_eq!(restored, "notes\netc_t");
 
     cluster.ok("reboot", &["--all", "--yes", "--limit", NAME]);
-    assert_a_pod_runs(&cluster);
+    assert_a_pod_runs(cluster);
     cluster.ok("reset", &["--yes"]);
     let remains = "{ cat /proc/mounts /proc/[0-9]*/cgroup; ip -br link; } | grep -E 'k3s|kubelet/|kubepods|cni0' || true";
     assert_eq!(run(&cluster.fleet, remains), "");
-    drop(machine);
 }
 
 fn assert_a_pod_runs(cluster: &Cluster) {

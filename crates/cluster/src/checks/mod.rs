@@ -90,7 +90,7 @@ fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Findi
         ];
         host_findings.push(Vec::from_iter(inspection.and_then(|it| disks::check_mount(host, it))));
         let unmet = inspection.into_iter().flat_map(|it| &it.unmet_prerequisites);
-        host_findings.push(unmet.map(|it| requirements::unmet(host, *it)).collect());
+        host_findings.push(unmet.map(|it| requirements::unmet(cluster, host, *it)).collect());
         if let Some(inspection) = inspection.filter(|it| it.has_kubelet) {
             let kubelet = [
                 firewall::check(inspection),

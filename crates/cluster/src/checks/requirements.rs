@@ -7,6 +7,7 @@ use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding, Severity};
 use super::machine::check_cgroups;
 use super::remedy::Remedy;
+use crate::layout::Distribution;
 use crate::rolling::skew::Version;
 
 /// A major and a minor version.
@@ -65,10 +66,8 @@ pub enum Prerequisite {
     WritableScriptDirectory,
     /// K3s's policy for SELinux, on SUSE.
     SelinuxPolicy,
-    /// The access of the system's containerd to the built-in node's files, which Debian's policy for SELinux denies.
-    RuntimeAccess,
-    /// The start of K3s's containers, which that policy denies unless the user has extended it.
-    ContainerStart,
+    /// The permissive mode of SELinux on Debian, whose default policy lets no pod start.
+    PermissiveSelinux,
 }
 
 impl KubeletInspection {
@@ -151,18 +150,20 @@ pub(super) fn missing_bridge_filter() -> Finding {
 
 /// Returns the finding for a `prerequisite` of the inventory. K3s starts without its policy, and a
 /// node that runs is not refused.
-pub(super) fn unmet(host: &HostObservation, prerequisite: Prerequisite) -> Finding {
+pub(super) fn unmet(
+    cluster: &ClusterFacts,
+    host: &HostObservation,
+    prerequisite: Prerequisite,
+) -> Finding {
     let finding = missing(prerequisite, ALWAYS);
-    let may_work =
-        matches!(prerequisite, Prerequisite::SelinuxPolicy | Prerequisite::ContainerStart);
+    // K3s supports SELinux, so the user may have a policy of their own for it.
+    let may_work = cluster.distribution == Distribution::K3s
+        && matches!(prerequisite, Prerequisite::SelinuxPolicy | Prerequisite::PermissiveSelinux);
     if may_work || host.view.is_some() {
         return Finding { severity: Severity::Warning, ..finding };
     }
     finding.forceable()
 }
-
-const PERMISSIVE: &str =
-    "run `setenforce 0` on the host, and set `SELINUX=permissive` in /etc/selinux/config";
 
 fn missing(prerequisite: Prerequisite, target: Series) -> Finding {
     let (value, message, action) = match prerequisite {
@@ -209,15 +210,10 @@ fn missing(prerequisite: Prerequisite, target: Series) -> Finding {
             "SELinux is enabled, but K3s's policy is missing, and `up` does not install it on SUSE",
             "install the package k3s-selinux on the host, or set `k3s_selinux: false`",
         ),
-        Prerequisite::RuntimeAccess => (
-            "SELinux",
-            "SELinux is enforcing, and this system's policy does not let containerd read the built-in node's files",
-            PERMISSIVE,
-        ),
-        Prerequisite::ContainerStart => (
+        Prerequisite::PermissiveSelinux => (
             "SELinux",
             "SELinux is enforcing, and with this system's default policy no pod starts",
-            PERMISSIVE,
+            "run `setenforce 0` on the host, and set `SELINUX=permissive` in /etc/selinux/config",
         ),
     };
     if prerequisite == Prerequisite::Glibc && target > LAST_WITH_GLIBC {
@@ -299,10 +295,14 @@ mod tests {
         let new = HostObservation::default();
         let view = Some(crate::view::ClusterView::default());
         let running = HostObservation { view, ..HostObservation::default() };
-        assert!(unmet(&new, Prerequisite::Keepalived).stops(false));
-        assert!(!unmet(&new, Prerequisite::Keepalived).stops(true));
-        assert_eq!(unmet(&running, Prerequisite::Keepalived).severity, Warning);
-        assert_eq!(unmet(&new, Prerequisite::SelinuxPolicy).severity, Warning);
+        let [k3s, built_in] = [Distribution::K3s, Distribution::Embedded]
+            .map(|distribution| ClusterFacts { distribution, ..ClusterFacts::default() });
+        assert!(unmet(&k3s, &new, Prerequisite::Keepalived).stops(false));
+        assert!(!unmet(&k3s, &new, Prerequisite::Keepalived).stops(true));
+        assert_eq!(unmet(&k3s, &running, Prerequisite::Keepalived).severity, Warning);
+        assert_eq!(unmet(&k3s, &new, Prerequisite::SelinuxPolicy).severity, Warning);
+        assert_eq!(unmet(&k3s, &new, Prerequisite::PermissiveSelinux).severity, Warning);
+        assert!(unmet(&built_in, &new, Prerequisite::PermissiveSelinux).stops(false));
     }
 
     #[test]

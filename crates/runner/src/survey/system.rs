@@ -84,12 +84,7 @@ pub(super) fn unmet_prerequisites(
     let Some(facts) = host.facts() else { return Vec::new() };
     let is_like = |name: &str| facts.os_id.contains(name) || facts.os_like.contains(name);
     if is_like("debian") && facts.selinux == "enforcing" && run.cluster.has_kubelet(host.name()) {
-        let is_k3s = location.k3s.is_some();
-        return vec![if is_k3s {
-            Prerequisite::ContainerStart
-        } else {
-            Prerequisite::RuntimeAccess
-        }];
+        return vec![Prerequisite::PermissiveSelinux];
     }
     let is_suse = is_like("suse");
     if !is_suse && facts.os_id != "alpine" {
