@@ -117,25 +117,42 @@ pub(super) fn an_upgrade_names_what_its_entry_does_not_show(lab: &Lab) {
     assert_contains(&output, "from version 1.0.0 to 2.0.0");
 }
 
+pub(super) fn the_advice_for_an_object_of_another_release_works(lab: &Lab) {
+    let class = "kind: PriorityClass\napiVersion: scheduling.k8s.io/v1\nmetadata: {name: {{ .Values.class }} }";
+    write_chart(lab, "edge", class);
+    shell(lab, "./helm install edge edge --set class=edge");
+    let entry =
+        |keys: &str, class: &str| format!("{{chart: edge, {keys}, values: {{class: {class}}}}}");
+    let run = |entries: &[String], code| {
+        up_online(lab, &format!("helm_binary: helm, charts: [{}]", entries.join(", ")), code)
+    };
+    let owner_of = |class: &str| {
+        let mut class = get(lab, &format!("priorityclass {class}"));
+        class["metadata"]["annotations"]["meta.helm.sh/release-name"].take()
+    };
+
+    let output = run(&[entry("name: old", "edge")], 2);
+    assert_contains(&output, "change the values of old so that it leaves out or renames");
+    assert_contains(&output, "give it `name: edge`, `namespace: default` and `adopt: true`");
+    let adopted = entry("name: edge, namespace: default, adopt: true", "edge");
+    run(&[adopted, entry("name: old", "other")], 0);
+    assert_eq!([owner_of("edge"), owner_of("other")], ["edge", "old"]);
+
+    let successor = [entry("name: new", "other")];
+    assert_contains(&run(&successor, 2), "remove old from `charts`, and comment out new");
+    run(&[], 0);
+    run(&successor, 0);
+    assert_eq!(owner_of("other"), "new");
+}
+
 pub(super) fn errors_have_a_remedy(lab: &Lab) {
-    write_chart(
-        lab,
-        "edge",
-        "kind: PriorityClass\napiVersion: scheduling.k8s.io/v1\nmetadata: {name: edge}",
-    );
     write(lab, "base/kustomization.yaml", "helmCharts: [{name: edge}]");
     write(lab, "built/kustomization.yaml", "resources: [../base]");
-    shell(lab, "./helm install edge edge");
     let registry = Mirror::start(lab.dir.path()).url.replace("https", "oci");
     let check = |variables: &str, code, expected| {
         assert_contains(&up_online(lab, variables, code), expected);
     };
     crate::scenarios![
-        check(
-            "helm_binary: helm, charts: [{name: edge, chart: edge}]",
-            2,
-            "is to leave the release default/edge"
-        ),
         check(&chart("a", &format!("repo: '{registry}', version: 1.0.0")), 2, "/shop:1.0.0"),
         check("manifests: [built]", 5, "to the variable `charts`"),
         check(&chart("a", "values: {b: 'in {{namespace}}'}"), 5, "`charts[0].values.b`"),

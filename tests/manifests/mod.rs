@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use serde_json::{Value as Json, json};
 
 use crate::support::Lab;
-use crate::support::kubernetes::{self, VERSION, kubectl};
+use crate::support::kubernetes::{self, VERSION, advised_kubectl, kubectl};
 
 #[test]
 #[ignore = "needs Kubernetes, Helm and sops: run `cargo xtask test`"]
@@ -95,6 +95,7 @@ fn charts_behave_as_with_helm() {
         helm::a_chart_may_contain_its_namespace(fresh()),
         helm::ignored_files_and_other_braces_change_nothing(fresh()),
         helm::an_upgrade_names_what_its_entry_does_not_show(fresh()),
+        helm::the_advice_for_an_object_of_another_release_works(fresh()),
         helm::errors_have_a_remedy(fresh()),
         helm::a_release_with_foreign_data_is_kept(fresh()),
         helm::a_claim_that_is_a_hook_is_not_recreated(fresh()),
@@ -152,14 +153,9 @@ fn up_with(lab: &Lab, objects: &[Json], options: &[&str], code: i32) -> String {
 /// Runs the kubectl commands that `output` advises, in their order.
 #[track_caller]
 fn follow(lab: &Lab, output: &str) {
-    let mut commands: Vec<&str> = Vec::new();
-    for command in output.split('`').filter_map(|it| it.strip_prefix("kubectl ")) {
-        if !commands.contains(&command) {
-            kubectl(lab, command);
-            commands.push(command);
-        }
+    for command in advised_kubectl(output, "") {
+        kubectl(lab, command);
     }
-    assert!(!commands.is_empty(), "no advice in {output}");
 }
 
 /// Passes `object` to a kubectl command, and returns the stored object.

@@ -51,3 +51,16 @@ pub fn wait_for_definitions(lab: &Lab) {
             .then_some(())
     });
 }
+
+/// Returns the arguments of the kubectl commands with `words` that `output` advises, each once and in their order.
+#[track_caller]
+pub fn advised_kubectl<'a>(output: &'a str, words: &str) -> Vec<&'a str> {
+    let mut commands = Vec::new();
+    for command in output.split('`').filter_map(|it| it.strip_prefix("kubectl ")) {
+        if command.contains(words) && !commands.contains(&command) {
+            commands.push(command);
+        }
+    }
+    assert!(!commands.is_empty(), "no advice in {output}");
+    commands
+}

@@ -5,7 +5,7 @@ use serde_json::{Value as Json, json};
 use super::cluster::{Cluster, HOSTS};
 use super::volumes::{apply, host_volume};
 use crate::pods::IMAGE;
-use crate::support::kubernetes::{self, OLDER_VERSION, VERSION};
+use crate::support::kubernetes::{self, OLDER_VERSION, VERSION, advised_kubectl};
 
 const IMPATIENT: [&str; 2] = ["-e", "manifests_timeout=12"];
 
@@ -107,13 +107,6 @@ fn up(cluster: &mut Cluster, objects: &[Json], options: &[&str], code: i32) -> S
 #[track_caller]
 fn assert_has(output: &str, expected: &str) {
     assert!(output.contains(expected), "expected `{expected}` in {output}");
-}
-
-/// Runs the kubectl command in `output` that has `words`.
-#[track_caller]
-fn follow(cluster: &Cluster, output: &str, words: &str) {
-    let mut commands = output.split('`').filter_map(|it| it.strip_prefix("kubectl "));
-    cluster.kubectl(commands.find(|it| it.contains(words)).expect(output));
 }
 
 /// Returns the `ConfigMap` `settings` with the variable `VALUE`.
@@ -291,7 +284,7 @@ fn the_advice_for_localhost_and_a_missed_edit_opens_the_service(cluster: &mut Cl
     assert_has(&output, "that its pods listen on more than localhost");
     assert_has(&cluster.run("doctor", &["--output", "json"]).1, "not only on localhost");
     let output = up(cluster, &objects("0.0.0.0"), &["-e", "manifests_timeout=1"], 2);
-    follow(cluster, &output, "rollout restart");
+    cluster.kubectl(advised_kubectl(&output, "rollout restart")[0]);
     let output = up(cluster, &objects("0.0.0.0"), &[], 0);
     assert!(!output.contains("rollout restart"), "{output}");
 }
@@ -305,7 +298,7 @@ fn the_advice_for_a_failed_job_runs_it_again(cluster: &mut Cluster) {
     };
     let output = up(cluster, &objects("1"), &[], 2);
     assert!(!output.contains("only slow"), "{output}");
-    follow(cluster, &output, "delete job");
+    cluster.kubectl(advised_kubectl(&output, "delete job")[0]);
     up(cluster, &objects("0"), &[], 0);
     cluster.wait_for_output("get job migrate -o jsonpath={.status.succeeded}", "1");
 }
@@ -322,7 +315,7 @@ fn the_advice_of_a_restore_gives_pods_the_restored_settings(cluster: &mut Cluste
     cluster.wait_for_output(value, "edited\n");
     let restore = ["--snapshot", "latest", "--namespace", "default", "--overwrite", "--yes"];
     let output = cluster.ok("restore", &restore);
-    follow(cluster, &output, "rollout restart");
+    cluster.kubectl(advised_kubectl(&output, "rollout restart")[0]);
     cluster.wait_for_output(value, "saved\n");
 }
 

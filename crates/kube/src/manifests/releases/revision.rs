@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 
 use super::helm::{Helm, Output, parse};
 use super::history::History;
-use super::{HELM_NAMESPACE, has_namespace, name_of};
+use super::{HELM_NAMESPACE, annotation, has_namespace, is_part_of, name_of};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
 use crate::manifests::dependents::HELM_RELEASE;
@@ -206,13 +206,51 @@ impl<'a> NextRevision<'a> {
         // Messages about the download may precede the objects.
         let objects = parse(&release, output.get(output.find("---\n")?..)?).ok()?;
         for name in objects.iter().map(ObjectName::of) {
-            if let Some((_, live)) = find(self.client, &mut discovery, &name).await.ok()?
-                && let Some(remedy) = move_into(&release, &name, &live)
-            {
-                return Some(remedy);
+            match find(self.client, &mut discovery, &name).await.ok()? {
+                Some((_, live)) if annotation(&live, HELM_RELEASE).is_empty() => {
+                    return Some(move_into(&release, &name));
+                }
+                Some((_, live)) if !is_part_of(&live, &release) => {
+                    return self.shared_object_remedy(&name, &live).await;
+                }
+                _ => {}
             }
         }
         None
+    }
+
+    /// Returns the advice for the `live` object `name`, which is a part of another release.
+    async fn shared_object_remedy(&self, name: &ObjectName, live: &Json) -> Option<Remedy> {
+        let (entry, other) = (&self.release.name, annotation(live, HELM_RELEASE));
+        let namespace = annotation(live, HELM_NAMESPACE);
+        let owner = ObjectName {
+            name: other.to_owned(),
+            namespace: namespace.to_owned(),
+            ..name_of(&self.release)
+        };
+        let keep = Remedy::manual(format!(
+            "change the values of {entry} so that it leaves out or renames {name}"
+        ))
+        .to(&format!("keep the release {namespace}/{other} beside it"))
+        .then(Remedy::up());
+        let replace = if History::read(self.client, &owner).await.ok()?.is_ours() {
+            // Without its entry, a release that is installed already would be uninstalled too.
+            let (undo, repeat) = if self.is_upgrade() {
+                (format!("undo the edit of {entry}"), "repeat the edit")
+            } else {
+                (format!("comment out {entry}"), "restore that entry")
+            };
+            Remedy::manual(format!("remove {other} from `charts`, and {undo}"))
+                .to("replace that release, with an interruption")
+                .then(Remedy::up().which(&format!("uninstalls {other}")))
+                .then(Remedy::manual(repeat))
+        } else {
+            Remedy::manual(format!(
+                "give it `name: {other}`, `namespace: {namespace}` and `adopt: true`"
+            ))
+            .when("the entry is meant for that release")
+        };
+        Some(keep.or(replace.then(Remedy::up())))
     }
 }
 
@@ -221,31 +259,15 @@ fn explained(mut error: ApiError, advice: Option<impl fmt::Display>) -> ApiError
     error
 }
 
-/// Returns the steps that make the `live` object `name` a part of `release`, unless it is one.
-fn move_into(release: &ObjectName, name: &ObjectName, live: &Json) -> Option<Remedy> {
-    let annotation = |key| live.pointer("/metadata/annotations")?.get(key)?.as_str();
-    let owner = annotation(HELM_NAMESPACE).zip(annotation(HELM_RELEASE));
-    if let Some((namespace, other)) = owner {
-        // Without its entry, a release that is installed already would be uninstalled too.
-        let steps = Remedy::manual(format!(
-            "take back the addition or the edit of the entry {} for now",
-            release.name
-        ))
-        .then(Remedy::up().which(&format!("uninstalls {other}")))
-        .then(Remedy::manual("make that change again"));
-        let condition = format!(
-            "{name} is to leave the release {namespace}/{other}, which is no longer in `charts`"
-        );
-        return (namespace != release.namespace || other != release.name)
-            .then(|| steps.when(&condition).then(Remedy::up()));
-    }
+/// Returns the steps that make the object `name` a part of `release`.
+fn move_into(release: &ObjectName, name: &ObjectName) -> Remedy {
     let object = format!("{} {} --overwrite", name.kind.to_lowercase(), name.name);
     let kubectl = |arguments: String| Remedy::kubectl(name.effective_namespace(), &arguments);
     let owner = format!("{HELM_RELEASE}={} {HELM_NAMESPACE}={}", release.name, release.namespace);
     let steps = kubectl(format!("label {object} app.kubernetes.io/managed-by=Helm"))
         .then(kubectl(format!("annotate {object} {owner}")))
         .then(Remedy::manual("remove it from `manifests` if it is there"));
-    Some(steps.to(&format!("move {name} into the release without deleting it")).then(Remedy::up()))
+    steps.to(&format!("move {name} into the release without deleting it")).then(Remedy::up())
 }
 
 /// Returns the paths of the values in `old` that `new` does not set.
