@@ -97,6 +97,8 @@ const RECEIVE: &str = concat!(
     "\
 s=$1; k=$2; n=$3; z=$4; o=; t=; umask 077; \
 say() { printf \"k3sup-rs %s %s\\n\" \"$n\" \"$1\"; }; \
+fail() { set -- $(df -Pk \"$o\" 2>/dev/null | tail -n 1); \
+if [ \"${4:-1024}\" -lt 1024 ] 2>/dev/null; then say \"failed space\"; else say \"failed write\"; fi; exit 1; }; \
 trap \"[ -z \\\"\\$t\\\" ] || rm -f \\\"\\$t\\\"\" 0; trap \"exit 1\" 1 2 13 15; \
 for d in \"${XDG_CACHE_HOME:-${HOME:-/nonexistent}/.cache}/k3sup-rs\" \
 \"/var/tmp/k3sup-rs-$(id -u)\"; do \
@@ -108,12 +110,12 @@ printf \"#\\041/bin/sh\\nexit 0\\n\" 2>/dev/null > \"$t\" && chmod 700 \"$t\" &&
 if [ -z \"$o\" ]; then say \"failed place\"; exit 1; fi; \
 find \"$o\" -maxdepth 1 -name \".k3sup-rs-*.part\" -mmin +60 -exec rm -f {} + 2>/dev/null; \
 find \"$o\" -maxdepth 1 -name \"k3sup-rs-*\" -mtime +30 -exec rm -f {} + 2>/dev/null; \
-say ready; if [ $z = gzip ]; then gzip -dc > \"$t\"; else cat > \"$t\"; fi || { say \"failed write\"; exit 1; }; \
+say ready; if [ $z = gzip ]; then gzip -dc > \"$t\"; else cat > \"$t\"; fi || fail; \
 h=$(sum < \"$t\"); \
 if [ \"${h%% *}\" != \"$s\" ]; then say \"failed hash\"; exit 1; fi; \
 f=$o/k3sup-rs-$k; \
 if ln \"$t\" \"$f\" 2>/dev/null || { [ -x \"$f\" ] && [ -O \"$f\" ] && cmp -s \"$t\" \"$f\"; }; \
-then rm -f \"$t\"; else mv -f \"$t\" \"$f\"; fi || { say \"failed write\"; exit 1; }; \
+then rm -f \"$t\"; else mv -f \"$t\" \"$f\"; fi || fail; \
 t=; note; say pushed"
 );
 
@@ -348,10 +350,13 @@ fn push_failure(response: &str, errors: &str) -> RemoteError {
             "the received file does not match its checksum",
             "run again; if the error persists, check the host's disk and memory",
         ),
-        // The script has just created a small file in the same directory.
+        "failed space" => (
+            "the host's disk is full",
+            "free up space in the login user's ~/.cache, or in /var/tmp; then run the command again",
+        ),
         _ => (
             "the host could not write the file",
-            "free up space in the login user's ~/.cache, or in /var/tmp, and check the user's quota",
+            "correct the cause that the host reports, such as a quota or a failing disk; then run the command again",
         ),
     };
     RemoteError::Executor {

@@ -118,7 +118,7 @@ fn truncated_or_corrupt_upload_leaves_no_file() {
     }
     let line = receive_command(&sha256(), "n", "gzip");
     let output = run("/bin/sh", &line, home.path(), b"not gzip");
-    assert!(stdout(&output).starts_with("k3sup-rs n ready\nk3sup-rs n failed"), "{output:?}");
+    assert_eq!(stdout(&output), "k3sup-rs n ready\nk3sup-rs n failed write\n");
 }
 
 #[test]
