@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_kube::__private::{pod_spec, required_objects};
 
 use super::plan::{Action, Step};
@@ -22,9 +23,9 @@ pub(super) fn add_notes(steps: &mut [Step], live: &LiveState, scope: &Scope) {
         if is_setting && step.action == Action::Overwrite {
             let workloads = readers.get(&(step.object.kind.to_string(), step.object.name.clone()));
             let advice = workloads.map_or_else(
-                || "restart their workloads".to_owned(),
+                || Remedy::manual("restart their workloads"),
                 |all| {
-                    format!("run `kubectl -n {} rollout restart {}`", scope.target(), all.join(" "))
+                    Remedy::kubectl(scope.target(), &format!("rollout restart {}", all.join(" ")))
                 },
             );
             step.notes.push(format!(
