@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{Change, HostAction, HostErrorKind, LockHolder, Read};
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use sha2::{Digest, Sha256};
 
@@ -158,15 +159,22 @@ impl RunLock {
                 let mut errors = results.into_iter().filter_map(Result::err);
                 let error = errors.find(|it| it.kind == HostErrorKind::Locked)?;
                 let message = format!("this run has lost its lock on {host}: {}", error.message);
-                Some((ExitCode::Locked, message))
+                let start = Remedy::run("start").when("that run has stopped the cluster");
+                let wait = Remedy::manual("wait until the run that has taken the lock has ended");
+                Some((ExitCode::Locked, message, wait.then_again().or(start.then_again())))
             }
             Err(error) => is_unknown.then(|| {
-                (ExitCode::Unreachable, format!("cannot confirm the lock on {host}: {error}"))
+                let message = format!("cannot confirm the lock on {host}: {error}");
+                let remedy = Remedy::manual(format!("make {host} reachable")).then_again();
+                (ExitCode::Unreachable, message, remedy)
             }),
         };
-        let Some((code, message)) = replies.into_iter().find_map(problem) else { return Ok(()) };
+        let Some((code, message, remedy)) = replies.into_iter().find_map(problem) else {
+            return Ok(());
+        };
         Err(Failure::new(code, context.masker.mask(&message))
-            .hint("no further node was restarted; run the command again once the cluster is free and running"))
+            .hint(remedy)
+            .hint("no further node was restarted"))
     }
 
     /// Releases the lock, unless it is borrowed. On a host that was lost, it expires by itself.

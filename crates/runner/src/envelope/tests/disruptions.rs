@@ -159,6 +159,11 @@ fn an_agent_is_not_rebooted_by_a_run_that_has_lost_its_lock() {
     assert!(!project.completes(Command::Reboot));
     assert_eq!(project.take_started(), BTreeSet::new());
     assert!(project.has_warning("has lost its lock"), "{:#?}", project.screen.warnings);
+    // The advice is to run the command again once the other run has ended.
+    project.world().loses_locks_in_a_drain = false;
+    assert!(project.completes(Command::Reboot), "{:#?}", project.screen.warnings);
+    assert_eq!(project.take_started(), BTreeSet::from(["a1".to_owned()]));
+    assert!(project.world().application.as_ref().unwrap().drained.is_empty());
 }
 
 #[test]
