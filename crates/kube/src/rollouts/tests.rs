@@ -224,9 +224,12 @@ fn a_missed_edit_is_reported_with_a_working_command_until_its_container_has_ende
     let entries = BTreeSet::from([outdated::entry("ConfigMap shop/level", "containerd://1")]);
     let manual = json!({ "updateStrategy": { "type": "OnDelete" } });
     let restart = Some("`kubectl -n shop rollout restart statefulset/db`");
+    let deletion = Some(
+        "`kubectl -n shop delete pod db-0`; then replace any other pods in the same way, one at a time",
+    );
     for (spec, id, revision, ready, expected) in [
         (json!({ "replicas": 3 }), 1, "new", "True", restart),
-        (manual, 1, "old", "True", Some("`kubectl -n shop delete pod db-0`")),
+        (manual, 1, "old", "True", deletion),
         (json!({}), 1, "old", "True", None),
         (json!({}), 1, "old", "False", restart),
         (json!({}), 2, "new", "True", None),
@@ -239,10 +242,6 @@ fn a_missed_edit_is_reported_with_a_working_command_until_its_container_has_ende
         let controllers = [("StatefulSet", set(spec, &pods))];
         let warnings = outdated::describe(outdated::find(&entries, &pods), &controllers);
         let warning = warnings.get("StatefulSet shop/db");
-        assert_eq!(
-            warning.and_then(|it| it.get(it.find('`')?..=it.rfind('`')?)),
-            expected,
-            "{warning:?}"
-        );
+        assert_eq!(warning.and_then(|it| it.get(it.find('`')?..)), expected, "{warning:?}");
     }
 }

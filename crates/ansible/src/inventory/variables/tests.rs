@@ -329,4 +329,18 @@ fn templates_that_need_facts_are_checked_with_them() {
             && !missing.contains("ens19"),
         "{missing}"
     );
+    vars.set("flannel_iface", Var::Plain(json!("ens18")));
+    let config = &complete(&Engine::new(), &vars).unwrap().vars["config"];
+    assert_eq!(config, &Var::Plain(json!({ "node-ip": ["10.0.0.1"] })));
+
+    let on_interface = |name: &str| {
+        let text = format!("extra_server_args: --node-ip {{{{ ansible_{name}.address }}}}");
+        let mut vars = resolve_valid(&k3s(&text)).host("s1").unwrap().vars.clone();
+        vars.set("ansible_interfaces", Var::Plain(json!(["ens18", "lo", "veth1"])));
+        vars.set("ansible_ens18", Var::Plain(json!({ "address": "10.0.0.1" })));
+        complete(&Engine::new(), &vars)
+    };
+    let missing = report(&on_interface("eth1").unwrap_err());
+    assert!(missing.contains("use one of the host's: ens18. "), "{missing}");
+    assert_eq!(&on_interface("ens18").unwrap().vars["config"], config);
 }
