@@ -1,9 +1,10 @@
 # Removes the files of helper.yml, stop.yml and plays/prepare-hosts.yml from a host whose node has stopped.
 
-- name: Stop the service that lifts the cordons
+- name: Stop the services that lift the cordons and mount the disk of the snapshots
   service:
-    name: k3sup-resume
+    name: "{{ item }}"
     state: stopped
+  loop: [k3sup-resume, k3sup-mount-snapshots]
   failed_when: false
 - name: Remove the files that support the node
   file:

@@ -40,9 +40,7 @@
         | rejectattr('resume_service', 'failed') | map(attribute='inventory_hostname') | first | default('')
     - name: Report pods that were not ended at the end
       set_fact:
-        k3sup_stop_failure: >-
-          the applications were not stopped before their nodes, so their pods got only a signal:
-          {{ ending.stderr | default(ending.msg, true) }}. After `k3sup-rs start`, check their data
+        k3sup_ending_failure: "{{ ending.stderr | default(ending.msg, true) }}"
       when: ending is failed
     - name: Name the pods that are still running
       debug:
@@ -61,9 +59,7 @@
           register: k3sup_stopped
         - name: Report pods that no API server could end
           set_fact:
-            k3sup_stop_failure: >-
-              no API server responded, so the applications were not stopped before their nodes, and their pods got only a
-              signal. After `k3sup-rs start`, check their data
+            k3sup_ending_failure: no API server responded
           when: k3sup_stopped is changed and k3sup_node.has_api and k3sup_api_servers | default([]) | length == 0
         - name: Stop the remaining containers
           command:
@@ -75,7 +71,13 @@
           debug:
             msg: >-
               these programs had not ended {{ k3sup_setting('stop_timeout') }} s after SIGTERM, and were killed:
-              {{ stopping.stdout_lines | unique | join(', ') }}. Check their data after the next start, and raise `stop_timeout`
+              {{ stopping.stdout_lines | unique | join(', ') }}. Check their data after the next start{{ advice if pods_were_ended | bool else '' }}
+          vars:
+            advice: ", and raise `stop_timeout`"
+            # Otherwise their `preStop` hooks have not run, for which more time is no substitute.
+            pods_were_ended: >-
+              {{ 0 in groups.servers | map('extract', hostvars) | selectattr('ending', 'defined')
+              | map(attribute='ending') | selectattr('rc', 'defined') | map(attribute='rc') | list }}
           when: stopping.stdout | default('') | length > 0
         # A disk may be swapped while the cluster is stopped.
         - name: Let the next start wait for the node's disks
@@ -84,6 +86,12 @@
             state: absent
           loop: [passed, waiting]
           when: not ansible_facts.lab_root
+        - name: End the attempts to mount the disk of the snapshots
+          service:
+            name: k3sup-mount-snapshots
+            state: stopped
+          failed_when: false
+          when: role == 'server'
         # A host that never got its node has nothing to enable.
         - name: Let the node start at the next boot
           service:
@@ -116,5 +124,9 @@
       when: k3sup_power_off and not ansible_facts.lab_root
     - name: Report what has not stopped properly
       fail:
-        msg: "{{ k3sup_stop_failure }}"
-      when: k3sup_stop_failure is defined
+        msg: "{{ k3sup_stop_failure | default(pods_failure) }}"
+      vars:
+        pods_failure: >-
+          the applications were not stopped before their nodes, so their pods got only a signal:
+          {{ k3sup_ending_failure | default('') }}. After `k3sup-rs start`, check their data
+      when: k3sup_stop_failure is defined or k3sup_ending_failure is defined

@@ -393,17 +393,25 @@ impl Site {
     }
 
     fn stop_without_an_api(&mut self) {
-        for host in &SERVERS[1..] {
-            self.cluster.fleet.on(host, "systemctl stop k3sup");
-        }
         let fleet = &self.cluster.fleet;
+        let boot_without_the_disk = "umount /mnt/backup; mv /srv/disk /srv/unplugged; rm /run/k3sup-mounts-passed; systemctl restart k3sup";
+        fleet.on("server3", boot_without_the_disk);
+        for host in &SERVERS[1..] {
+            fleet.on(host, "systemctl stop k3sup");
+        }
         wait_for("the loss of the API", || {
             let status = shown(&fleet.run(&["status", "-i", &fleet.inventory()]));
             status.contains("no leader").then_some(())
         });
-        let stop = "stop --yes -e stop_timeout=1";
-        expect(&mut self.cluster, stop, 2, "the applications were not stopped before their nodes");
-        expect(&mut self.cluster, stop, 0, "no snapshot is saved");
+        let attempts = "systemctl is-active k3sup-mount-snapshots || true";
+        assert_eq!(fleet.on("server3", attempts), "active");
+        let (code, output) = self.cluster.run("stop", &["--yes", "-e", "stop_timeout=1"]);
+        assert_eq!(code, Some(2), "{output}");
+        for text in ["the applications were not stopped before their nodes", "were killed"] {
+            assert!(output.contains(text) && !output.contains("raise `stop_timeout`"), "{output}");
+        }
+        assert_eq!(self.cluster.fleet.on("server3", attempts), "inactive");
+        expect(&mut self.cluster, "stop --yes", 0, "no snapshot is saved");
     }
 
     fn stop_and_return(&mut self) {
