@@ -114,6 +114,10 @@ impl Bucket {
         Path::from(format!("{}/{name}", self.folder))
     }
 
+    fn metadata_key(&self, name: &str) -> Path {
+        self.key(&format!("{METADATA}/{name}"))
+    }
+
     fn folder_url(&self) -> String {
         format!("s3://{}/{}", self.name, self.folder)
     }
@@ -151,6 +155,11 @@ impl Bucket {
         let store_error = |error| self.bucket_error("store", &error);
         let key = self.key(&view.name);
         let mut file = File::open(file)?;
+        // A snapshot without its metadata could be taken for one of another cluster in the same folder.
+        self.store
+            .put(&self.metadata_key(&view.name), metadata_json.into())
+            .await
+            .map_err(store_error)?;
         if view.bytes <= PART_BYTES as u64 {
             let mut content = Vec::new();
             file.take(view.bytes + 1).read_to_end(&mut content)?;
@@ -179,12 +188,7 @@ impl Bucket {
                 format!("the uploaded object has {} of {} bytes", object_meta.size, view.bytes);
             return Err(S3Error::Failed { action: "store", place: self.folder_url(), reason });
         }
-        let metadata_key = self.key(&format!("{METADATA}/{}", view.name));
-        self.store
-            .put(&metadata_key, PutPayload::from(metadata_json))
-            .await
-            .map(drop)
-            .map_err(store_error)
+        Ok(())
     }
 
     /// Lists the snapshots, sorted by name.
@@ -209,7 +213,9 @@ impl Bucket {
                 })
             });
             let views = futures::stream::iter(snapshots).map(|view| self.with_metadata(view));
-            let mut views: Vec<SnapshotView> = views.buffered(8).collect().await;
+            let views = views.buffered(8).try_filter_map(async |view| Ok(view)).try_collect().await;
+            let mut views: Vec<SnapshotView> =
+                views.map_err(|error| self.bucket_error("list", &error))?;
             views.sort_by(|one, other| one.name.cmp(&other.name));
             Ok(views)
         };
@@ -233,19 +239,30 @@ impl Bucket {
         self.with_timeout("list snapshots", operation).await
     }
 
-    /// Adds the metadata that was stored with the snapshot.
-    async fn with_metadata(&self, mut view: SnapshotView) -> SnapshotView {
-        let fetch_metadata = async {
-            let key = self.key(&format!("{METADATA}/{}", view.name));
-            let bytes = self.store.get(&key).await.ok()?.bytes().await.ok()?;
-            serde_json::from_slice::<SnapshotView>(&bytes).ok()
-        };
-        if let Some(metadata) =
-            fetch_metadata.await.filter(|metadata| view.matches_record(metadata))
-        {
-            view.complete(metadata);
+    /// Adds the metadata that was stored with the snapshot. Returns `None` if it was removed since the listing.
+    async fn with_metadata(
+        &self,
+        mut view: SnapshotView,
+    ) -> object_store::Result<Option<SnapshotView>> {
+        let key = self.metadata_key(&view.name);
+        match async { self.store.get(&key).await?.bytes().await }.await {
+            Ok(bytes) => {
+                let metadata = serde_json::from_slice(&bytes).ok();
+                if let Some(metadata) = metadata.filter(|it| view.matches_record(it)) {
+                    view.complete(metadata);
+                }
+            }
+            Err(object_store::Error::NotFound { .. }) => {
+                let object = self.store.head(&self.key(&view.name)).await;
+                if matches!(object, Err(object_store::Error::NotFound { .. })) {
+                    return Ok(None);
+                }
+            }
+            // Keys that may only write and list are enough for backups.
+            Err(object_store::Error::PermissionDenied { .. }) => {}
+            Err(error) => return Err(error),
         }
-        view
+        Ok(Some(view))
     }
 
     /// Downloads a snapshot into `file`, which must not exist and is created with a private mode.
@@ -289,7 +306,7 @@ impl Bucket {
     /// On failure, the snapshot may still exist.
     pub async fn remove(&self, name: &str) -> Result<(), S3Error> {
         let operation = async {
-            for key in [self.key(name), self.key(&format!("{METADATA}/{name}"))] {
+            for key in [self.key(name), self.metadata_key(name)] {
                 match self.store.delete(&key).await {
                     Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
                     Err(error) => return Err(self.bucket_error("remove", &error)),
@@ -303,7 +320,7 @@ impl Bucket {
     /// Returns the small object `name` among the metadata, if it exists.
     #[doc(hidden)]
     pub async fn read_marker(&self, name: &str) -> Result<Option<String>, S3Error> {
-        let key = self.key(&format!("{METADATA}/{name}"));
+        let key = self.metadata_key(name);
         let operation = async {
             match async { self.store.get(&key).await?.bytes().await }.await {
                 Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
@@ -317,7 +334,7 @@ impl Bucket {
     /// Stores such an object. [`Self::remove`] deletes it.
     #[doc(hidden)]
     pub async fn write_marker(&self, name: &str, text: &str) -> Result<(), S3Error> {
-        let key = self.key(&format!("{METADATA}/{name}"));
+        let key = self.metadata_key(name);
         let operation = async {
             let result = self.store.put(&key, text.to_owned().into()).await;
             result.map(drop).map_err(|error| self.bucket_error("store", &error))
