@@ -81,6 +81,7 @@ pub struct PlaybookRun<'a> {
     listener: Option<EventListener>,
     text: Option<String>,
     is_validation: bool,
+    keeps_sessions: bool,
 }
 
 impl<'a> PlaybookRun<'a> {
@@ -103,6 +104,7 @@ impl<'a> PlaybookRun<'a> {
             listener: None,
             text: None,
             is_validation: false,
+            keeps_sessions: false,
         }
     }
 
@@ -153,6 +155,11 @@ impl<'a> PlaybookRun<'a> {
         Self { is_validation: true, ..self }
     }
 
+    /// Declares that the caller uses [`PlaybookOutcome::reach`] at once, so that it needs no new login.
+    pub(crate) fn keeping_sessions(self) -> Self {
+        Self { keeps_sessions: true, ..self }
+    }
+
     /// Runs the playbook and applies [`ensure_success`] to its summary.
     pub async fn run_to_success(self, context: &Context) -> Result<PlaybookOutcome, Failure> {
         let outcome = self.run(context).await?;
@@ -175,6 +182,7 @@ impl<'a> PlaybookRun<'a> {
             listener,
             text,
             is_validation,
+            keeps_sessions,
         } = self;
         let options = &context.options;
         let inventory = inventory.map_or_else(|| context.inventory_for(purpose), Ok)?;
@@ -197,6 +205,7 @@ impl<'a> PlaybookRun<'a> {
             sink.event(&Event::Warning { message });
         }
         let connector = context.starting_connector(&inventory, connection_events(sink.clone()))?;
+        let connector = if keeps_sessions { connector.keeping_sessions() } else { connector };
         // `stamp` is the run's start time in seconds since the Unix epoch.
         let (id, stamp) = journal::new_run_id();
         let journal = (!options.check)

@@ -35,15 +35,15 @@ pub enum ClientCredentials {
 pub async fn up(context: &Context) -> Result<UpOutcome, Failure> {
     let inventory = context.inventory()?;
     Box::pin(s3_checks::before_up(context, &inventory)).await?;
-    let outcome =
-        match PlaybookRun::new(PLAYBOOK, Purpose::Up).on(inventory.clone()).run(context).await {
-            Err(failure) if failure.code == ExitCode::HostFailed && !context.options.check => {
-                // The advice for an application that does not serve needs the kubeconfig of a new cluster.
-                drop(Box::pin(store_after_failure(context, inventory)).await);
-                return Err(failure);
-            }
-            outcome => outcome?,
-        };
+    let run = PlaybookRun::new(PLAYBOOK, Purpose::Up).on(inventory.clone()).keeping_sessions();
+    let outcome = match run.run(context).await {
+        Err(failure) if failure.code == ExitCode::HostFailed && !context.options.check => {
+            // The advice for an application that does not serve needs the kubeconfig of a new cluster.
+            drop(Box::pin(store_after_failure(context, inventory)).await);
+            return Err(failure);
+        }
+        outcome => outcome?,
+    };
     ensure_success(&outcome.summary, context.options.check)?;
     let credentials = if context.options.check {
         None

@@ -264,8 +264,14 @@ async fn run<'a>(
     if let Some(cache) = &fact_cache {
         run.save_facts(cache);
     }
+    let was_locked = !run.lock.paths(&run.hosts).is_empty();
     run.lock.release(&run.context, &mut run.hosts).await;
-    run.finish(result, started_at)
+    let summary = run.finish(result, started_at);
+    // A run with changes may have altered what a new login would get.
+    for host in run.hosts.iter_mut().filter(|host| host.is_server() && !was_locked) {
+        host.give_back_sessions(&run.context);
+    }
+    summary
 }
 
 impl<'a> Run<'a> {

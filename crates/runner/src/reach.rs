@@ -23,6 +23,7 @@ use k3sup_rs_ssh::{
     Become, BecomeCommand, Binaries, ConnectOptions, Connection, Executor, Method, Progress,
     RemoteError, Route, Session, Target, Tunnel,
 };
+use parking_lot::Mutex;
 
 use super::context::Connector;
 use crate::hosts::fleet::{Fleet, FleetHost};
@@ -108,7 +109,12 @@ pub struct InventoryConnector {
     /// The lab hosts that stay stopped despite `start_labs`.
     left_out: Vec<String>,
     on_progress: ProgressCallback,
+    /// The sessions that a run has given back, if they are kept.
+    idle_sessions: Option<Mutex<IdleSessions>>,
 }
+
+/// Open sessions, by their host and their `become_user`.
+type IdleSessions = BTreeMap<(String, Option<String>), Box<dyn Session>>;
 
 impl InventoryConnector {
     /// Creates a connector for all hosts of `inventory`. `start_labs` controls whether stopped lab
@@ -144,6 +150,7 @@ impl InventoryConnector {
             start_labs,
             left_out: Vec::new(),
             on_progress,
+            idle_sessions: None,
         }
     }
 
@@ -162,6 +169,14 @@ impl InventoryConnector {
         Self { left_out: names.to_vec(), ..self }
     }
 
+    /// Lets [`Self::session`] return the sessions of a run without changes, which saves a login. Nothing checks
+    /// that they are still open, so they must be used at once.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keeping_sessions(self) -> Self {
+        Self { idle_sessions: Some(Mutex::default()), ..self }
+    }
+
     /// Opens a session on the host `name`, as `become_user` if given.
     ///
     /// # Errors
@@ -171,6 +186,10 @@ impl InventoryConnector {
         name: &str,
         become_user: Option<&str>,
     ) -> Result<Box<dyn Session>, RemoteError> {
+        let key = (name.to_owned(), become_user.map(str::to_owned));
+        if let Some(session) = self.idle_sessions.as_ref().and_then(|it| it.lock().remove(&key)) {
+            return Ok(session);
+        }
         match self.hosts.get(name).zip(self.vars.get(name)) {
             Some((access, vars)) => {
                 self.session_at(name, access.clone()?, vars, become_user, &self.options).await
@@ -256,6 +275,12 @@ impl Connector for InventoryConnector {
             self.session_at(&host.name, access, &host.connection_vars(), become_user, &options)
                 .await
         })
+    }
+
+    fn give_back(&self, host: &str, become_user: Option<String>, session: Box<dyn Session>) {
+        if let Some(sessions) = &self.idle_sessions {
+            sessions.lock().insert((host.to_owned(), become_user), session);
+        }
     }
 }
 

@@ -591,6 +591,15 @@ impl HostRun {
         self.sessions.clear();
     }
 
+    /// Hands the sessions with the inventory's own login to the connector.
+    pub(crate) fn give_back_sessions(&mut self, context: &RunContext<'_>) {
+        if self.fleet.login.is_empty() {
+            for (user, session) in std::mem::take(&mut self.sessions) {
+                context.connector.give_back(&self.fleet.name, user, session);
+            }
+        }
+    }
+
     /// Returns the total round trips of the open sessions.
     pub(crate) fn round_trips(&self) -> u64 {
         self.sessions.values().map(|session| session.round_trips()).sum()
