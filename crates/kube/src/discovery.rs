@@ -42,8 +42,10 @@ impl ObjectName {
 
     /// Returns whether both name one object, in whichever version.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
-        (self.group(), &self.kind, &self.name, self.effective_namespace())
-            == (other.group(), &other.kind, &other.name, other.effective_namespace())
+        // Lists of objects are searched with this, and the name alone rules out nearly all.
+        self.name == other.name
+            && (self.group(), &self.kind, self.effective_namespace())
+                == (other.group(), &other.kind, other.effective_namespace())
     }
 
     /// Returns `Kind namespace/name`, for an object that has a namespace.
