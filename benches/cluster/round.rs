@@ -7,11 +7,13 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::cluster::{Cluster, HOSTS, application};
+use crate::statistics::median;
 use crate::support::kubernetes::VERSION;
 use crate::{kubeadm, virtual_ip};
 
 const SETTLING_TIME: Duration = Duration::from_secs(15);
 const IDLE_TIME: Duration = Duration::from_secs(20);
+const UNCHANGED_RUNS: usize = 7;
 
 /// The names and values of measurements.
 pub(crate) type Figures = Vec<(&'static str, f64)>;
@@ -111,11 +113,13 @@ pub(crate) fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
     started_at.elapsed().as_secs_f64()
 }
 
+/// Returns the median of several runs, because a second of other work would double a single one.
 fn unchanged_up(cluster: &Cluster) -> f64 {
-    seconds(|| {
+    let run = || {
         let output = cluster.fleet.ok("up", &[]);
         assert_eq!(output.matches("changed=0 ").count(), 3, "{output}");
-    })
+    };
+    median((0..UNCHANGED_RUNS).map(|_| seconds(run)))
 }
 
 /// Returns the mean CPU use of the servers' processes of this name, in percent of a core.
