@@ -119,10 +119,7 @@ impl<'a> NextRevision<'a> {
 
     /// Returns the objects that [`Self::deploy`] would apply.
     pub(super) async fn render(&mut self) -> Result<Vec<Json>, ApiError> {
-        let output = match self.run(&["--dry-run=server"]).await {
-            Ok(output) => output,
-            Err(error) => return Err(explained(error, Box::pin(self.conflict_remedy()).await)),
-        };
+        let output = self.run(&["--dry-run=server"]).await?;
         // Messages about the download may precede the result.
         let result = output.lines().rev().find_map(|line| serde_json::from_str::<Json>(line).ok());
         let result = result.ok_or_else(|| ApiError::other("Helm's dry run printed no release"))?;
@@ -185,7 +182,10 @@ impl<'a> NextRevision<'a> {
 
     async fn run(&mut self, options: &[&str]) -> Result<String, ApiError> {
         let arguments = [&self.arguments, options, &[self.labels.as_str()]].concat();
-        let Output { stdout, warnings } = self.helm.install(&self.release, &arguments).await?;
+        let Output { stdout, warnings } = match self.helm.install(&self.release, &arguments).await {
+            Ok(output) => output,
+            Err(error) => return Err(explained(error, Box::pin(self.conflict_remedy()).await)),
+        };
         for warning in warnings {
             self.warn(&warning);
         }
