@@ -155,14 +155,13 @@ impl Bucket {
         let store_error = |error| self.bucket_error("store", &error);
         let key = self.key(&view.name);
         let mut file = File::open(file)?;
-        // A snapshot without its metadata could be taken for one of another cluster in the same folder.
-        self.store
-            .put(&self.metadata_key(&view.name), metadata_json.into())
-            .await
-            .map_err(store_error)?;
+        // This precedes the request that makes the snapshot appear, because only the metadata names its cluster.
+        let metadata_key = self.metadata_key(&view.name);
+        let store_metadata = async { self.store.put(&metadata_key, metadata_json.into()).await };
         if view.bytes <= PART_BYTES as u64 {
             let mut content = Vec::new();
             file.take(view.bytes + 1).read_to_end(&mut content)?;
+            store_metadata.await.map_err(store_error)?;
             self.store.put(&key, PutPayload::from(content)).await.map_err(store_error)?;
         } else {
             let upload = parts.insert(self.store.put_multipart(&key).await.map_err(store_error)?);
@@ -179,6 +178,7 @@ impl Bucket {
                 sending.push(upload.put_part(PutPayload::from(part)));
             }
             sending.try_collect::<()>().await.map_err(store_error)?;
+            store_metadata.await.map_err(store_error)?;
             upload.complete().await.map_err(store_error)?;
             *parts = None;
         }
