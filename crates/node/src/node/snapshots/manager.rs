@@ -14,7 +14,7 @@ use k3sup_rs_cluster::snapshots::{
     expired_snapshots,
 };
 use k3sup_rs_core::error::chain;
-use k3sup_rs_core::fs::{create_private_dir, parent, remove_file, sync_dir};
+use k3sup_rs_core::fs::{create_private_dir, fstab, parent, remove_file, sync_dir};
 use k3sup_rs_store::raft::api::RaftStatus;
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::ClusterId;
@@ -87,6 +87,17 @@ pub struct SnapshotOutcome {
     pub deleted: Vec<String>,
     /// Non-fatal problems.
     pub problems: Vec<String>,
+}
+
+/// Fails if `dir` belongs on a disk that is not mounted. The next mount would hide its snapshots.
+fn require_mount(dir: &Path) -> io::Result<()> {
+    let [table, mounts] = ["/etc/fstab", "/proc/mounts"]
+        .map(|path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned());
+    let Some(point) = fstab::missing_mount(&table, &mounts, dir) else { return Ok(()) };
+    Err(io::Error::other(format!(
+        "the snapshot directory is below {}, which /etc/fstab lists but is not mounted; mount it, or change etcd-snapshot-dir",
+        point.display()
+    )))
 }
 
 /// The snapshot manager of a server.
@@ -245,6 +256,9 @@ impl SnapshotManager {
             }
             Some(dir) => Ok(dir.clone()),
             None => {
+                if self.config.dir.is_some() && !self.dir.exists() {
+                    require_mount(&self.dir)?;
+                }
                 create_private_dir(&self.dir)?;
                 Ok(self.dir.clone())
             }
