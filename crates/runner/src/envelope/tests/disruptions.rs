@@ -163,7 +163,7 @@ fn an_agent_is_not_rebooted_by_a_run_that_has_lost_its_lock() {
     project.world().loses_locks_in_a_drain = false;
     assert!(project.completes(Command::Reboot), "{:#?}", project.screen.warnings);
     assert_eq!(project.take_started(), BTreeSet::from(["a1".to_owned()]));
-    assert!(project.world().application.as_ref().unwrap().drained.is_empty());
+    project.assert_unharmed("the second run");
 }
 
 #[test]
