@@ -6,10 +6,11 @@ use super::clock::QUICK_BOOT;
 use super::qemu::{NAME, VirtualMachine, run};
 use crate::built_in_kubernetes::cluster::{Cluster, HOSTS};
 use crate::built_in_kubernetes::repositories::create_claim;
-use crate::built_in_kubernetes::volumes::{configure, expect};
+use crate::built_in_kubernetes::volumes::configure;
 use crate::k3s;
 use crate::pods::IMAGE;
 use crate::support::kubernetes::VERSION;
+use crate::support::shown;
 
 /// Boots the machine in permissive mode.
 fn boot(cluster: &mut Cluster) -> VirtualMachine {
@@ -23,9 +24,15 @@ fn boot(cluster: &mut Cluster) -> VirtualMachine {
 fn manual_the_built_in_node_is_refused_until_the_advice_is_followed() {
     let (machine, mut cluster);
     cluster = Cluster::boot(VERSION, &HOSTS[..1]);
+    // With two nodes, that application's budget would forbid the drain.
+    cluster.fleet.common = cluster.fleet.common.replace("[web.yaml]", "[]");
     machine = boot(&mut cluster);
     run(&cluster.fleet, "setenforce 1");
-    expect(&mut cluster, "up --yes", 6, "`setenforce 0`");
+    // The fleet would add `--force` to an `up` that it is given.
+    let arguments = ["up", "--yes", "-i", &cluster.fleet.inventory()];
+    let output = cluster.fleet.command(&[]).args(arguments).output().unwrap();
+    let text = shown(&output);
+    assert!(output.status.code() == Some(6) && text.contains("`setenforce 0`"), "{text}");
     run(&cluster.fleet, "test ! -e /var/lib/k3sup; setenforce 0");
     pods_run_and_a_volume_keeps_its_labels(&mut cluster);
     drop(machine);
