@@ -78,21 +78,16 @@ impl LocalFiles {
         if size <= IN_MEMORY_BYTES_MAX {
             return fs::read(path).map(LocalContent::Short);
         }
-        self.reference(path, size).map(LocalContent::Long)
-    }
-
-    /// Returns what is needed to upload a file of `size` bytes.
-    pub(crate) fn reference(&self, path: &Path, size: u64) -> io::Result<LocalFile> {
         let slot = Arc::clone(self.large_files.lock().entry(path.to_owned()).or_default());
         // Concurrent callers wait here while the file is hashed.
         let mut cached = slot.lock();
         if let Some(file) = cached.as_ref().filter(|file| file.size == size) {
-            return Ok(file.clone());
+            return Ok(LocalContent::Long(file.clone()));
         }
         let sha256 = k3sup_rs_ssh::hashes().hash(path).map_err(io::Error::other)?;
         let file =
             LocalFile { path: std::path::absolute(path)?.to_string_lossy().into(), sha256, size };
         *cached = Some(file.clone());
-        Ok(file)
+        Ok(LocalContent::Long(file))
     }
 }

@@ -34,9 +34,6 @@ const SYNTAX_ARGUMENTS: [&str; 9] = [
     "comment_end_string",
 ];
 
-/// The size up to which a built-in task keeps the content of a file. Diffs need less.
-const REHASHED_BYTES_MAX: u64 = 256 * 1024;
-
 pub(super) type ContentResult = Result<(), Box<ItemOutcome>>;
 
 pub(super) fn failed_outcome(reason: String) -> Box<ItemOutcome> {
@@ -86,11 +83,7 @@ pub(crate) fn content(
     };
     match (name, text("src").filter(|src| !src.is_empty())) {
         ("template", Some(src)) => supply_template(context, step, vars, input, &src),
-        ("copy", Some(src)) if !remote => {
-            supply(input, &src)?;
-            hash_once(context, &src, input);
-            supply_sha1(input)
-        }
+        ("copy", Some(src)) if !remote => supply(input, &src).and_then(|()| supply_sha1(input)),
         ("unarchive", Some(src))
             if !remote && bool_arg("copy") != Some(false) && !src.contains("://") =>
         {
@@ -201,19 +194,6 @@ pub(super) fn decrypt(
     let control_node = vars.outside().ok_or_else(|| "no vault password was given".to_owned());
     let plain = control_node.and_then(|control_node| control_node.open_vault_bytes(encrypted));
     plain.map_err(|error| failed_outcome(format!("cannot decrypt {name}: {error}")))
-}
-
-/// Replaces the content of a built-in task's file that is large, such as an image archive, by a
-/// reference. Every plan of every host would otherwise hash the content again.
-fn hash_once(context: &RunContext<'_>, src: &str, input: &mut ModuleInput) {
-    let (path, size) = (Path::new(src), input.content.as_ref().map_or(0, |it| it.len() as u64));
-    let is_eligible = !input.ones_own && input.secrets.is_empty() && path.is_absolute();
-    if is_eligible
-        && size > REHASHED_BYTES_MAX
-        && let Ok(file) = context.library.files.reference(path, size)
-    {
-        (input.content, input.local) = (None, Some(file));
-    }
 }
 
 /// Supplies the checksum of a large file, if the task has a use for it.
