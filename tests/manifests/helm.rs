@@ -133,16 +133,28 @@ pub(super) fn the_advice_for_an_object_of_another_release_works(lab: &Lab) {
 
     let output = run(&[entry("name: old", "edge")], 2);
     assert_contains(&output, "change the values of old so that it leaves out or renames");
-    assert_contains(&output, "give it `name: edge`, `namespace: default` and `adopt: true`");
+    assert_contains(
+        &output,
+        "default/edge, give old `name: edge`, `namespace: default` and `adopt: true`",
+    );
     let adopted = entry("name: edge, namespace: default, adopt: true", "edge");
-    run(&[adopted, entry("name: old", "other")], 0);
+    let old = entry("name: old", "other");
+    run(&[adopted.clone(), old.clone()], 0);
     assert_eq!([owner_of("edge"), owner_of("other")], ["edge", "old"]);
 
-    let successor = [entry("name: new", "other")];
-    assert_contains(&run(&successor, 2), "remove old from `charts`, and comment out new");
-    run(&[], 0);
-    run(&successor, 0);
-    assert_eq!(owner_of("other"), "new");
+    let output = run(&[adopted.clone(), entry("name: old", "edge")], 2);
+    assert_contains(&output, "change the values of old");
+    assert!(!output.contains("meant to replace"), "{output}");
+
+    write_chart(lab, "next", &class.replace("metadata: {", "metadata: {labels: {chart: next}, "));
+    let successor = |keys| entry(keys, "edge").replace("chart: edge", "chart: next");
+    let output = run(&[adopted, old.clone(), successor("name: new")], 2);
+    assert_contains(
+        &output,
+        "remove edge from `charts`; then give new `name: edge`, `namespace: default` and `adopt: true`",
+    );
+    run(&[old, successor("name: edge, namespace: default, adopt: true")], 0);
+    assert_eq!(get(lab, "priorityclass edge")["metadata"]["labels"]["chart"], "next");
 }
 
 pub(super) fn errors_have_a_remedy(lab: &Lab) {

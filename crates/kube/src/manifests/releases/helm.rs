@@ -26,7 +26,7 @@ const RUN_FILE: &str = "executor.pid";
 
 /// The exclusive use of the server's Helm.
 pub(super) struct Helm<'a> {
-    set: &'a HelmReleaseSet,
+    pub(super) set: &'a HelmReleaseSet,
     /// The directory for Helm's cache and for a chart from the control node.
     work_dir: PathBuf,
     hook_timeout: Duration,

@@ -211,7 +211,7 @@ impl<'a> NextRevision<'a> {
                     return Some(move_into(&release, &name));
                 }
                 Some((_, live)) if !is_part_of(&live, &release) => {
-                    return self.shared_object_remedy(&name, &live).await;
+                    return Some(self.shared_object_remedy(&name, &live));
                 }
                 _ => {}
             }
@@ -220,37 +220,26 @@ impl<'a> NextRevision<'a> {
     }
 
     /// Returns the advice for the `live` object `name`, which is a part of another release.
-    async fn shared_object_remedy(&self, name: &ObjectName, live: &Json) -> Option<Remedy> {
-        let (entry, other) = (&self.release.name, annotation(live, HELM_RELEASE));
-        let namespace = annotation(live, HELM_NAMESPACE);
-        let owner = ObjectName {
-            name: other.to_owned(),
-            namespace: namespace.to_owned(),
-            ..name_of(&self.release)
-        };
-        let keep = Remedy::manual(format!(
+    fn shared_object_remedy(&self, name: &ObjectName, live: &Json) -> Remedy {
+        let entry = &self.release.name;
+        let avoid = Remedy::manual(format!(
             "change the values of {entry} so that it leaves out or renames {name}"
         ))
-        .to(&format!("keep the release {namespace}/{other} beside it"))
         .then(Remedy::up());
-        let replace = if History::read(self.client, &owner).await.ok()?.is_ours() {
-            // Without its entry, a release that is installed already would be uninstalled too.
-            let (undo, repeat) = if self.is_upgrade() {
-                (format!("undo the edit of {entry}"), "repeat the edit")
-            } else {
-                (format!("comment out {entry}"), "restore that entry")
-            };
-            Remedy::manual(format!("remove {other} from `charts`, and {undo}"))
-                .to("replace that release, with an interruption")
-                .then(Remedy::up().which(&format!("uninstalls {other}")))
-                .then(Remedy::manual(repeat))
-        } else {
-            Remedy::manual(format!(
-                "give it `name: {other}`, `namespace: {namespace}` and `adopt: true`"
-            ))
-            .when("the entry is meant for that release")
-        };
-        Some(keep.or(replace.then(Remedy::up())))
+        // An installed release cannot take another name.
+        if self.is_upgrade() {
+            return avoid;
+        }
+        // Unlike an uninstallation, an upgrade of the other release works whoever has installed it, and keeps its data.
+        let (other, namespace) = (annotation(live, HELM_RELEASE), annotation(live, HELM_NAMESPACE));
+        let has_entry = self.helm.set.releases.iter().any(|it| is_part_of(live, &name_of(it)));
+        let removal = has_entry.then(|| Remedy::manual(format!("remove {other} from `charts`")));
+        let rename =
+            format!("give {entry} `name: {other}`, `namespace: {namespace}` and `adopt: true`");
+        let replace = removal.unwrap_or_default().then(Remedy::manual(rename)).then(Remedy::up());
+        avoid
+            .or(replace
+                .when(&format!("{entry} is meant to replace the release {namespace}/{other}")))
     }
 }
 
