@@ -1,6 +1,7 @@
 //! The lifecycle of a cluster on real hosts, from `up` to `reset`.
 
 use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
 
 use crate::fleet::{Fleet, MachineSpec};
 use crate::host_settings::agents_get_their_kernel_settings;
@@ -71,7 +72,15 @@ fn comes_up(fleet: &Fleet) {
     let first = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(first.contains("RECAP"), "{first}");
     fleet.wait_ready(4);
+    // The hosts' clock is this machine's, and the test's own logins start after the run.
+    let now = || UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+    let started_at = now();
     let second = fleet.ok("up", &["--yes", "-vvv"]);
+    let period = format!("--since @{started_at:.3} --until @{:.3}", now());
+    for host in SERVERS {
+        let log = fleet.on(host, &format!("journalctl --sync; journalctl -q -t sshd {period}"));
+        assert_eq!(log.matches("Accepted publickey").count(), 1, "{log}");
+    }
     assert_eq!(unchanged(&second), 5, "{second}");
     fleet.etcdctl("put greeting hello");
     for (host, unit) in [("server1", "k3sup"), ("agent1", "k3sup-agent")] {

@@ -45,6 +45,8 @@ pub(super) struct FakeWorld {
     pub(super) distribution: Distribution,
     /// The hosts whose node was started, in order.
     pub(super) started: Vec<String>,
+    /// The hosts whose sessions a run has given back.
+    pub(super) returned_sessions: Vec<String>,
     /// The servers whose API server fails until their node is started.
     pub(super) broken_apis: Vec<String>,
     pub(super) application: Option<FakeApplication>,
@@ -493,6 +495,10 @@ fn unreachable_error(what: &str) -> RemoteError {
 impl Connector for FakeConnector {
     fn sleep(&self, _: std::time::Duration) -> BoxFuture<'_, ()> {
         Box::pin(async {})
+    }
+
+    fn give_back(&self, host: &str, _: Option<String>, _: Box<dyn Session>) {
+        self.0.lock().returned_sessions.push(host.to_owned());
     }
 
     fn connect<'a>(

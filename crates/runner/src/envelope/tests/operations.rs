@@ -207,6 +207,17 @@ fn the_finished_hosts_of_a_stored_operation_are_read() {
 }
 
 #[test]
+fn only_a_run_without_changes_gives_its_sessions_back() {
+    let mut project = Project::running(Distribution::K3s, &["s1"], "{}");
+    for (settings, expected) in [("{}", true), ("config: {node-label: [a=b]}", false)] {
+        project.world().returned_sessions.clear();
+        project.write(SITE, settings);
+        project.up().unwrap();
+        assert_eq!(project.world().returned_sessions.contains(&"s1".to_owned()), expected);
+    }
+}
+
+#[test]
 fn the_snapshot_directory_is_not_created_below_a_missing_mount() {
     for distribution in DISTRIBUTIONS {
         let mut project = Project::running(distribution, &["s1"], "{}");
