@@ -17,7 +17,9 @@
   when: k3sup_snapshot_dir is not skipped and not k3sup_snapshot_dir.stat.exists
   vars:
     tables: "{{ k3sup_mount_tables.results | map(attribute='content', default='') | map('b64decode') | list }}"
-    unmounted: "{{ k3sup_snapshot_path | k3sup.missing_mount(tables[0], tables[1]) }}"
+    target: "{{ k3sup_snapshot_target.stdout_lines | first | default(k3sup_snapshot_path, true) }}"
+    declared: "{{ ([tables[0]] + k3sup_snapshot_target.stdout_lines[1:]) | join('\n') }}"
+    unmounted: "{{ target | k3sup.missing_mount(declared, tables[1]) }}"
   block:
     # An entry may hold the password of a network share.
     - name: Read the mounts
@@ -27,11 +29,23 @@
       register: k3sup_mount_tables
       failed_when: false
       no_log: true
+    - name: Resolve the links of the path, and list the mount units
+      k3sup_query:
+        argv:
+          - sh
+          - -c
+          - |
+            {% include 'mounts.sh.j2' %}
+
+            timeout 2 readlink -m -- "$0" 2>/dev/null || echo "$0"
+            unit_entries
+          - "{{ k3sup_snapshot_path }}"
+      register: k3sup_snapshot_target
     - name: Warn about the disk of the snapshot directory
       debug:
         msg: >-
-          warning: the snapshot directory {{ k3sup_snapshot_path }} is not created, because {{ unmounted }} is in /etc/fstab but
-          not mounted. Snapshots fail until you mount it and run `k3sup-rs up`
+          warning: the snapshot directory {{ k3sup_snapshot_path }} is not created, because {{ unmounted }} is not mounted.
+          Snapshots fail until you mount it and run `k3sup-rs up`
       when: unmounted is truthy
     - name: Create the snapshot directory
       file:

@@ -17,12 +17,9 @@
               - sh
               - -c
               - |
-                {
-                    cat /etc/fstab; echo
-                    grep -L -e '^Type=squashfs' -e '^Type=tmpfs' /etc/systemd/system/*.mount | while IFS= read -r unit; do
-                        sed -n 's/ *$//; s/ /\\040/g; s/^Where=/unit /p' "$unit"; echo
-                    done
-                } 2>/dev/null |
+                {% include 'mounts.sh.j2' %}
+
+                { cat /etc/fstab; echo; unit_entries; } 2>/dev/null |
                 awk '{ sub(/\/+$/, "", $2) } $1 !~ /^#/ && $2 ~ /^\/./ && $2 !~ /^\/(boot|efi|dev|proc|run|sys|tmp|usr)(\/|$)/ && $3 != "tmpfs" { print $2 }'
           register: k3sup_disks
         - name: Find the mounts that the node and its pods use

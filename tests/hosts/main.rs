@@ -30,6 +30,7 @@ mod k3s_shapes;
 mod k3s_upgrade;
 mod k3s_volumes;
 mod k3s_workloads;
+mod late_disks;
 mod lifecycle;
 mod machines;
 mod operations;

@@ -33,4 +33,11 @@ pub mod yaml;
 #[doc(hidden)]
 pub mod __private {
     pub use crate::advice::{Refusal, Remedy};
+
+    /// The mounts of this host.
+    pub mod local_mounts {
+        pub use crate::fs::local_mounts::{
+            DeclaredMount, MOUNT_TABLE, declared, missing_above, read_table, without_links,
+        };
+    }
 }

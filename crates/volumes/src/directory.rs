@@ -5,12 +5,11 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use k3sup_rs_core::__private::local_mounts::{self, MOUNT_TABLE, read_table, without_links};
 use k3sup_rs_core::digest::Sha256;
 use k3sup_rs_core::fs::{create_private_dir, fstab, parent, remove_dir_all, sync_dir};
 
 use crate::{Config, Result, at, attributes};
-
-pub(crate) const MOUNT_TABLE: &str = "/proc/self/mounts";
 
 /// The start of the names that a restore creates. They are inside a volume that is a mount point.
 pub(crate) const OWN_PREFIX: &str = ".k3sup-";
@@ -69,19 +68,17 @@ impl Directory {
 
     /// Returns the mount points inside the directory that are mounted.
     pub(crate) fn inner_mounts(&self) -> Vec<PathBuf> {
-        self.inner_points(MOUNT_TABLE)
-    }
-
-    /// Returns a mount point of `/etc/fstab` above or inside the directory that is not mounted.
-    pub(crate) fn missing_mount(&self) -> Option<PathBuf> {
-        let mut paths = [self.path.clone()].into_iter().chain(self.inner_points("/etc/fstab"));
-        paths.find_map(|it| missing_mount(&it))
-    }
-
-    fn inner_points(&self, table: &str) -> Vec<PathBuf> {
-        let mut points = fstab::mount_points(&read_table(table));
+        let mut points = fstab::mount_points(&read_table(MOUNT_TABLE));
         points.retain(|it| it.starts_with(&self.path) && *it != self.path);
         points
+    }
+
+    /// Returns a declared mount point above or inside the directory that is not mounted.
+    pub(crate) fn missing_mount(&self) -> Option<PathBuf> {
+        let points = local_mounts::declared().into_iter().map(|it| it.point);
+        let mut paths =
+            [self.path.clone()].into_iter().chain(points.filter(|it| it.starts_with(&self.path)));
+        paths.find_map(|it| Some(local_mounts::missing_above(&it)?.point))
     }
 
     /// Records that the directory has only a part of its files, until [`Self::finish_moving`].
@@ -235,29 +232,12 @@ fn below(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
-/// Returns a mount point of `/etc/fstab` that would hold `path`, but is not mounted.
-pub(crate) fn missing_mount(path: &Path) -> Option<PathBuf> {
-    fstab::missing_mount(&read_table("/etc/fstab"), &read_table(MOUNT_TABLE), path)
-}
-
 pub(crate) fn mount_tag(path: &Path) -> String {
     k3sup_rs_kube::escape(&path.to_string_lossy()).replace("%2F", "/")
 }
 
 pub(crate) fn device(path: &Path) -> Option<u64> {
     path.metadata().ok().map(|it| it.dev())
-}
-
-/// Resolves the part of `path` that exists. A broken link is an error.
-pub(crate) fn without_links(path: &Path) -> io::Result<PathBuf> {
-    match (path.symlink_metadata(), path.parent().zip(path.file_name())) {
-        (Err(_), Some((parent, name))) => Ok(without_links(parent)?.join(name)),
-        _ => path.canonicalize(),
-    }
-}
-
-pub(crate) fn read_table(path: &str) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
 /// Returns the application's entries of `directory`.

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_core::__private::local_mounts::without_links;
 use k3sup_rs_core::fs::parent;
 
-use crate::directory::{Directory, OWN_PREFIX, device, staged, without_links};
+use crate::directory::{Directory, OWN_PREFIX, device, staged};
 use crate::json::{items, text};
 use crate::restic::{Restic, TRANSFER_TIMEOUT};
 use crate::{Backup, Config, NodeState, Result, at, attributes, repository};

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use k3sup_rs_core::fs::fstab;
+use k3sup_rs_core::__private::local_mounts::{
+    self, DeclaredMount, MOUNT_TABLE, read_table, without_links,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::config::local_path;
-use crate::directory::{self, MOUNT_TABLE, read_table, without_links};
 use crate::restic::PATH;
 use crate::{Config, Result};
 
@@ -92,44 +93,31 @@ fn is_own_address(address: &IpAddr) -> bool {
     address.is_loopback() || source().is_ok_and(|it| it.ip() == *address)
 }
 
-fn missing_mount(config: &Config) -> Option<PathBuf> {
-    directory::missing_mount(&without_links(local_path(config.location())?).ok()?)
-}
-
-/// Returns whether the `table` of file systems lets a boot mount `point`.
-fn is_mounted_at_boot(table: &str, point: &Path) -> bool {
-    table.lines().any(|line| {
-        let options = line.split_whitespace().nth(3).unwrap_or_default();
-        fstab::mount_points(line).iter().any(|it| it == point)
-            && options.split(',').all(|it| it != "noauto")
-    })
+fn missing_mount(config: &Config) -> Option<DeclaredMount> {
+    local_mounts::missing_above(local_path(config.location())?)
 }
 
 /// Mounts the repository's file system if it is absent. A boot tries only once, and a NAS may be late.
 pub(crate) async fn retry_mount(config: &Config) {
-    let is_expected = |point: &PathBuf| is_mounted_at_boot(&read_table("/etc/fstab"), point);
-    let Some(point) = missing_mount(config).filter(is_expected) else { return };
-    let mut command = tokio::process::Command::new("mount");
-    command.env("PATH", PATH).arg(&point).stdin(Stdio::null()).kill_on_drop(true);
+    let Some(mount) = missing_mount(config).filter(|it| it.is_automatic) else { return };
+    let (program, arguments) = mount.command();
+    let mut command = tokio::process::Command::new(program);
+    command.env("PATH", PATH).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     // Its error goes to the service's log, and the backup that follows reports the missing mount.
     if let Ok(Ok(status)) = tokio::time::timeout(MOUNT_TIMEOUT, command.status()).await
         && status.success()
     {
-        tracing::info!("mounted {}", point.display());
+        tracing::info!("mounted {}", mount.point.display());
     }
 }
 
 /// Fails if the repository is below a mount point whose file system is absent. A repository there would
 /// be lost with the host, and hidden by the next mount.
 pub(crate) fn require_mount(config: &Config) -> Result<()> {
-    match missing_mount(config) {
-        Some(mount) => Err(format!(
-            "the repository is below {0}, which /etc/fstab lists but is not mounted; run `mount {0}` on {1}",
-            mount.display(),
-            config.node
-        )),
-        None => Ok(()),
-    }
+    let Some(mount) = missing_mount(config) else { return Ok(()) };
+    let (program, arguments) = mount.command();
+    let arguments = shell_words::join(arguments);
+    Err(format!("the repository is below {mount}; run `{program} {arguments}` on {}", config.node))
 }
 
 impl Storage {
@@ -242,13 +230,6 @@ mod tests {
             assert_eq!(host_of(location), "nas", "{location}");
         }
         assert_eq!(host_of("http://[fd00::1]:9000/bucket"), "fd00::1");
-    }
-
-    #[test]
-    fn only_what_a_boot_would_mount_is_mounted_again() {
-        let table = "nas:/a /a nfs nofail 0 0\nnas:/b /b nfs nofail,noauto\n# nas:/c /c nfs ro\n";
-        let results = ["/a", "/b", "/c"].map(|it| is_mounted_at_boot(table, Path::new(it)));
-        assert_eq!(results, [true, false, false]);
     }
 
     #[test]

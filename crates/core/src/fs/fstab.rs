@@ -12,9 +12,16 @@ pub fn mount_points(table: &str) -> Vec<PathBuf> {
 
 /// Returns a mount point of `fstab` that would hold `path`, but is not among the `mounts`.
 pub fn missing_mount(fstab: &str, mounts: &str, path: &Path) -> Option<PathBuf> {
-    let mounted = mount_points(mounts);
-    let holder = path.ancestors().find(|it| mounted.iter().any(|point| point == it))?;
-    mount_points(fstab).into_iter().find(|it| path.starts_with(it) && !holder.starts_with(it))
+    mount_points(fstab).into_iter().find(|point| is_missing(point, mounts, path))
+}
+
+/// Returns whether a file system at `point` would hold `path`, but is not among the `mounts`.
+pub(super) fn is_missing(point: &Path, mounts: &str, path: &Path) -> bool {
+    path.starts_with(point) && {
+        let mounted = mount_points(mounts);
+        let holder = path.ancestors().find(|it| mounted.iter().any(|other| other == it));
+        holder.is_some_and(|holder| !holder.starts_with(point))
+    }
 }
 
 #[cfg(test)]

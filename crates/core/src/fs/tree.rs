@@ -9,10 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::ignore_not_found;
-
-/// Unlike device numbers, this table also shows bind mounts of the same file system. Only Linux
-/// has it.
-const MOUNT_TABLE: &str = "/proc/self/mounts";
+use super::local_mounts::MOUNT_TABLE;
 
 /// Removes a directory and its contents if it exists. The targets of symbolic links stay.
 ///
@@ -20,6 +17,7 @@ const MOUNT_TABLE: &str = "/proc/self/mounts";
 /// Fails, and removes nothing, if something is mounted on `path` or below it, or if that cannot
 /// be determined.
 pub fn remove_dir_all(path: &Path) -> io::Result<()> {
+    // Unlike device numbers, this table also shows bind mounts of the same file system.
     let table = cfg!(target_os = "linux").then_some(Path::new(MOUNT_TABLE));
     ignore_not_found(remove_unless_mounted(path, table))
 }

@@ -13,8 +13,9 @@ use k3sup_rs_cluster::snapshots::{
     ServerSnapshotStatus, SnapshotName, SnapshotView, check_base, check_file_name,
     expired_snapshots,
 };
+use k3sup_rs_core::__private::local_mounts;
 use k3sup_rs_core::error::chain;
-use k3sup_rs_core::fs::{create_private_dir, fstab, parent, remove_file, sync_dir};
+use k3sup_rs_core::fs::{create_private_dir, parent, remove_file, sync_dir};
 use k3sup_rs_store::raft::api::RaftStatus;
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::ClusterId;
@@ -91,12 +92,9 @@ pub struct SnapshotOutcome {
 
 /// Fails if `dir` belongs on a disk that is not mounted. The next mount would hide its snapshots.
 fn require_mount(dir: &Path) -> io::Result<()> {
-    let [table, mounts] = ["/etc/fstab", "/proc/mounts"]
-        .map(|path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned());
-    let Some(point) = fstab::missing_mount(&table, &mounts, dir) else { return Ok(()) };
+    let Some(mount) = local_mounts::missing_above(dir) else { return Ok(()) };
     Err(io::Error::other(format!(
-        "the snapshot directory is below {}, which /etc/fstab lists but is not mounted; mount it, or change etcd-snapshot-dir",
-        point.display()
+        "the snapshot directory is below {mount}; mount it, or change etcd-snapshot-dir"
     )))
 }
 

@@ -230,7 +230,7 @@ fn the_snapshot_directory_is_not_created_below_a_missing_mount() {
         put(&project, "/proc/mounts", "/dev/sda / ext4");
         project.write(SITE, "config: {etcd-snapshot-dir: /nas/k3s}");
         project.up().unwrap();
-        assert!(!exists(&project) && project.has_warning("/nas is in /etc/fstab but not mounted"));
+        assert!(!exists(&project) && project.has_warning("because /nas is not mounted"));
         put(&project, "/proc/mounts", "/dev/sda / ext4\nnas:/share /nas nfs");
         project.up().unwrap();
         assert!(exists(&project) && !project.has_warning("not mounted"));
