@@ -14,6 +14,7 @@ use self::services::Services;
 use super::cluster::{Cluster, HOSTS};
 use super::virtual_ip;
 use super::volumes::{Store, advised, apply, configure, describe, expect, host_volume, writer};
+use crate::pods::IMAGE;
 use crate::support::kubernetes::VERSION;
 use crate::support::seed::Random;
 use crate::support::{shown, wait_for};
@@ -191,6 +192,7 @@ impl Site {
         crate::scenarios![
             self.stop_and_return(),
             self.start_fails_until_the_application_returns(),
+            self.stop_a_slow_application(),
             self.update_the_system(),
             self.stop_without_a_host(),
             self.stop_and_return_without_a_host(),
@@ -218,6 +220,21 @@ impl Site {
             let second = (first + 1 + index(all.len() - 1)) % all.len();
             self.boot_with(&[all[first], all[second]]);
         }
+    }
+
+    /// The application needs 28 s to end, which the first `stop` does not give it.
+    fn stop_a_slow_application(&mut self) {
+        let script = "trap 'sleep 28; exit' TERM; while :; do sleep 1; done";
+        self.cluster
+            .kubectl(&format!("create deployment slow --image={IMAGE} -- sh -c \"{script}\""));
+        self.cluster.kubectl("rollout status deployment slow");
+        expect(&mut self.cluster, "stop --yes -e stop_timeout=5", 0, "raise `stop_timeout`");
+        self.cluster.ok("start", &[]);
+        let output = self.cluster.ok("stop", &["--yes", "-e", "stop_timeout=60"]);
+        assert!(!output.contains("were killed"), "{output}");
+        self.assert_stopped_gracefully();
+        self.cluster.ok("start", &[]);
+        self.cluster.kubectl("delete deployment slow --wait=false");
     }
 
     /// Replaces a program that `server3` runs, as an unattended upgrade does.
