@@ -149,11 +149,16 @@ fn blocking_problems_are_reported_with_their_exit_codes() {
     assert!(!lab.host_dir("server1").join("etc/k3sup").exists());
 }
 
-/// Replaces the server's certificate with one that expires in `days` days.
-fn set_certificate_expiry(lab: &Lab, host: &str, days: i64) {
-    let path = lab.host_dir(host).join("var/lib/k3sup/server/tls/etcd/server-client.crt");
+/// Returns what `observe` sees after `replace` has written a certificate or key to `path`. A running server
+/// checks these files now and then, and issues new ones, so both are repeated if the file has changed meanwhile.
+fn while_replaced<T>(path: &Path, replace: impl Fn(&Path), observe: impl Fn() -> T) -> T {
     assert!(path.exists());
-    write_certificate(&path, days);
+    wait_for("an observation without a renewal", || {
+        replace(path);
+        let written = std::fs::read(path).unwrap();
+        let observed = observe();
+        (std::fs::read(path).unwrap() == written).then_some(observed)
+    })
 }
 
 fn write_certificate(path: &Path, days: i64) {
@@ -188,10 +193,12 @@ fn doctor_passes_a_healthy_cluster_and_diagnoses_faults() {
     assert!(findings_for(&found, "leader", "").into_iter().any(reports_elections));
 
     lost_files_of_a_running_node(&lab);
-    set_certificate_expiry(&lab, "server2", 5);
+    let expires_in = |days| move |path: &Path| write_certificate(path, days);
+    let certificate =
+        lab.host_dir("server2").join("var/lib/k3sup/server/tls/etcd/server-client.crt");
     // A server that is unresponsive for a second briefly causes worse findings.
     let found = wait_for("nothing worse than warnings", || {
-        let found = doctor_findings(&lab);
+        let found = while_replaced(&certificate, expires_in(5), || doctor_findings(&lab));
         let only_warned =
             cluster_problems(&found).iter().all(|found| found["severity"] == "warning");
         only_warned.then_some(found)
@@ -201,10 +208,10 @@ fn doctor_passes_a_healthy_cluster_and_diagnoses_faults() {
     assert!(message.ends_with("etcd/server-client.crt expires in 5 days"), "{message}");
     assert_eq!(findings_for(&found, "certificates", "server2")[0]["severity"], "warning");
     let acknowledged = ["-e", "{doctor_acknowledged: [cpus, certificates expires in]}"];
-    let text = shown(&run(&lab, "doctor", &acknowledged));
+    let text =
+        while_replaced(&certificate, expires_in(5), || shown(&run(&lab, "doctor", &acknowledged)));
     assert!(text.contains(" acknowledged") && !text.contains("expires in 5 days"), "{text}");
-    set_certificate_expiry(&lab, "server2", -3);
-    let found = doctor_findings(&lab);
+    let found = while_replaced(&certificate, expires_in(-3), || doctor_findings(&lab));
     assert_eq!(findings_for(&found, "certificates", "server2")[0]["severity"], "bad");
 
     full_store(&lab);
@@ -217,8 +224,8 @@ fn lost_files_of_a_running_node(lab: &Lab) {
     let [token, key] = files.map(|file| lab.host_dir("server2").join(file));
     let intact_key = std::fs::read(&key).unwrap();
     std::fs::remove_file(&token).unwrap();
-    std::fs::write(&key, "garbage").unwrap();
-    let text = shown(&run(lab, "doctor", &[]));
+    let damage = |path: &Path| std::fs::write(path, "garbage").unwrap();
+    let text = while_replaced(&key, damage, || shown(&run(lab, "doctor", &[])));
     assert!(text.contains("k3sup/token is missing") && text.contains(".key is damaged"), "{text}");
     std::fs::write(&key, intact_key).unwrap();
     lab.up(&[]);
