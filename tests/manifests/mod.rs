@@ -20,9 +20,8 @@ use serde_json::{Value as Json, json};
 use crate::support::Lab;
 use crate::support::kubernetes::{self, VERSION, advised_kubectl, kubectl};
 
-#[test]
-#[ignore = "needs Kubernetes, Helm and sops: run `cargo xtask test`"]
-fn the_cluster_follows_the_manifests() {
+/// Creates a control plane with the kinds that the scenarios use.
+fn lab_with_definitions() -> Lab {
     let lab = Lab::new(1, 0);
     lab.add_vars(&kubernetes::variables(VERSION));
     lab.up(&[]);
@@ -32,13 +31,47 @@ fn the_cluster_follows_the_manifests() {
     define(&lab, "helm.cattle.io", "HelmChartConfig", "Namespaced");
     define(&lab, "helm.toolkit.fluxcd.io", "HelmRelease", "Namespaced");
     kubernetes::wait_for_definitions(&lab);
-    // Without the ledger, a scenario leaves the objects of earlier ones alone.
-    let fresh = || {
-        kubectl(&lab, "-n kube-system delete configmap k3sup-rs-manifests --ignore-not-found");
-        &lab
-    };
+    lab
+}
+
+/// Deletes the ledger, so that the next scenario leaves the objects of earlier ones alone.
+fn without_ledger(lab: &Lab) -> &Lab {
+    kubectl(lab, "-n kube-system delete configmap k3sup-rs-manifests --ignore-not-found");
+    lab
+}
+
+#[test]
+#[ignore = "needs Kubernetes, Helm and sops: run `cargo xtask test`"]
+fn data_and_secrets_outlast_edits_of_the_inventory() {
+    let lab = lab_with_definitions();
+    let fresh = || without_ledger(&lab);
     crate::scenarios![
         applying::plain_files_arrive_as_with_kubectl(fresh()),
+        applying::a_secret_stays_masked_once_the_inventory_has_lost_it(fresh()),
+        pruning::a_service_keeps_its_pods_until_their_successor_is_ready(fresh()),
+        pruning::an_empty_source_deletes_nothing(fresh()),
+        pruning::an_undefined_variable_deletes_nothing(fresh()),
+        pruning::marked_and_shared_objects_are_kept(fresh()),
+        pruning::a_placeholder_secret_is_kept_once_it_is_filled(fresh()),
+        pruning::the_configuration_of_a_pod_is_deleted_after_the_pod(fresh()),
+        pruning::the_owners_of_claims_are_kept(fresh()),
+        charts::a_release_with_a_claim_is_kept(fresh()),
+        releases::an_object_moves_from_the_manifests_into_a_release(fresh()),
+        releases::claims_and_the_releases_of_others_are_kept(fresh()),
+        handover::marked_objects_are_only_created(fresh()),
+        handover::k3s_lets_go_of_a_release(fresh()),
+        // These two come last: one changes the recorded inventory, and one restarts the node.
+        example::the_example_runs_and_shows_no_secret(fresh()),
+        conditions::a_restart_waits_for_storage(fresh()),
+    ];
+}
+
+#[test]
+#[ignore = "needs Kubernetes and Helm: run `cargo xtask test`"]
+fn edits_of_manifests_and_charts_reach_the_cluster() {
+    let lab = lab_with_definitions();
+    let fresh = || without_ledger(&lab);
+    crate::scenarios![
         applying::fields_are_taken_over_from_kubectl(fresh()),
         applying::an_export_loses_its_missing_owner(fresh()),
         applying::an_entry_sets_the_default_namespace(fresh()),
@@ -46,32 +79,16 @@ fn the_cluster_follows_the_manifests() {
         applying::ordinary_edits_succeed(fresh()),
         applying::an_ingress_takes_the_host_of_its_predecessor(fresh()),
         applying::the_plan_names_what_valid_objects_would_do(fresh()),
-        applying::a_secret_stays_masked_once_the_inventory_has_lost_it(fresh()),
         applying::an_edit_that_pods_do_not_see_is_announced(fresh()),
         applying::a_second_run_changes_nothing(fresh()),
-        pruning::a_service_keeps_its_pods_until_their_successor_is_ready(fresh()),
         pruning::deleted_objects_are_named(fresh()),
-        pruning::an_empty_source_deletes_nothing(fresh()),
-        pruning::an_undefined_variable_deletes_nothing(fresh()),
-        pruning::marked_and_shared_objects_are_kept(fresh()),
-        pruning::a_placeholder_secret_is_kept_once_it_is_filled(fresh()),
-        pruning::the_configuration_of_a_pod_is_deleted_after_the_pod(fresh()),
-        pruning::the_owners_of_claims_are_kept(fresh()),
         charts::the_result_of_the_job_is_reported(fresh()),
-        charts::a_release_with_a_claim_is_kept(fresh()),
         charts::an_entry_follows_the_controller(fresh()),
         releases::kustomizations_and_urls_are_applied(fresh()),
         releases::a_release_follows_its_entry(fresh()),
         releases::a_release_stays_until_its_successor_is_ready(fresh()),
-        releases::an_object_moves_from_the_manifests_into_a_release(fresh()),
-        releases::claims_and_the_releases_of_others_are_kept(fresh()),
-        handover::marked_objects_are_only_created(fresh()),
         handover::an_installation_stays_correctable_until_it_serves(fresh()),
         handover::a_release_is_left_to_flux(fresh()),
-        handover::k3s_lets_go_of_a_release(fresh()),
-        // These two come last: one changes the recorded inventory, and one restarts the node.
-        example::the_example_runs_and_shows_no_secret(fresh()),
-        conditions::a_restart_waits_for_storage(fresh()),
     ];
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn run(sh: &Shell) -> Result<()> {
     step("dependency policy", || check::dependencies(sh))?;
     step("packaging tools", || tools::packaging_tools(sh))?;
     let xtask = std::env::current_exe()?;
-    let test_tools = Job::spawn(sh, "tools", cmd!(sh, "{xtask} tools"))?;
+    let test_tools = Job::spawn(sh, "tools", cmd!(sh, "{xtask} tools").args(tools::for_ci()))?;
     // Another architecture would compile everything once more, so it has its own job in the workflow.
     let arch = std::env::consts::ARCH;
     let packages = Job::spawn(sh, "dist", cmd!(sh, "{xtask} dist --quick {arch}"))?;

@@ -48,6 +48,9 @@ const TEST_TOOLS: [(&str, Installer); 17] = [
     }),
 ];
 
+/// The test tools that only tests in `.config/long-tests.txt` need.
+const LONG_TEST_TOOLS: [&str; 3] = ["clients", "etcd-client", "patroni"];
+
 /// The tools that only benchmarks and manual tests need.
 const OPTIONAL_TOOLS: [(&str, Installer); 3] = [
     ("system-hosts", |sh| kubernetes::install_system_hosts(sh).map(Some)),
@@ -57,6 +60,11 @@ const OPTIONAL_TOOLS: [(&str, Installer); 3] = [
 
 /// The release of Ansible that the tests and benchmarks compare with.
 const ANSIBLE_CORE: &str = "ansible-core==2.19.15";
+
+/// Returns the names of the test tools that CI needs.
+pub(crate) fn for_ci() -> impl Iterator<Item = &'static str> {
+    TEST_TOOLS.into_iter().map(|(name, _)| name).filter(|name| !LONG_TEST_TOOLS.contains(name))
+}
 
 /// Installs the named tools, or all test tools, and prints their locations.
 pub(crate) fn install(sh: &Shell, names: &[String]) -> Result<()> {
