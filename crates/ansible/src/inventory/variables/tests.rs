@@ -198,6 +198,14 @@ fn variables_without_effect_cause_warnings() {
         (k3s("loadbalancer_ruoter_id: 1"), "did you mean `loadbalancer_router_id`?"),
         (k3s("k3s_tls_san: a"), "did you mean `tls_san`?"),
         (k3s("flannel_backend: none"), "did you mean `flannel-backend` in `config`?"),
+        (
+            "servers: {hosts: {s1: {etcd_snapshot_dir: /a}}}".to_owned(),
+            "`etcd-snapshot-dir` in `config`?",
+        ),
+        (
+            "servers: {hosts: {s1: {etcd-snapshot-dir: /a}}}".to_owned(),
+            "`etcd-snapshot-dir` in `config`?",
+        ),
         (k3s("config: {flanel-iface: a}"), "did you mean `flannel-iface`?"),
         (k3s("config: {disable: [treafik]}"), "did you mean `traefik`?"),
         (k3s("service_environment: {A: b}"), "it needs `distribution: builtin`"),

@@ -215,10 +215,7 @@ fn undescribed(usage: &Usage<'_>, distribution: Distribution) -> Option<SourceDi
     } else if name == "node_name" {
         let warning = usage.mark.finding("`node_name` is not supported");
         return Some(warning.hint("a node is named after its host in the inventory"));
-    } else if is_k3s
-        && setting.contains('-')
-        && flags::setting_names().any(|known| known == setting)
-    {
+    } else if setting.contains('-') && flags::setting_names().any(|known| known == setting) {
         format!("did you mean `{setting}` in `config`?")
     } else if !is_k3s && name.starts_with("k3s_") {
         return Some(wrong_distribution(usage, distribution, Distribution::K3s));
