@@ -3,7 +3,7 @@
 use serde_json::{Value as Json, json};
 
 use super::releases::{chart, shell, up_online};
-use super::{assert_contains, claim, config_map, get, object, up, write};
+use super::{assert_contains, claim, config_map, follow, get, object, up, write};
 use crate::support::kubernetes::kubectl;
 use crate::support::mirror::Mirror;
 use crate::support::{Lab, prerequisites};
@@ -155,6 +155,32 @@ pub(super) fn the_advice_for_an_object_of_another_release_works(lab: &Lab) {
     );
     run(&[old, successor("name: edge, namespace: default, adopt: true")], 0);
     assert_eq!(get(lab, "priorityclass edge")["metadata"]["labels"]["chart"], "next");
+}
+
+pub(super) fn the_advice_for_a_taken_node_port_works(lab: &Lab) {
+    let service = "kind: Service\napiVersion: v1\nmetadata: {name: blog}\n\
+        spec: {type: NodePort, ports: [{port: 80, nodePort: {{ .Values.port }} }]}";
+    write_chart(lab, "blog", service);
+    let run = |entries: &[(&str, u16)], code| {
+        let entry = |(namespace, port): &(&str, u16)| {
+            format!("{{name: blog, chart: blog, namespace: {namespace}, values: {{port: {port}}}}}")
+        };
+        let entries: Vec<_> = entries.iter().map(entry).collect();
+        up_online(lab, &format!("helm_binary: helm, charts: [{}]", entries.join(", ")), code)
+    };
+
+    let output = run(&[("first", 30081), ("second", 30081)], 2);
+    assert_contains(
+        &output,
+        "another node port than 30081 in its values, because the Service first/blog",
+    );
+    assert!(!output.contains("delete service"), "{output}");
+    run(&[("first", 30081), ("second", 30082)], 0);
+
+    let moved = [("second", 30082), ("third", 30081)];
+    follow(lab, &run(&moved, 2));
+    run(&moved, 0);
+    assert_eq!(get(lab, "-n third service blog")["spec"]["ports"][0]["nodePort"], 30081);
 }
 
 pub(super) fn errors_have_a_remedy(lab: &Lab) {

@@ -113,6 +113,7 @@ fn charts_behave_as_with_helm() {
         helm::ignored_files_and_other_braces_change_nothing(fresh()),
         helm::an_upgrade_names_what_its_entry_does_not_show(fresh()),
         helm::the_advice_for_an_object_of_another_release_works(fresh()),
+        helm::the_advice_for_a_taken_node_port_works(fresh()),
         helm::errors_have_a_remedy(fresh()),
         helm::a_release_with_foreign_data_is_kept(fresh()),
         helm::a_claim_that_is_a_hook_is_not_recreated(fresh()),

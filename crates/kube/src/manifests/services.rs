@@ -30,6 +30,12 @@ pub(super) fn without_allocations_of(service: &Json, stale: &[StaleObject]) -> J
     rest
 }
 
+/// Returns a node port that `service` asks for, and that `other` has.
+pub(super) fn shared_node_port(service: &Json, other: &Json) -> Option<u64> {
+    let ports = |it| items(it, "/spec/ports").iter().filter_map(|it| it.get("nodePort")?.as_u64());
+    ports(service).find(|port| ports(other).any(|it| it == *port))
+}
+
 /// Returns whether `service` needs something that the deletion of `stale` frees.
 pub(super) fn replaces(service: &Json, stale: &StaleObject) -> bool {
     without_allocations_of(service, std::slice::from_ref(stale)) != *service
