@@ -148,39 +148,61 @@ pub(super) fn the_advice_for_an_object_of_another_release_works(lab: &Lab) {
 
     write_chart(lab, "next", &class.replace("metadata: {", "metadata: {labels: {chart: next}, "));
     let successor = |keys| entry(keys, "edge").replace("chart: edge", "chart: next");
-    let output = run(&[adopted, old.clone(), successor("name: new")], 2);
+    let output = run(&[adopted, old.clone(), successor("name: new, install_once: true")], 2);
     assert_contains(
         &output,
-        "remove edge from `charts`; then give new `name: edge`, `namespace: default` and `adopt: true`",
+        "remove edge from `charts`; then give new `name: edge`, `namespace: default` and `adopt: true` instead of `install_once`",
     );
     run(&[old, successor("name: edge, namespace: default, adopt: true")], 0);
     assert_eq!(get(lab, "priorityclass edge")["metadata"]["labels"]["chart"], "next");
 }
 
 pub(super) fn the_advice_for_a_taken_node_port_works(lab: &Lab) {
-    let service = "kind: Service\napiVersion: v1\nmetadata: {name: blog}\n\
+    let service = "kind: Service\napiVersion: v1\nmetadata: {name: {{ .Values.name | default \"blog\" }} }\n\
         spec: {type: NodePort, ports: [{port: 80, nodePort: {{ .Values.port }} }]}";
     write_chart(lab, "blog", service);
-    let run = |entries: &[(&str, u16)], code| {
-        let entry = |(namespace, port): &(&str, u16)| {
-            format!("{{name: blog, chart: blog, namespace: {namespace}, values: {{port: {port}}}}}")
-        };
-        let entries: Vec<_> = entries.iter().map(entry).collect();
-        up_online(lab, &format!("helm_binary: helm, charts: [{}]", entries.join(", ")), code)
+    let entry = |namespace: &str, values: &str| {
+        format!("{{name: blog, chart: blog, namespace: {namespace}, values: {{{values}}}}}")
+    };
+    let variables = |entries: &[&str], manifests: &str| {
+        format!("helm_binary: helm, charts: [{}], manifests: [{manifests}]", entries.join(", "))
+    };
+    let refuses_to_delete = |output: &str, holder: &str, port: u16| {
+        assert_contains(
+            output,
+            &format!("Service {holder} has the node port {port}; choose another"),
+        );
+        assert!(!output.contains("delete service"), "{output}");
+    };
+    // The plan finds the clash, and its advice leads to a run that succeeds.
+    let replaces = |variables: &str, holder: &str| {
+        follow(lab, &up(lab, variables, &["--check"], 2));
+        up_online(lab, variables, 0);
+        assert_eq!(get(lab, holder)["spec"]["ports"][0]["nodePort"], 30081);
     };
 
-    let output = run(&[("first", 30081), ("second", 30081)], 2);
-    assert_contains(
-        &output,
-        "another node port than 30081 in its values, because the Service first/blog",
-    );
-    assert!(!output.contains("delete service"), "{output}");
-    run(&[("first", 30081), ("second", 30082)], 0);
+    let (first, second) = (entry("first", "port: 30081"), entry("second", "port: 30082"));
+    let both = variables(&[&first, &entry("second", "port: 30081")], "");
+    refuses_to_delete(&up_online(lab, &both, 2), "first/blog", 30081);
+    up_online(lab, &variables(&[&first, &second], ""), 0);
 
-    let moved = [("second", 30082), ("third", 30081)];
-    follow(lab, &run(&moved, 2));
-    run(&moved, 0);
-    assert_eq!(get(lab, "-n third service blog")["spec"]["ports"][0]["nodePort"], 30081);
+    shell(lab, "./helm install theirs blog --set name=theirs,port=30083");
+    let foreign = variables(&[&first, &entry("second", "port: 30083")], "");
+    refuses_to_delete(&up(lab, &foreign, &["--check"], 2), "default/theirs", 30083);
+
+    replaces(&variables(&[&second, &entry("third", "port: 30081")], ""), "-n third service blog");
+    let renamed = entry("third", "name: news, port: 30081");
+    replaces(&variables(&[&second, &renamed], ""), "-n third service news");
+    let spec = json!({ "type": "NodePort", "ports": [{ "port": 80, "nodePort": 30081 }] });
+    write(lab, "plain.json", object("v1", "Service", "plain", json!({ "spec": spec })).to_string());
+    let beside = variables(&[&second, &renamed], "plain.json");
+    refuses_to_delete(&up(lab, &beside, &["--check"], 2), "third/news", 30081);
+    replaces(&variables(&[&second], "plain.json"), "service plain");
+    replaces(&variables(&[&second, &first], ""), "-n first service blog");
+
+    // A port that an earlier entry frees in the same run is no clash.
+    let shifted = [entry("second", "port: 30084"), entry("first", "port: 30082")];
+    up_online(lab, &variables(&[&shifted[0], &shifted[1]], ""), 0);
 }
 
 pub(super) fn errors_have_a_remedy(lab: &Lab) {

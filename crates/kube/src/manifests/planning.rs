@@ -59,7 +59,8 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
     let uids: BTreeSet<String> = compared.chain(left_alone).map(uid).collect();
     let releases = plan_releases(client, set, &comparisons, &uids).await?;
     let installs_charts = releases.changes.iter().any(|change| change.after.is_some());
-    let stale = stale_objects(client, &ledger, &desired, &set.empty_sources, uids).await?;
+    let stale = stale_objects(client, &ledger, &desired, &set.empty_sources, uids.clone()).await?;
+    let staying = services::Staying { objects: &uids, releases: set.releases().iter().collect() };
 
     let mut report = Box::pin(plan_handovers(client, &desired, &comparisons, &ledger)).await?;
     let mut changing_groups = BTreeSet::new();
@@ -75,6 +76,12 @@ pub(crate) async fn plan(client: &Client, set: &ManifestSet) -> Result<ManifestR
             let rest = services::without_allocations_of(object, &stale);
             let result = dry_run(client, &comparison.path, &rest).await;
             comparison.result = result.map(|(_, warnings)| (object.clone(), warnings));
+        } else if let Err(error) = &mut comparison.result
+            && is_invalid(error)
+            && let Some(problem) =
+                services::find_taken_port(client, std::slice::from_ref(object), &staying).await?
+        {
+            error.message = problem;
         }
         let is_custom = name.group().contains('.') && !name.group().ends_with(".k8s.io");
         // An object cannot be validated before its definition, its class or its quota has been applied.

@@ -28,12 +28,15 @@ use self::revision::NextRevision;
 use super::dependents::HELM_RELEASE;
 use super::ledger::{Entry, Ledger};
 use super::pruning::{StaleObject, postpone_deletions};
-use super::{Desired, successors};
+use super::{Desired, FIELD_MANAGER, successors};
 use crate::client::retry;
 use crate::discovery::ObjectName;
 use crate::{Client, escape, rollouts};
 
-const LEDGER: &str = "k3sup-rs-charts";
+pub(super) const LEDGER: &str = "k3sup-rs-charts";
+
+/// The field managers that write for the inventory. An object may have moved from the manifests.
+pub(super) const OUR_MANAGERS: [&str; 2] = ["helm", FIELD_MANAGER];
 
 const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 
@@ -163,6 +166,11 @@ impl<'a> Releases<'a> {
             NextRevision::prepare(self.client, &helm, release, &history, warnings).await?;
         // The dry run of an installation fails if the chart defines kinds that it uses.
         let new = next.render().await;
+        if let Some(problem) =
+            self.find_taken_port(&name, new.as_deref().unwrap_or_default(), staying).await?
+        {
+            return Err(ApiError::other(problem));
+        }
         if next.is_upgrade() {
             self.check_upgrade(&name, (&next.old_objects, &new?), staying).await?;
         }
@@ -303,11 +311,15 @@ async fn has_namespace(client: &Client, name: &str) -> Result<bool, ApiError> {
 }
 
 pub(super) fn name_of(release: &HelmRelease) -> ObjectName {
+    release_name(&release.namespace, &release.name)
+}
+
+fn release_name(namespace: &str, name: &str) -> ObjectName {
     ObjectName {
         api_version: String::new(),
         kind: rollouts::RELEASE.to_owned(),
-        namespace: release.namespace.clone(),
-        name: release.name.clone(),
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
     }
 }
 
@@ -316,7 +328,8 @@ fn annotation<'a>(object: &'a Json, key: &str) -> &'a str {
     annotations.and_then(|all| all.get(key)?.as_str()).unwrap_or_default()
 }
 
-fn is_part_of(object: &Json, release: &ObjectName) -> bool {
-    annotation(object, HELM_RELEASE) == release.name
-        && annotation(object, HELM_NAMESPACE) == release.namespace
+/// Returns the release that `object` is a part of.
+pub(super) fn release_of(object: &Json) -> Option<ObjectName> {
+    let name = Some(annotation(object, HELM_RELEASE)).filter(|it| !it.is_empty())?;
+    Some(release_name(annotation(object, HELM_NAMESPACE), name))
 }

@@ -102,6 +102,14 @@ impl Releases<'_> {
         };
         next.check_hooks().await?;
         let old = next.old_objects;
+        match self.find_taken_port(&name, &new, staying).await? {
+            // An earlier change may free the port.
+            Some(problem) if follows_changes => {
+                warnings.push(format!("{name} fails if, at its turn, {problem}"));
+            }
+            Some(problem) => return Err(ApiError::other(problem)),
+            None => {}
+        }
         self.check_upgrade(&name, (&old, &new), staying).await?;
         Ok(Preview::Changes(differences(&old, &new, release.is_secret || history.is_secret())))
     }

@@ -8,15 +8,13 @@ use serde::Deserialize as _;
 use serde_json::Value as Json;
 
 use super::helm::Helm;
-use super::{Releases, annotation, is_part_of, name_of};
+use super::{OUR_MANAGERS, Releases, annotation, name_of, release_of};
 use crate::discovery::{Discovery, ObjectName};
-use crate::manifests::dependents::{self, HELM_POLICY, HELM_RELEASE, PartialObject};
+use crate::manifests::dependents::{self, HELM_POLICY, PartialObject};
 use crate::manifests::pruning::{Fate, StaleObject, fate_of_owner, reason_to_keep};
 use crate::manifests::references::pod_that_needs;
-use crate::manifests::{FIELD_MANAGER, find, uid};
-
-/// The field managers that write for the inventory. An object may have moved from the manifests.
-const OUR_MANAGERS: [&str; 2] = ["helm", FIELD_MANAGER];
+use crate::manifests::services::{Staying, find_taken_port};
+use crate::manifests::{find, uid};
 
 impl Releases<'_> {
     /// Decides about each release that has left the inventory. `staying` has the UIDs of the
@@ -91,6 +89,18 @@ impl Releases<'_> {
         Ok(())
     }
 
+    /// Explains a node port that the `new` objects of the release `name` need, and that another Service has.
+    /// Helm's dry run does not notice that, and Helm deletes the release's own former Services last.
+    pub(super) async fn find_taken_port(
+        &self,
+        name: &ObjectName,
+        new: &[Json],
+        objects: &BTreeSet<String>,
+    ) -> Result<Option<String>, ApiError> {
+        let releases = self.set.releases.iter().filter(|it| name_of(it) != *name).collect();
+        find_taken_port(self.client, new, &Staying { objects, releases }).await
+    }
+
     /// Returns those of `objects` that exist, as the cluster has them.
     async fn live(&self, objects: Vec<Json>) -> Result<Vec<Json>, ApiError> {
         let (mut discovery, mut live) = (Discovery::new(self.client), Vec::new());
@@ -135,7 +145,7 @@ fn fate(
     staying: &BTreeSet<String>,
 ) -> Fate {
     let name = ObjectName::of(object);
-    if !annotation(object, HELM_RELEASE).is_empty() && !is_part_of(object, release) {
+    if release_of(object).is_some_and(|it| it != *release) {
         return Fate::Keep(format!("{name} belongs to another release now"));
     }
     let Ok(own) = PartialObject::deserialize(object) else {

@@ -8,11 +8,10 @@ use serde_json::Value as Json;
 
 use super::helm::{Helm, Output, parse};
 use super::history::History;
-use super::{HELM_NAMESPACE, annotation, has_namespace, is_part_of, name_of};
+use super::{HELM_NAMESPACE, has_namespace, name_of, release_of};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
 use crate::manifests::dependents::HELM_RELEASE;
-use crate::manifests::services::shared_node_port;
 use crate::manifests::{apply_path, find, items, text};
 
 /// The kinds of hooks that hold data. Helm itself spares definitions.
@@ -200,58 +199,29 @@ impl<'a> NextRevision<'a> {
         }
     }
 
-    /// Returns the advice for the first of the chart's objects or node ports that exists outside the release.
+    /// Returns the advice for the first of the chart's objects that exists outside the release.
     async fn conflict_remedy(&self) -> Option<Remedy> {
         let (release, mut discovery) = (name_of(&self.release), Discovery::new(self.client));
         let output = self.helm.template(&self.release).await.ok()?;
         // Messages about the download may precede the objects.
         let objects = parse(&release, output.get(output.find("---\n")?..)?).ok()?;
         for name in objects.iter().map(ObjectName::of) {
-            match find(self.client, &mut discovery, &name).await.ok()? {
-                Some((_, live)) if annotation(&live, HELM_RELEASE).is_empty() => {
-                    return Some(move_into(&release, &name));
+            let Some((_, live)) = find(self.client, &mut discovery, &name).await.ok()? else {
+                continue;
+            };
+            match release_of(&live) {
+                None => return Some(move_into(&release, &name)),
+                Some(other) if other != release => {
+                    return Some(self.shared_object_remedy(&name, &other));
                 }
-                Some((_, live)) if !is_part_of(&live, &release) => {
-                    return Some(self.shared_object_remedy(&name, &live));
-                }
-                _ => {}
+                Some(_) => {}
             }
         }
-        let mut others: Vec<Json> = self.client.list("/api/v1/services").await.ok()?;
-        others.retain(|it| !is_part_of(it, &release));
-        objects.iter().filter(|it| text(it, "/kind") == "Service").find_map(|service| {
-            let remedy =
-                |other| Some(self.node_port_remedy(shared_node_port(service, other)?, other));
-            others.iter().find_map(remedy)
-        })
+        None
     }
 
-    /// Returns whether the `live` object is a part of a release in `charts`.
-    fn has_entry(&self, live: &Json) -> bool {
-        self.helm.set.releases.iter().any(|it| is_part_of(live, &name_of(it)))
-    }
-
-    /// Returns the advice for a node `port` that the Service `holder` has.
-    fn node_port_remedy(&self, port: u64, holder: &Json) -> Remedy {
-        let (namespace, name) =
-            (text(holder, "/metadata/namespace"), text(holder, "/metadata/name"));
-        let entry = &self.release.name;
-        let avoid =
-            Remedy::manual(format!("give {entry} another node port than {port} in its values"))
-                .because(&format!("the Service {namespace}/{name} has it"))
-                .then(Remedy::up());
-        // Only a release that has left `charts` does not need its Service again.
-        if annotation(holder, HELM_RELEASE).is_empty() || self.has_entry(holder) {
-            return avoid;
-        }
-        let replace = Remedy::delete_object(namespace, "Service", name)
-            .which("interrupts its clients")
-            .then(Remedy::up());
-        avoid.or(replace.when(&format!("{entry} is meant to replace that Service")))
-    }
-
-    /// Returns the advice for the `live` object `name`, which is a part of another release.
-    fn shared_object_remedy(&self, name: &ObjectName, live: &Json) -> Remedy {
+    /// Returns the advice for the object `name`, which is a part of the release `owner`.
+    fn shared_object_remedy(&self, name: &ObjectName, owner: &ObjectName) -> Remedy {
         let entry = &self.release.name;
         let avoid = Remedy::manual(format!(
             "change the values of {entry} so that it leaves out or renames {name}"
@@ -262,12 +232,14 @@ impl<'a> NextRevision<'a> {
             return avoid;
         }
         // Unlike an uninstallation, an upgrade of the other release works whoever has installed it, and keeps its data.
-        let (other, namespace) = (annotation(live, HELM_RELEASE), annotation(live, HELM_NAMESPACE));
-        let removal =
-            self.has_entry(live).then(|| Remedy::manual(format!("remove {other} from `charts`")));
-        let rename =
-            format!("give {entry} `name: {other}`, `namespace: {namespace}` and `adopt: true`");
-        let rename = Remedy::manual(rename).because("Helm cannot rename a release");
+        let ObjectName { name: other, namespace, .. } = owner;
+        let has_entry = self.helm.set.releases.iter().any(|it| name_of(it) == *owner);
+        let removal = has_entry.then(|| Remedy::manual(format!("remove {other} from `charts`")));
+        let instead = if self.release.install_once { " instead of `install_once`" } else { "" };
+        let rename = Remedy::manual(format!(
+            "give {entry} `name: {other}`, `namespace: {namespace}` and `adopt: true`{instead}"
+        ));
+        let rename = rename.because("Helm cannot rename a release");
         let replace = removal.unwrap_or_default().then(rename).then(Remedy::up());
         avoid
             .or(replace
