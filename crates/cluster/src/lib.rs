@@ -46,6 +46,7 @@ pub mod __private {
     pub use crate::health::rollouts::{Applications, Rollout, RolloutState};
     pub use crate::k3s::causes::{LogCause, classify};
     pub use crate::k3s::components::ComponentSettings;
+    pub use crate::k3s::exclusive_flags::K3S_ONLY;
     pub use crate::k3s::flags::table::{AgentSetting, Hazard};
     pub use crate::protocol::answers::provided_package;
     pub use crate::protocol::kubernetes::{DrainObstacle, DrainObstacles, MovingHostPath};

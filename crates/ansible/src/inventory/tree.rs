@@ -7,6 +7,7 @@ use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, 
 use super::names::{group_name_problem, host_name_problem, is_variable_name};
 use super::range::{HOSTS_MAX, expand};
 use super::source::InventoryDocument;
+use super::variables::is_node_setting;
 
 /// The group that holds all hosts.
 pub(super) const ALL: &str = "all";
@@ -339,12 +340,13 @@ fn split_port(key: &str) -> (&str, Option<u16>) {
 pub(super) fn check_variable_names(entries: &[Entry], diagnostics: &mut Vec<SourceDiagnostic>) {
     for entry in entries {
         if !is_variable_name(&entry.key) {
-            diagnostics.push(
-                entry
-                    .key_mark
-                    .finding(format!("`{}` is not a valid variable name", entry.key))
-                    .hint("use letters, digits and `_`, and do not start with a digit"),
-            );
+            let hint = if is_node_setting(&entry.key) {
+                "a setting of the node belongs in `config`"
+            } else {
+                "use letters, digits and `_`, and do not start with a digit"
+            };
+            let message = format!("`{}` is not a valid variable name", entry.key);
+            diagnostics.push(entry.key_mark.finding(message).hint(hint));
         }
     }
 }

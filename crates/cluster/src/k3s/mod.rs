@@ -9,6 +9,7 @@ pub(crate) mod components;
 pub mod diagnose {
     pub use super::causes::{Diagnosis, diagnose, log_excerpt};
 }
+pub(crate) mod exclusive_flags;
 pub mod flags;
 pub mod installed;
 pub mod log;

@@ -43,7 +43,7 @@ pub use schema::{SchemaSubject, json_schema};
 pub(super) use stages::normalize_inventory;
 pub use stages::{Completion, complete};
 pub use syntax::check_duration;
-pub(super) use usage::warn_about_unused;
+pub(super) use usage::{is_node_setting, warn_about_unused};
 
 #[cfg(test)]
 mod completeness_tests;

@@ -183,6 +183,23 @@ fn hooks_with_a_command_are_never_skipped_for_a_mistake() {
 }
 
 #[test]
+fn the_advice_for_a_setting_beside_config_ends_the_warnings() {
+    let warnings = |vars: &str| {
+        report(&resolve_valid(&format!("servers: {{hosts: {{s1: {{{vars}}}}}}}")).warnings)
+    };
+    for name in ["etcd_snapshot_dir", "etcd-snapshot-dir"] {
+        let warnings = warnings(&format!("{name}: /a"));
+        assert!(warnings.contains("did you mean `etcd-snapshot-dir` in `config`?"), "{warnings}");
+        assert!(!warnings.contains("use letters"), "{warnings}");
+    }
+    assert_eq!(warnings("config: {etcd-snapshot-dir: /a}"), "");
+
+    let advice = "it needs `distribution: k3s`, and the name `flannel-backend` in `config`";
+    assert!(warnings("flannel_backend: none").contains(advice));
+    assert_eq!(warnings("distribution: k3s, config: {flannel-backend: none}"), "");
+}
+
+#[test]
 fn variables_without_effect_cause_warnings() {
     let cluster = "k3s_cluster: {children: {server: {hosts: {s1: }}}, vars: {";
     let cases = [
@@ -198,14 +215,6 @@ fn variables_without_effect_cause_warnings() {
         (k3s("loadbalancer_ruoter_id: 1"), "did you mean `loadbalancer_router_id`?"),
         (k3s("k3s_tls_san: a"), "did you mean `tls_san`?"),
         (k3s("flannel_backend: none"), "did you mean `flannel-backend` in `config`?"),
-        (
-            "servers: {hosts: {s1: {etcd_snapshot_dir: /a}}}".to_owned(),
-            "`etcd-snapshot-dir` in `config`?",
-        ),
-        (
-            "servers: {hosts: {s1: {etcd-snapshot-dir: /a}}}".to_owned(),
-            "`etcd-snapshot-dir` in `config`?",
-        ),
         (k3s("config: {flanel-iface: a}"), "did you mean `flannel-iface`?"),
         (k3s("config: {disable: [treafik]}"), "did you mean `traefik`?"),
         (k3s("service_environment: {A: b}"), "it needs `distribution: builtin`"),

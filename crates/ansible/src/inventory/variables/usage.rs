@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use k3sup_rs_cluster::__private::K3S_ONLY;
 use k3sup_rs_cluster::k3s::flags;
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, did_you_mean, edit_distance};
@@ -215,7 +216,12 @@ fn undescribed(usage: &Usage<'_>, distribution: Distribution) -> Option<SourceDi
     } else if name == "node_name" {
         let warning = usage.mark.finding("`node_name` is not supported");
         return Some(warning.hint("a node is named after its host in the inventory"));
-    } else if setting.contains('-') && flags::setting_names().any(|known| known == setting) {
+    } else if is_node_setting(&setting) {
+        if !is_k3s && K3S_ONLY.contains(&setting.as_str()) {
+            let hint =
+                format!("it needs `distribution: k3s`, and the name `{setting}` in `config`");
+            return Some(wrong_distribution(usage, distribution, Distribution::K3s).hint(hint));
+        }
         format!("did you mean `{setting}` in `config`?")
     } else if !is_k3s && name.starts_with("k3s_") {
         return Some(wrong_distribution(usage, distribution, Distribution::K3s));
@@ -223,6 +229,11 @@ fn undescribed(usage: &Usage<'_>, distribution: Distribution) -> Option<SourceDi
         return None;
     };
     Some(usage.mark.finding(format!("`{name}` is not a cluster variable")).hint(hint))
+}
+
+/// Returns whether `name` is a key of `config`. A single word is too likely to be the user's own.
+pub(in crate::inventory) fn is_node_setting(name: &str) -> bool {
+    name.contains('-') && flags::setting_names().any(|known| known == name)
 }
 
 /// Returns the cluster variable that `name` probably misspells. This tolerates fewer edits than
