@@ -218,6 +218,18 @@ fn only_a_run_without_changes_gives_its_sessions_back() {
 }
 
 #[test]
+fn up_says_that_a_cluster_without_its_data_starts_empty() {
+    for distribution in DISTRIBUTIONS {
+        let mut project = Project::running(distribution, &["s1"], "{}");
+        assert!(!project.has_warning("EMPTY"));
+        project.world().host("s1").running = false;
+        project.world().host("s1").disk = None;
+        project.up().unwrap();
+        assert!(project.has_warning("creates an EMPTY cluster"), "{:?}", project.screen.warnings);
+    }
+}
+
+#[test]
 fn the_snapshot_directory_is_not_created_below_a_missing_mount() {
     for distribution in DISTRIBUTIONS {
         let mut project = Project::running(distribution, &["s1"], "{}");
