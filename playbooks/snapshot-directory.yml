@@ -37,8 +37,7 @@
           - |
             {% include 'mounts.sh.j2' %}
 
-            timeout 2 readlink -m -- "$0" 2>/dev/null || echo "$0"
-            unit_entries
+            target_and_units "$0"
           - "{{ k3sup_snapshot_path }}"
       register: k3sup_snapshot_target
     - name: Warn about the disk of the snapshot directory

@@ -19,7 +19,7 @@
               - |
                 {% include 'mounts.sh.j2' %}
 
-                { cat /etc/fstab; echo; unit_entries; } 2>/dev/null |
+                { cat /etc/fstab; echo; unit_entries true; } 2>/dev/null |
                 awk '{ sub(/\/+$/, "", $2) } $1 !~ /^#/ && $2 ~ /^\/./ && $2 !~ /^\/(boot|efi|dev|proc|run|sys|tmp|usr)(\/|$)/ && $3 != "tmpfs" { print $2 }'
           register: k3sup_disks
         - name: Find the mounts that the node and its pods use

@@ -7,11 +7,13 @@ use crate::support::{shown, wait_for};
 const HOST: &str = "server1";
 
 /// systemd would create a missing source of a bind mount, but not the target of a link.
-const DISKS: &str = r"cd /srv; mkdir data usb /var/lib/k3sup; ln -s data data-port; ln -s usb usb-port; ln -s /mnt/usb link
-    echo '/srv/data-port /var/lib/k3sup none bind,nofail 0 0' >>/etc/fstab; mount /var/lib/k3sup
-    printf '%s\n' '[Mount]' What=/srv/usb-port Where=/mnt/usb Options=bind '[Install]' WantedBy=multi-user.target \
-        >/etc/systemd/system/mnt-usb.mount
-    systemctl enable --now mnt-usb.mount";
+const DISKS: &str = r"cd /srv; mkdir data usb /var/lib/k3sup; ln -s /mnt/usb link
+    attach() {
+        ln -s $1 $1-port
+        printf '%s\n' '[Mount]' What=/srv/$1-port Where=$2 Options=bind '[Install]' WantedBy=multi-user.target >/etc/systemd/system/$3
+        systemctl enable --now $3
+    }
+    attach data /var/lib/k3sup var-lib-k3sup.mount; attach usb /mnt/usb mnt-usb.mount";
 
 const ATTEMPTS: &str = "systemctl is-active k3sup-mount-snapshots || true";
 
@@ -42,8 +44,41 @@ fn nothing_is_written_below_a_missing_disk() {
     let output = shown(&fleet.run(&["up", "--yes", "-i", &fleet.inventory()]));
     assert!(output.contains("because /mnt/usb is not mounted"), "{output}");
     assert_eq!(fleet.on(HOST, "ls -A /mnt/usb"), "");
+    let report = shown(&fleet.run(&["doctor", "-i", &fleet.inventory()]));
+    assert!(report.contains("/mnt/usb is not mounted, so no snapshot"), "{report}");
 
+    the_advice_for_an_unmounted_data_disk_returns_the_data(&mut fleet);
+    assert_eq!(fleet.on(HOST, ATTEMPTS), "active");
+    a_disabled_unit_is_a_leftover(&mut fleet);
+
+    fleet.on(HOST, "systemctl enable mnt-usb.mount; rm -r /mnt/usb/snapshots; sync");
+    fleet.reboot(HOST, false);
+    fleet.wait_ready(1);
     assert_eq!(fleet.on(HOST, ATTEMPTS), "active");
     fleet.ok("reset", &["--yes"]);
     assert_eq!(fleet.on(HOST, ATTEMPTS), "inactive");
+}
+
+/// The test's `up` has `--force`, which must not start a new cluster below the mount point.
+fn the_advice_for_an_unmounted_data_disk_returns_the_data(fleet: &mut Fleet) {
+    fleet.on(HOST, "systemctl stop k3sup; systemctl stop var-lib-k3sup.mount");
+    let output = fleet.run(&["up", "--yes", "-i", &fleet.inventory()]);
+    let text = shown(&output);
+    assert!(!output.status.success() && text.contains("var-lib-k3sup.mount has a disk"), "{text}");
+    let advice = text.split('`').find(|it| it.starts_with("systemctl start"));
+    fleet.on(HOST, advice.expect(&text));
+    fleet.ok("up", &["--yes"]);
+    assert!(fleet.etcdctl("get greeting").contains("hello"));
+}
+
+/// The node, `up`, `doctor` and the check at boot must agree that the directory is on the host's own disk now.
+fn a_disabled_unit_is_a_leftover(fleet: &mut Fleet) {
+    fleet.on(HOST, "systemctl disable mnt-usb.mount");
+    fleet.ok("up", &["--yes"]);
+    assert!(fleet.run(&["snapshot", "save", "-i", &fleet.inventory()]).status.success());
+    let report = shown(&fleet.run(&["doctor", "-i", &fleet.inventory()]));
+    assert!(!report.contains("not mounted"), "{report}");
+    wait_for("the attempts to mount it to end", || {
+        (fleet.on(HOST, ATTEMPTS) == "inactive").then_some(())
+    });
 }

@@ -234,6 +234,13 @@ fn storage_that_is_lost_with_the_nodes_does_not_count(cluster: &mut Cluster, nod
     cluster.fleet.on(&nodes[1], "echo 'nas:/export /mnt/nas nfs nofail,noauto 0 0' >/etc/fstab");
     expect(cluster, "up --accept-inventory", 2, "run `mount /mnt/nas`");
     cluster.fleet.on(&nodes[1], "[ ! -e /mnt/nas ] && : >/etc/fstab");
+    let unit = r"mkdir /srv/share; cd /etc/systemd/system
+        printf '%s\n' '[Mount]' What=/srv/share Where=/mnt/nas Options=bind '[Install]' WantedBy=multi-user.target >mnt-nas.mount
+        systemctl enable mnt-nas.mount";
+    cluster.fleet.on(&nodes[1], unit);
+    let start = "systemctl start mnt-nas.mount";
+    expect(cluster, "up --accept-inventory", 2, &format!("run `{start}`"));
+    cluster.fleet.on(&nodes[1], start);
     expect(cluster, "up --accept-inventory", 0, "its backups are lost with that host");
     cluster.ok("volume", &["backup"]);
     let prediction = cluster.run("doctor", &[]).1;

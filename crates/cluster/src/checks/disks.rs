@@ -170,16 +170,29 @@ pub(super) fn check_mount(host: &HostObservation, inspection: &HostInspection) -
         return check_awaited_mounts(&host.name, &inspection.awaited_mounts);
     }
     let point = inspection.missing_mount.as_ref()?;
-    let message = format!("/etc/fstab has a disk for the node's data, but {point} is not mounted");
+    let (source, mount, release) = match inspection.missing_mount_unit.as_deref() {
+        Some(unit) => (
+            unit,
+            shell_words::join(["systemctl", "start", unit]),
+            format!("delete /etc/systemd/system/{unit}"),
+        ),
+        None => (
+            "/etc/fstab",
+            shell_words::join(["mount", point]),
+            "remove its entry from /etc/fstab".to_owned(),
+        ),
+    };
+    let message = format!("{source} has a disk for the node's data, but {point} is not mounted");
     Some(if host.disk.is_some() {
-        Finding::warning(Check::Disk, "not mounted", message).with_action(Remedy::manual(
-            "remove that entry, because mounting it would hide the current data",
-        ))
+        Finding::warning(Check::Disk, "not mounted", message)
+            .with_action(Remedy::manual(release).because("mounting it would hide the current data"))
     } else {
-        Finding::failure(Check::Disk, "not mounted", message).forceable().with_action(
-            Remedy::manual(format!("mount it: `mount {point}`"))
-                .or_if("the disk is lost, remove its entry from /etc/fstab"),
-        )
+        let remedy = Remedy::manual(format!("mount it: `{mount}`"));
+        let finding = Finding::failure(Check::Disk, "not mounted", message)
+            .with_action(remedy.or_if(format!("the disk is lost, {release}")));
+        // The disk of a node that has been installed may hold its data.
+        let is_installed = host.service.as_ref().is_some_and(|it| it.exists);
+        if is_installed { finding } else { finding.forceable() }
     })
 }
 

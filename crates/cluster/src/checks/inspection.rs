@@ -45,9 +45,12 @@ pub struct HostInspection {
     pub frozen_pid: Option<u32>,
     /// The total and free inodes of the data directory's file system.
     pub inodes: Option<(u64, u64)>,
-    /// A mount point of `/etc/fstab` that would hold the node's data, but is not mounted.
+    /// A declared mount point that would hold the node's data, but is not mounted.
     pub missing_mount: Option<String>,
-    /// The same for a server's snapshots.
+    /// The unit that declares that mount point, unless `/etc/fstab` does.
+    #[doc(hidden)]
+    pub missing_mount_unit: Option<String>,
+    /// A declared mount point that would hold a server's snapshots, but is not mounted.
     #[doc(hidden)]
     pub missing_snapshot_mount: Option<String>,
     /// The mount points for which the node's service has been waiting since the boot.

@@ -12,31 +12,36 @@ const FSTAB: &str = "/etc/fstab";
 
 const UNIT_DIR: &str = "/etc/systemd/system";
 
+/// The types of the units that hold no disk or share. `templates/mounts.sh.j2` skips them too.
+const OTHER_TYPES: [&str; 2] = ["squashfs", "tmpfs"];
+
+/// The number of links that Linux follows in one path.
+const LINKS_MAX: u8 = 40;
+
 /// A file system that the host is meant to mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeclaredMount {
     /// The mount point.
     pub point: PathBuf,
-    /// Whether it lacks the option `noauto`.
+    /// Whether a boot mounts it.
     pub is_automatic: bool,
     /// The name of its unit, if it is not an entry of `/etc/fstab`.
     unit: Option<String>,
 }
 
 impl DeclaredMount {
-    fn new(point: PathBuf, options: &str, unit: Option<String>) -> Self {
-        Self { point, is_automatic: options.split(',').all(|it| it != "noauto"), unit }
-    }
-
     fn from_entry(line: &str) -> Option<Self> {
         let options = line.split_whitespace().nth(3).unwrap_or_default();
-        Some(Self::new(fstab::mount_points(line).pop()?, options, None))
+        let is_automatic = options.split(',').all(|it| it != "noauto");
+        Some(Self { point: fstab::mount_points(line).pop()?, is_automatic, unit: None })
     }
 
+    /// Reads a unit that is enabled, and which the boot therefore starts whatever its options are.
     fn from_unit(name: &str, text: &str) -> Option<Self> {
         let value = |key| text.lines().rev().find_map(|line| Some(line.strip_prefix(key)?.trim()));
-        let options = value("Options=").unwrap_or_default();
-        Some(Self::new(value("Where=")?.into(), options, Some(name.to_owned())))
+        let point = value("Where=")?.into();
+        let is_disk = value("Type=").is_none_or(|it| !OTHER_TYPES.contains(&it));
+        is_disk.then(|| Self { point, is_automatic: true, unit: Some(name.to_owned()) })
     }
 
     /// Returns the program and the arguments that mount it.
@@ -58,17 +63,43 @@ impl fmt::Display for DeclaredMount {
 
 /// Returns the declared mounts. The units come first, because they take precedence.
 pub fn declared() -> Vec<DeclaredMount> {
-    let files = fs::read_dir(UNIT_DIR).into_iter().flatten().flatten().map(|it| it.path());
-    let units = files.filter(|it| it.extension().is_some_and(|it| it == "mount"));
-    let units = units
-        .filter_map(|it| DeclaredMount::from_unit(it.file_name()?.to_str()?, &read_table(&it)));
-    units.chain(read_table(FSTAB).lines().filter_map(DeclaredMount::from_entry)).collect()
+    let mut mounts = enabled_units(Path::new(UNIT_DIR));
+    mounts.extend(read_table(FSTAB).lines().filter_map(DeclaredMount::from_entry));
+    mounts
+}
+
+/// Returns the mounts of the units in `dir` that another unit wants or requires. A disabled unit is often a leftover.
+fn enabled_units(dir: &Path) -> Vec<DeclaredMount> {
+    let paths: Vec<_> =
+        fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path()).collect();
+    let with =
+        |suffix| paths.iter().filter(move |it| it.extension().is_some_and(|it| it == suffix));
+    let units = with("mount").filter_map(|path| {
+        let name = path.file_name()?.to_str()?;
+        with("wants").chain(with("requires")).find(|links| links.join(name).is_symlink())?;
+        DeclaredMount::from_unit(name, &read_table(path))
+    });
+    units.collect()
 }
 
 /// Returns a declared mount that would hold `path`, also through a link, but is not mounted.
 pub fn missing_above(path: &Path) -> Option<DeclaredMount> {
-    let (path, mounts) = (without_links(path).ok()?, read_table(MOUNT_TABLE));
+    let (path, mounts) = (destination(path)?, read_table(MOUNT_TABLE));
     declared().into_iter().find(|it| fstab::is_missing(&it.point, &mounts, &path))
+}
+
+/// Like [`without_links`], but also follows broken links, because their targets may be on the missing disk.
+fn destination(path: &Path) -> Option<PathBuf> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        if let Ok(resolved) = without_links(&path) {
+            return Some(resolved);
+        }
+        let link = path.ancestors().find(|it| it.is_symlink())?;
+        let target = link.parent()?.join(link.read_link().ok()?);
+        path = target.components().chain(path.strip_prefix(link).ok()?.components()).collect();
+    }
+    None
 }
 
 /// Returns the text of a file, which is empty if it cannot be read.
@@ -108,5 +139,35 @@ mod tests {
         assert_eq!(unit.to_string(), "/nas, which nas.mount lists but is not mounted");
         // A masked unit is a link to /dev/null.
         assert_eq!(DeclaredMount::from_unit("nas.mount", ""), None);
+        assert_eq!(DeclaredMount::from_unit("tmp.mount", "Where=/tmp\nType=tmpfs"), None);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn only_an_enabled_unit_is_declared() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, links) in [("a", "x.target.wants"), ("b", "x.service.requires"), ("c", "other")]
+        {
+            let (file, links) = (format!("{name}.mount"), dir.path().join(links));
+            fs::write(dir.path().join(&file), format!("Where=/{name}")).unwrap();
+            fs::create_dir(&links).unwrap();
+            std::os::unix::fs::symlink(dir.path().join(&file), links.join(&file)).unwrap();
+        }
+        let mut points: Vec<_> = enabled_units(dir.path()).into_iter().map(|it| it.point).collect();
+        points.sort();
+        assert_eq!(points, ["/a", "/b"].map(PathBuf::from));
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_broken_link_leads_to_the_disk_of_its_target() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        for (link, target) in [("first", "second/"), ("second", "nas/backups"), ("loop", "loop")] {
+            std::os::unix::fs::symlink(target, root.join(link)).unwrap();
+        }
+        assert_eq!(destination(&root.join("first")), Some(root.join("nas/backups")));
+        assert_eq!(destination(&root.join("first/a")), Some(root.join("nas/backups/a")));
+        assert_eq!(destination(&root.join("loop/a")), None);
     }
 }

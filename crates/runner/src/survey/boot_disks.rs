@@ -1,9 +1,12 @@
 //! Finds the disks without which a host would not finish its next boot, or its node does not start.
 
+use std::path::Path;
+
 use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_cluster::checks::HostInspection;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_core::fs::fstab;
 
 use super::reader::Reader;
 use crate::distribution::embedded_files;
@@ -29,15 +32,36 @@ pub(super) fn inspect(layout: &Layout, reader: &mut Reader<'_>, inspection: &mut
         return;
     };
     let arguments: Vec<&str> = points.iter().map(String::as_str).collect();
-    let functions = embedded_files().find(|(path, _)| *path == FUNCTIONS).map_or("", |it| it.1);
-    let output =
-        reader.script(&[functions, UNMOUNTED_SCRIPT].concat(), &arguments).unwrap_or_default();
+    let output = run_with_functions(UNMOUNTED_SCRIPT, &arguments, reader).unwrap_or_default();
     let unmounted = output.lines().filter(|it| it.starts_with('/')).map(str::to_owned).collect();
     if output.lines().last() == Some("started") {
         inspection.lost_mounts = unmounted;
     } else {
         inspection.awaited_mounts = unmounted;
     }
+}
+
+fn run_with_functions(script: &str, arguments: &[&str], reader: &mut Reader<'_>) -> Option<String> {
+    let functions = embedded_files().find(|(path, _)| *path == FUNCTIONS).map_or("", |it| it.1);
+    reader.script(&[functions, script].concat(), arguments)
+}
+
+/// Returns a mount point that would hold `directory`, also through a link, but is not mounted. The second value is
+/// the name of its unit, unless `/etc/fstab` declares it.
+pub(super) fn missing_above(
+    directory: &str,
+    reader: &mut Reader<'_>,
+) -> Option<(String, Option<String>)> {
+    let [table, mounts] = ["/etc/fstab", "/proc/mounts"].map(|path| reader.text(path));
+    let output = run_with_functions(r#"target_and_units "$1""#, &[directory], reader);
+    let (target, units) =
+        output.as_deref().and_then(|it| it.split_once('\n')).unwrap_or((directory, ""));
+    let mounts = mounts?;
+    let missing = |table: &str| {
+        Some(fstab::missing_mount(table, &mounts, Path::new(target))?.display().to_string())
+    };
+    let of_unit = |line: &str| Some((missing(line)?, line.split(' ').next().map(str::to_owned)));
+    units.lines().find_map(of_unit).or_else(|| Some((missing(&table?)?, None)))
 }
 
 /// Returns the mount points for which a node is waiting. `read` asks its host, and gives `None` if that fails.

@@ -154,7 +154,8 @@ fn inspect_host(
     if host.lab_root().is_empty() {
         // The store may have a disk of its own, below the data directory.
         let store = format!("{}/server/db/etcd", location.layout.data_dir);
-        inspection.missing_mount = missing_mount(&store, reader);
+        let (point, unit) = boot_disks::missing_above(&store, reader).unzip();
+        (inspection.missing_mount, inspection.missing_mount_unit) = (point, unit.flatten());
         inspection.data_mount = data_mount(&location.layout, reader);
         inspection.unmet_prerequisites = unmet_prerequisites(run, host, location, reader);
         if depth.node {
@@ -218,11 +219,6 @@ fn data_mount(layout: &Layout, reader: &mut Reader<'_>) -> Option<String> {
         .ancestors()
         .find(|it| mounted.iter().any(|point| point == it))?;
     Some(point.display().to_string())
-}
-
-fn missing_mount(directory: &str, reader: &mut Reader<'_>) -> Option<String> {
-    let [table, mounts] = ["/etc/fstab", "/proc/mounts"].map(|path| reader.text(path));
-    Some(fstab::missing_mount(&table?, &mounts?, Path::new(directory))?.display().to_string())
 }
 
 pub(crate) fn cluster_networks(run: &Run<'_>) -> Vec<(&'static str, String)> {
@@ -312,7 +308,8 @@ fn inspect_snapshot_directory(
     let path = config_value(&run.context, host, key).or_else(installed);
     let path = path.unwrap_or_else(|| format!("{}/server/db/snapshots", layout.data_dir));
     if host.lab_root().is_empty() {
-        inspection.missing_snapshot_mount = missing_mount(&path, reader);
+        inspection.missing_snapshot_mount =
+            boot_disks::missing_above(&path, reader).map(|(point, _)| point);
     }
     if let Some(ReadResult::Space { free_bytes, .. }) =
         reader.get(Read::Space { path: path.clone() })

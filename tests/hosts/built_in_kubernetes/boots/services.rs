@@ -37,7 +37,8 @@ pub(super) const REGISTRY: Cause = Cause {
     ..NOTHING
 };
 
-/// The machines cannot mount NFS, so a bind mount that fails at the boot stands in for the share.
+/// The machines cannot mount NFS, so a bind mount that fails at the boot stands in for the share. The
+/// repository is behind a link, which is broken meanwhile.
 pub(super) const NAS: Cause = Cause {
     name: "a late NAS",
     begin: |site| move_share(site, "srv/share", "srv/offline"),
@@ -69,10 +70,12 @@ impl Services {
 
         cluster.fleet.on(
             "server2",
-            "set -e; mkdir -p /srv/share /mnt/nas; ln -s /srv/share /srv/nas
-            echo '/srv/nas /mnt/nas none bind,nofail 0 0' >>/etc/fstab; mount /mnt/nas",
+            r"set -e; mkdir -p /srv/share/backups; ln -s /srv/share /srv/nas; ln -s /mnt/nas/backups /srv/backups
+            printf '%s\n' '[Mount]' What=/srv/nas Where=/mnt/nas Options=bind '[Install]' WantedBy=multi-user.target \
+                >/etc/systemd/system/mnt-nas.mount
+            systemctl enable --now mnt-nas.mount",
         );
-        let backup = json!({ "repository": "/mnt/nas/volumes", "password": "correct horse", "off_site": true, "schedule": SCHEDULE });
+        let backup = json!({ "repository": "/srv/backups/volumes", "password": "correct horse", "off_site": true, "schedule": SCHEDULE });
         fs::create_dir_all(cluster.file("host_vars")).unwrap();
         let variables = json!({ "volume_backup": backup }).to_string();
         fs::write(cluster.file("host_vars/server2.json"), variables).unwrap();
@@ -163,7 +166,7 @@ fn wait_for_a_refused_backup(site: &Site) {
 fn move_share(site: &Site, from: &str, to: &str) {
     let root = &site.cluster.fleet.machine("server2").root;
     // Outside the machine, the mount point shows the directory below it.
-    assert!(!root.join("mnt/nas/volumes").exists(), "a repository is below the mount point");
+    assert!(!root.join("mnt/nas/backups").exists(), "a repository is below the mount point");
     fs::rename(root.join(from), root.join(to)).unwrap();
 }
 
