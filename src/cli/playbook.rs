@@ -10,7 +10,7 @@ use k3sup_rs_runner::reach::LoginOptions;
 
 pub use self::occurrences::Occurrences;
 pub(super) use self::occurrences::{
-    accept_inventory, drain_force, from_cluster, hide_refused, keep_changes, operands,
+    accept_inventory, drain_force, from_cluster, hide_refused, hosts, keep_changes, operands,
 };
 use super::ansible_cfg::AnsibleConfig;
 use super::observer::Terminal;
@@ -99,6 +99,13 @@ impl RunArgs {
     /// Returns the text that follows `-i` in a suggested command.
     pub(super) fn quoted_inventories(&self) -> String {
         self.context().options.quoted_inventories()
+    }
+
+    /// Lets the hosts that the command has as operands, if any, stand for `--limit`.
+    pub(super) fn limit_to_operands(&mut self) {
+        if !self.occurrences.operands.is_empty() {
+            self.limit = Some(self.occurrences.operands.join(","));
+        }
     }
 
     /// Returns the context for an operation that reports to the terminal.

@@ -12,13 +12,14 @@ use crate::ops::maintenance::{RebootRequest, reboot};
 Examples:
   k3sup-rs reboot -i inventory.yaml --check   show which hosts need a reboot
   k3sup-rs reboot -i inventory.yaml           reboot those hosts, one at a time
-  k3sup-rs reboot -i inventory.yaml --all --limit server2
+  k3sup-rs reboot -i inventory.yaml --all server2
 
 A host needs a reboot if the system says so (`/run/reboot-required`, `needs-restarting`) or a newer
 kernel is installed. A server is rebooted only if the others keep quorum without it, and the next
 one waits until it is voting again. Each node is drained first, and the next one waits until the
 evicted pods are ready again. `--check` names the disruption budgets and pods that would block.")]
 #[command(arg = crate::cli::playbook::keep_changes())]
+#[command(arg = playbook::hosts("Hosts or groups to reboot, as with --limit [default: all]"))]
 pub struct Args {
     /// Also reboot hosts that do not need it
     #[arg(long)]
@@ -31,7 +32,8 @@ pub struct Args {
 }
 
 /// Asks for confirmation, then reboots the hosts.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub async fn run(mut args: Args) -> Result<(), Failure> {
+    args.run.limit_to_operands();
     reboot(&args.drain.apply(&args.run.context()), RebootRequest { all: args.all }).await?;
     playbook::print_next_step(&args.run, "To check the nodes:", "status")
 }

@@ -18,9 +18,7 @@ A server is stopped only if the cluster is safe without it: enough other voters 
 no member is joining. The server transfers leadership first, and the next one waits until it is
 voting again and has caught up.")]
 #[command(arg = crate::cli::playbook::keep_changes())]
-#[command(arg = playbook::operands("NODE", "Hosts or groups to restart, as with --limit [default: all]")
-    .action(clap::ArgAction::Append)
-    .conflicts_with("limit"))]
+#[command(arg = playbook::hosts("Hosts or groups to restart, as with --limit [default: all]"))]
 pub struct Args {
     /// Run options
     #[command(flatten)]
@@ -29,9 +27,7 @@ pub struct Args {
 
 /// Asks for confirmation, then restarts the nodes.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
-    if !args.run.occurrences.operands.is_empty() {
-        args.run.limit = Some(args.run.occurrences.operands.join(","));
-    }
+    args.run.limit_to_operands();
     restart(&args.run.context()).await?;
     playbook::print_next_step(&args.run, "To check the nodes:", "status")
 }

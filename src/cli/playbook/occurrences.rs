@@ -19,6 +19,11 @@ pub(in crate::cli) fn operands(name: &'static str, help: &'static str) -> Arg {
     Arg::new(OPERANDS).value_name(name).help(help)
 }
 
+/// Returns the operands that take the place of `--limit`.
+pub(in crate::cli) fn hosts(help: &'static str) -> Arg {
+    operands("NODE", help).action(ArgAction::Append).conflicts_with("limit")
+}
+
 /// Returns the option `--accept-inventory`. The released structs of arguments cannot gain a field.
 pub(in crate::cli) fn accept_inventory() -> Arg {
     Arg::new(ACCEPT_INVENTORY).long(ACCEPT_INVENTORY).action(ArgAction::SetTrue).help(
