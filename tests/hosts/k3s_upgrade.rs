@@ -45,5 +45,6 @@ fn manual_real_k3s_commands_reach_their_goal_or_fail() {
     let cluster = &mut Cluster { fleet: k3s::older_fleet(&HOSTS[..1]) };
     cluster.fleet.common += "    manifests: [web.yaml]\n";
     let [old, new] = [older_binary(), binary()].map(|it| k3s::version_of(&it));
-    goals::run_scenarios(cluster, &binary(), [&old, &new]);
+    goals::run_deployment_scenarios(cluster);
+    goals::run_data_scenarios(cluster, &binary(), [&old, &new]);
 }

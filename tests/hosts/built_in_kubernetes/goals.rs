@@ -11,14 +11,20 @@ const IMPATIENT: [&str; 2] = ["-e", "manifests_timeout=12"];
 
 #[test]
 #[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
-fn commands_reach_their_goal_or_fail() {
-    let mut cluster = Cluster::boot(OLDER_VERSION, &HOSTS[..1]);
-    let programs = kubernetes::programs(VERSION);
-    run_scenarios(&mut cluster, programs.to_str().unwrap(), [OLDER_VERSION, VERSION]);
+fn deployments_serve_or_fail() {
+    run_deployment_scenarios(&mut Cluster::boot(VERSION, &HOSTS[..1]));
 }
 
-/// Runs the scenarios on one server, which is upgraded to `release` at the end. `versions` are those before and after.
-pub fn run_scenarios(cluster: &mut Cluster, release: &str, versions: [&str; 2]) {
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
+fn disks_are_required_and_an_upgrade_is_undone() {
+    let mut cluster = Cluster::boot(OLDER_VERSION, &HOSTS[..1]);
+    let programs = kubernetes::programs(VERSION);
+    run_data_scenarios(&mut cluster, programs.to_str().unwrap(), [OLDER_VERSION, VERSION]);
+}
+
+/// Runs the scenarios about what `up` deploys, on one server.
+pub fn run_deployment_scenarios(cluster: &mut Cluster) {
     crate::scenarios![
         healthy_deployments_raise_no_alarm(cluster),
         a_wrong_probe_fails_every_run_until_it_is_accepted(cluster),
@@ -31,6 +37,13 @@ pub fn run_scenarios(cluster: &mut Cluster, release: &str, versions: [&str; 2]) 
         the_advice_for_a_failed_job_runs_it_again(cluster),
         the_advice_of_a_restore_gives_pods_the_restored_settings(cluster),
         a_later_failure_is_only_counted(cluster),
+    ];
+}
+
+/// Runs the scenarios that protect data, on one server, which is upgraded to `release` at the end. `versions` are
+/// those before and after.
+pub fn run_data_scenarios(cluster: &mut Cluster, release: &str, versions: [&str; 2]) {
+    crate::scenarios![
         the_disks_of_local_volumes_are_required_at_boot(cluster),
         the_advice_for_a_downgrade_undoes_the_upgrade(cluster, release, versions),
     ];
