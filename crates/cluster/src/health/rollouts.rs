@@ -28,6 +28,9 @@ pub struct Applications {
 pub struct Rollout {
     /// The object or the Helm release of the inventory. A release has a rollout for each workload.
     pub entry: String,
+    /// The Helm release that the entry is a part of, if the entry is a Service.
+    #[serde(default)]
+    pub release: Option<String>,
     /// The object.
     pub object: String,
     /// The workloads whose pods it selects, if it is a Service.

@@ -180,9 +180,15 @@ async fn changes_specification(
 
 /// Returns the objects and releases of `set` that can have a rollout, as `Kind namespace/name`.
 pub fn rollout_entries(set: &ManifestSet) -> BTreeSet<String> {
-    let objects =
-        set.manifests.iter().map(|it| Desired::new(it).name).filter(rollouts::is_followed);
-    objects.chain(set.releases().iter().map(name_of)).map(|name| name.qualified()).collect()
+    let mut entries: BTreeSet<_> =
+        set.releases().iter().map(|it| name_of(it).qualified()).collect();
+    for Desired { name, object, .. } in set.manifests.iter().map(Desired::new) {
+        entries.extend(rollouts::is_followed(&name).then(|| name.qualified()));
+        entries.extend(
+            charts::is_chart(&object).then(|| rollouts::release_entry(charts::release(&object))),
+        );
+    }
+    entries
 }
 
 /// Applies objects, and collects what the later phases need.

@@ -79,8 +79,13 @@ impl Metadata {
 
     /// Returns whether Helm has installed the object as part of this release.
     pub(crate) fn is_in_release(&self, namespace: &str, name: &str) -> bool {
-        let has = |key: &str, value: &str| self.annotations.get(key).is_some_and(|it| it == value);
-        has("meta.helm.sh/release-name", name) && has("meta.helm.sh/release-namespace", namespace)
+        self.release() == Some((namespace, name))
+    }
+
+    /// Returns the namespace and the name of the Helm release that the object is a part of.
+    pub(crate) fn release(&self) -> Option<(&str, &str)> {
+        let value = |key: &str| self.annotations.get(key).map(String::as_str);
+        value("meta.helm.sh/release-namespace").zip(value("meta.helm.sh/release-name"))
     }
 
     /// Returns the owner that manages the object.

@@ -51,7 +51,12 @@ impl Situation<'_> {
     pub(super) fn object(&self, kind: &str, namespace: &str, name: &str) -> Option<Rollout> {
         let is_named = |it: &Metadata| it.namespace == namespace && it.name == name;
         Some(match kind {
-            "Service" => self.service(self.services.iter().find(|it| is_named(&it.metadata))?),
+            "Service" => {
+                let service = self.services.iter().find(|it| is_named(&it.metadata))?;
+                let mut rollout = self.service(service);
+                rollout.release = service.metadata.release().map(super::release_entry);
+                rollout
+            }
             "Pod" => self.pod(self.pods.iter().find(|it| is_named(&it.metadata))?),
             _ => {
                 let mut all = self.controllers.iter();

@@ -25,6 +25,11 @@ use crate::{Client, escape};
 /// The kind of the entries for releases that the built-in node installs.
 pub(crate) const RELEASE: &str = "Helm release";
 
+/// Returns the entry of the release with this namespace and name.
+pub(crate) fn release_entry((namespace, name): (&str, &str)) -> String {
+    format!("{RELEASE} {namespace}/{name}")
+}
+
 /// The kind of the entries for a `DaemonSet` that a run has left without a node. Any other may have none on purpose.
 const STRANDED: &str = "Stranded DaemonSet";
 

@@ -72,6 +72,10 @@ impl Scope {
         }
     }
 
+    fn covers(&self, rollout: &Rollout) -> bool {
+        rollout.release.iter().chain([&rollout.entry]).any(|it| self.entries.contains(it))
+    }
+
     fn is_exempt(&self, object: &str) -> bool {
         let qualified = qualified_name(object);
         let name = qualified.rsplit('/').next().unwrap_or_default();
@@ -81,13 +85,14 @@ impl Scope {
     fn exempts(&self, rollout: &Rollout) -> bool {
         [&rollout.entry, &rollout.object]
             .into_iter()
+            .chain(&rollout.release)
             .chain(&rollout.backends)
             .any(|it| self.is_exempt(it))
     }
 
     /// Returns those of `rollouts` that must serve.
     fn select(&self, rollouts: &[Rollout]) -> Vec<Rollout> {
-        let is_due = |it: &&Rollout| self.entries.contains(&it.entry) && !self.exempts(it);
+        let is_due = |it: &&Rollout| self.covers(it) && !self.exempts(it);
         rollouts.iter().filter(is_due).cloned().collect()
     }
 }
@@ -197,7 +202,7 @@ async fn finish_rollouts(
     let all = &applications.rollouts;
     let mut finished: BTreeSet<String> = all.iter().map(|it| it.entry.clone()).collect();
     // An entry that this inventory lacks stays while its object does not serve: the file may be missing by accident.
-    let foreign = all.iter().filter(|it| !scope.entries.contains(&it.entry));
+    let foreign = all.iter().filter(|it| !scope.covers(it));
     for rollout in foreign.chain(due.iter().filter(|_| !envelope.keeps_changes)) {
         // Only a wait shows that a pod stays ready.
         if problem(rollout).is_some() || !(scope.is_binding || envelope.keeps_changes) {
@@ -246,7 +251,7 @@ async fn wait(
     loop {
         let observation = api::applications(run).await;
         let all = observation.as_ref().map_or(&[][..], |it| &it.rollouts);
-        for rollout in all.iter().filter(|it| scope.entries.contains(&it.entry)) {
+        for rollout in all.iter().filter(|it| scope.covers(it)) {
             replace_stuck_pod(run, rollout).await?;
         }
         let mut due = scope.select(all);
