@@ -129,9 +129,11 @@ pub(super) fn an_object_moves_from_the_manifests_into_a_release(lab: &Lab) {
     prepare(lab);
     let mut map = config_map("moved");
     map["metadata"]["namespace"] = "charts".into();
-    up_with(lab, &[object("v1", "Namespace", "charts", json!({})), map], &[], 0);
+    let mut pods = workload("Deployment", "moved");
+    pods["metadata"]["namespace"] = "charts".into();
+    up_with(lab, &[object("v1", "Namespace", "charts", json!({})), map, pods], &[], 0);
     let uid = get(lab, "-n charts configmap moved")["metadata"]["uid"].take();
-    let variables = format!("manifests: [], {}", chart("moved", ""));
+    let variables = format!("manifests: [], {}", chart("moved", "values: {pods: true}"));
     follow(lab, &up(lab, &variables, &[], 2));
     up(lab, &variables, &[], 0);
     assert_eq!(get(lab, "-n charts configmap moved")["metadata"]["uid"], uid);

@@ -1,5 +1,6 @@
 //! Prepares the next revision of a release, and names the effects that its entry does not show.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use k3sup_rs_cluster::protocol::{ApiError, HelmRelease};
@@ -199,25 +200,26 @@ impl<'a> NextRevision<'a> {
         }
     }
 
-    /// Returns the advice for the first of the chart's objects that exists outside the release.
+    /// Returns the advice for the chart's objects that exist outside the release.
     async fn conflict_remedy(&self) -> Option<Remedy> {
         let (release, mut discovery) = (name_of(&self.release), Discovery::new(self.client));
         let output = self.helm.template(&self.release).await.ok()?;
         // Messages about the download may precede the objects.
         let objects = parse(&release, output.get(output.find("---\n")?..)?).ok()?;
+        let mut loose = Vec::new();
         for name in objects.iter().map(ObjectName::of) {
             let Some((_, live)) = find(self.client, &mut discovery, &name).await.ok()? else {
                 continue;
             };
             match release_of(&live) {
-                None => return Some(move_into(&release, &name)),
+                None => loose.push(name),
                 Some(other) if other != release => {
                     return Some(self.shared_object_remedy(&name, &other));
                 }
                 Some(_) => {}
             }
         }
-        None
+        (!loose.is_empty()).then(|| move_into(&release, &loose))
     }
 
     /// Returns the advice for the object `name`, which is a part of the release `owner`.
@@ -252,15 +254,26 @@ fn explained(mut error: ApiError, advice: Option<impl fmt::Display>) -> ApiError
     error
 }
 
-/// Returns the steps that make the object `name` a part of `release`.
-fn move_into(release: &ObjectName, name: &ObjectName) -> Remedy {
-    let object = format!("{} {} --overwrite", name.kind.to_lowercase(), name.name);
-    let kubectl = |arguments: String| Remedy::kubectl(name.effective_namespace(), &arguments);
+/// Returns the steps that make the objects `names` a part of `release`.
+fn move_into(release: &ObjectName, names: &[ObjectName]) -> Remedy {
+    let mut by_namespace = BTreeMap::<&str, Vec<String>>::new();
+    for name in names {
+        let kind = [&name.kind.to_lowercase(), name.group()].join(".");
+        let object = format!("{}/{}", kind.trim_end_matches('.'), name.name);
+        by_namespace.entry(name.effective_namespace()).or_default().push(object);
+    }
     let owner = format!("{HELM_RELEASE}={} {HELM_NAMESPACE}={}", release.name, release.namespace);
-    let steps = kubectl(format!("label {object} app.kubernetes.io/managed-by=Helm"))
-        .then(kubectl(format!("annotate {object} {owner}")))
-        .then(Remedy::manual("remove it from `manifests` if it is there"));
-    steps.to(&format!("move {name} into the release without deleting it")).then(Remedy::up())
+    let mut steps = Remedy::default();
+    for (namespace, objects) in by_namespace {
+        for (verb, values) in [("label", "app.kubernetes.io/managed-by=Helm"), ("annotate", &owner)]
+        {
+            let arguments = format!("{verb} {} --overwrite {values}", objects.join(" "));
+            steps = steps.then(Remedy::kubectl(namespace, &arguments));
+        }
+    }
+    let steps =
+        steps.then(Remedy::manual("remove those objects from `manifests` if they are there"));
+    steps.to("move what exists already into the release without deleting it").then(Remedy::up())
 }
 
 /// Returns the paths of the values in `old` that `new` does not set.
