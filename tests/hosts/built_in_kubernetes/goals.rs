@@ -6,6 +6,7 @@ use super::cluster::{Cluster, HOSTS};
 use super::volumes::{apply, host_volume};
 use crate::pods::IMAGE;
 use crate::support::kubernetes::{self, OLDER_VERSION, VERSION, advised_kubectl};
+use crate::support::prerequisites;
 
 const IMPATIENT: [&str; 2] = ["-e", "manifests_timeout=12"];
 
@@ -274,6 +275,35 @@ fn a_worker_that_shares_a_service_fails_until_the_selector_is_narrowed(cluster: 
     up(cluster, &objects, &[], 0);
 }
 
+/// This is no scenario for K3s, because the test hosts lack the image with which K3s installs charts.
+#[test]
+#[ignore = "needs Kubernetes and root: run `cargo xtask test`"]
+fn a_closed_port_of_a_chart_fails_every_run() {
+    let cluster = &mut Cluster::boot(VERSION, &HOSTS[..1]);
+    let helm = prerequisites::tool("K3SUP_TEST_HELM", "helm/bin/helm");
+    std::fs::create_dir_all(cluster.file("docs/templates")).unwrap();
+    let templated = service("docs", 1234).to_string().replace("1234", " {{ .Values.port }} ");
+    for (name, text) in [
+        ("Chart.yaml", "{apiVersion: v2, name: docs, version: 1.0.0}".to_owned()),
+        ("templates/pods.yaml", workload("Deployment", "docs", |_| {}).to_string()),
+        ("templates/service.yaml", templated),
+    ] {
+        std::fs::write(cluster.file(&format!("docs/{name}")), text).unwrap();
+    }
+    let common = cluster.fleet.common.clone();
+    let mut run = |port: u16, options: &[&str], code| {
+        let charts = json!([{ "name": "docs", "chart": "docs", "values": { "port": port } }]);
+        cluster.fleet.common =
+            format!("{common}    helm_binary: {}\n    charts: {charts}\n", helm.display());
+        up(cluster, &[settings("")], options, code)
+    };
+    run(8080, &[], 0);
+    for _ in 0..2 {
+        assert_has(&run(80, &IMPATIENT, 2), "Service kube-system/docs accepts no connection");
+    }
+    run(8080, &[], 0);
+}
+
 fn a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster: &mut Cluster) {
     let on = |node: &str| {
         [workload("DaemonSet", "radio", |it| {
@@ -370,6 +400,27 @@ fn the_disks_of_local_volumes_are_required_at_boot(cluster: &mut Cluster) {
     assert_has(&required(cluster), "# /mnt/listed/files/below");
     up(cluster, &objects, &[], 0);
     assert_eq!(required(cluster), "# /mnt/listed/files/below\n# /srv/used\n# /mnt/used");
+    the_advice_for_a_pod_below_its_disk_returns_its_files(cluster);
+}
+
+/// Mounts the disk of the application `writer` after its pod has started.
+fn the_advice_for_a_pod_below_its_disk_returns_its_files(cluster: &mut Cluster) {
+    const FINDING: &str = "has started before /mnt/used was mounted";
+    let files = |cluster: &Cluster| {
+        cluster.kubectl("rollout status deployment/writer");
+        cluster.kubectl("exec deployment/writer -- /busybox ls /data")
+    };
+    cluster.fleet.on("server1", "touch /mnt/used/kept; umount /mnt/used");
+    cluster.kubectl("delete pod -l app=writer");
+    assert_eq!(files(cluster), "");
+    cluster.fleet.on("server1", "mount /mnt/used");
+    let report = cluster.run("doctor", &[]).1;
+    assert_has(&report, FINDING);
+    for command in advised_kubectl(&report, "delete pod") {
+        cluster.kubectl(command);
+    }
+    assert_eq!(files(cluster).trim(), "kept");
+    assert!(!cluster.run("doctor", &[]).1.contains("has started before"));
 }
 
 fn the_advice_for_a_downgrade_undoes_the_upgrade(

@@ -116,6 +116,8 @@ pub(super) fn check_eviction(host: &HostObservation, mount: Option<&str>) -> Opt
 /// The way to make a node do without a disk.
 const RELEASE: &str = "it is lost, remove its entry from /etc/fstab or its mount unit, after which its applications start on an empty directory, and run `k3sup-rs doctor` again";
 
+const HIDDEN: &str = "what a pod writes below a missing mount is hidden when the disk returns";
+
 fn attach(host: &str, points: &str) -> Remedy {
     Remedy::manual(format!("attach the disk or share of {points} to {host}, and mount it"))
 }
@@ -125,7 +127,11 @@ pub fn check_awaited_mounts(host: &str, points: &[String]) -> Option<Finding> {
     let points = Some(points.join(" and ")).filter(|it| !it.is_empty())?;
     let message = format!("its node waits for {points} to be mounted");
     let remedy = attach(host, &points).or_if(RELEASE);
-    Some(Finding::failure(Check::Disk, "not mounted", message).with_action(remedy))
+    let why = "a node that started without the disk would give its applications an empty directory";
+    Some(Finding {
+        why,
+        ..Finding::failure(Check::Disk, "not mounted", message).with_action(remedy)
+    })
 }
 
 /// Checks the disks without which a node keeps running.
@@ -144,7 +150,7 @@ pub(super) fn check_lost_mounts(
         let restart = Remedy::manual("delete the pods that use it").because("they do not see a new mount");
         let remedy = attach(&host.name, point).then(restart).or_if(RELEASE);
         Finding {
-            why: "what a pod writes below a missing mount is hidden when the disk returns",
+            why: HIDDEN,
             ..Finding::failure(Check::Disk, "not mounted", message).with_action(remedy)
         }
     });
@@ -159,7 +165,20 @@ pub(super) fn check_lost_mounts(
                 .or_if("it is lost, change `etcd-snapshot-dir` in `config`");
             Finding::failure(Check::Snapshots, "not mounted", message).with_action(remedy)
         });
-    volumes.chain(snapshots).collect()
+    volumes
+        .chain(snapshots)
+        .chain(inspection.pods_below_mounts.iter().map(pod_below_mount))
+        .collect()
+}
+
+fn pod_below_mount([namespace, name, point]: &[String; 3]) -> Finding {
+    let message = format!(
+        "the pod {namespace}/{name} has started before {point} was mounted, and uses the directory below that disk"
+    );
+    let remedy = Remedy::manual("copy what you need of its new files out of the pod").then(
+        Remedy::delete_object(namespace, "Pod", name).because("only a new pod sees the disk"),
+    );
+    Finding { why: HIDDEN, ..Finding::failure(Check::Disk, "hidden", message).with_action(remedy) }
 }
 
 /// Checks that the data disk is mounted. Otherwise a server would join again on the disk below it,

@@ -59,6 +59,9 @@ pub struct HostInspection {
     /// The mount points that the node has started with, and that are no longer mounted.
     #[doc(hidden)]
     pub lost_mounts: Vec<String>,
+    /// The namespace and the name of each pod that has started before one of those disks was mounted, and its mount point.
+    #[doc(hidden)]
+    pub pods_below_mounts: Vec<[String; 3]>,
     /// What the inventory needs from the operating system, and `up` cannot provide there.
     #[doc(hidden)]
     pub unmet_prerequisites: Vec<Prerequisite>,
