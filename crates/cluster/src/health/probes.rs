@@ -141,6 +141,9 @@ impl HealthFacts {
                     !it.ports.is_empty() && !it.ready_on.is_empty() && !is_isolated(it)
                 })
             });
+        // Kubernetes counts the pods of a host that is down as ready for a while.
+        let is_down = |node: &String| self.host_of(node).is_some_and(HostHealthFacts::is_down);
+        let services = services.filter(move |it| !it.ready_on.iter().any(is_down));
         services.take(SERVICES_MAX).map(|service| {
             (
                 service,

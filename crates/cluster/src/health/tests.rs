@@ -129,6 +129,9 @@ fn a_service_whose_ports_are_all_closed_is_reported_unless_a_policy_may_intend_t
     assert_eq!(problems(&timing_out(facts.clone(), one)), [""; 0]);
     let start = "warning Service shop/web has a ready pod, but accepts no connection";
     assert_one_problem(&timing_out(facts.clone(), both), start, "`targetPort`");
+    let mut cut_off = facts.clone();
+    cut_off.hosts.iter_mut().find(|it| it.name == "a1").unwrap().contact = Some(Err(String::new()));
+    assert!(problems(&timing_out(cut_off, both)).iter().all(|it| !it.starts_with(start)));
     facts.settings.enforces_policies = true;
     objects(&mut facts).network_policies.push("shop/isolated".to_owned());
     assert_eq!(problems(&timing_out(facts, both)), [""; 0]);
