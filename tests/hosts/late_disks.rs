@@ -47,9 +47,9 @@ fn nothing_is_written_below_a_missing_disk() {
     let report = shown(&fleet.run(&["doctor", "-i", &fleet.inventory()]));
     assert!(report.contains("/mnt/usb is not mounted, so no snapshot"), "{report}");
 
-    the_advice_for_an_unmounted_data_disk_returns_the_data(&mut fleet);
+    the_advice_for_an_unmounted_data_disk_returns_the_data(&fleet);
     assert_eq!(fleet.on(HOST, ATTEMPTS), "active");
-    a_disabled_unit_is_a_leftover(&mut fleet);
+    a_disabled_unit_is_a_leftover(&fleet);
 
     fleet.on(HOST, "systemctl enable mnt-usb.mount; rm -r /mnt/usb/snapshots; sync");
     fleet.reboot(HOST, false);
@@ -60,7 +60,7 @@ fn nothing_is_written_below_a_missing_disk() {
 }
 
 /// The test's `up` has `--force`, which must not start a new cluster below the mount point.
-fn the_advice_for_an_unmounted_data_disk_returns_the_data(fleet: &mut Fleet) {
+fn the_advice_for_an_unmounted_data_disk_returns_the_data(fleet: &Fleet) {
     fleet.on(HOST, "systemctl stop k3sup; systemctl stop var-lib-k3sup.mount");
     let output = fleet.run(&["up", "--yes", "-i", &fleet.inventory()]);
     let text = shown(&output);
@@ -72,10 +72,14 @@ fn the_advice_for_an_unmounted_data_disk_returns_the_data(fleet: &mut Fleet) {
 }
 
 /// The node, `up`, `doctor` and the check at boot must agree that the directory is on the host's own disk now.
-fn a_disabled_unit_is_a_leftover(fleet: &mut Fleet) {
+fn a_disabled_unit_is_a_leftover(fleet: &Fleet) {
     fleet.on(HOST, "systemctl disable mnt-usb.mount");
     fleet.ok("up", &["--yes"]);
-    assert!(fleet.run(&["snapshot", "save", "-i", &fleet.inventory()]).status.success());
+    let save = || fleet.run(&["snapshot", "save", "-i", &fleet.inventory()]);
+    let refusal = shown(&save());
+    assert!(refusal.contains("run `k3sup-rs restart server1`"), "{refusal}");
+    fleet.ok("restart", &[HOST, "--yes"]);
+    assert!(save().status.success());
     let report = shown(&fleet.run(&["doctor", "-i", &fleet.inventory()]));
     assert!(!report.contains("not mounted"), "{report}");
     wait_for("the attempts to mount it to end", || {

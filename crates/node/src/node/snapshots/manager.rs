@@ -98,6 +98,18 @@ fn require_mount(dir: &Path) -> io::Result<()> {
     )))
 }
 
+/// Fails if `dir` is read-only. The sandbox of a node without Kubernetes opens it only if it exists at the node's start.
+fn require_writable(dir: &Path, node: &str) -> io::Result<()> {
+    if rustix::fs::access(dir, rustix::fs::Access::WRITE_OK) != Err(rustix::io::Errno::ROFS) {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "{} is read-only for the node; if it was created after the node had started, run \
+         `k3sup-rs restart {node}`, and otherwise check its disk",
+        dir.display()
+    )))
+}
+
 /// The snapshot manager of a server.
 pub struct SnapshotManager {
     pub(super) node: String,
@@ -258,6 +270,7 @@ impl SnapshotManager {
                     require_mount(&self.dir)?;
                 }
                 create_private_dir(&self.dir)?;
+                require_writable(&self.dir, &self.node)?;
                 Ok(self.dir.clone())
             }
         }
