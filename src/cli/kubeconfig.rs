@@ -53,12 +53,15 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     if args.print {
         return output::write_all(to_yaml(&config.document)?.as_bytes());
     }
+    let file = args.file.as_deref().map(Path::to_string_lossy);
+    let file =
+        file.map(|it| format!(" --kubeconfig {}", shell_words::quote(&it))).unwrap_or_default();
     let path = config.merge(args.file, args.switch)?;
     warn_if_world_readable(&path);
     let name = shell_words::quote(&config.context_name);
     let option = if args.switch { String::new() } else { format!(" --context {name}") };
     output::line(&format!(
-        "context {name} was saved in {}. To use it:\n  kubectl{option} get nodes",
+        "context {name} was saved in {}. To use it:\n  kubectl{file}{option} get nodes",
         path.display()
     ))
 }

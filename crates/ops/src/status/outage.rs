@@ -125,8 +125,13 @@ fn with_states(errors: &[ClientError], states: &[(&str, ServerState)], flags: &s
                  doctor {flags}"
         ));
     }
-    if !is_starting || any_state(|state| *state == ServerState::Stopped) {
+    let is_stopped = any_state(|state| *state == ServerState::Stopped);
+    if !is_starting || is_stopped {
         failure = failure.hint(format!("start the cluster: k3sup-rs up {flags}"));
+    }
+    if is_stopped {
+        let start = "to start it without applying the inventory, as after `stop`";
+        failure = failure.hint(format!("{start}: k3sup-rs start {flags}"));
     }
     failure
 }

@@ -194,6 +194,7 @@ pub(super) async fn find_cause(
     }
     let mut refusal = refusal(run, &slips, &previous);
     refusal.hints.push(format!("as it is, the run would also fail: {}", failure.message));
+    refusal.hints.retain(|hint| !failure.hints.contains(hint));
     refusal.hints.extend(failure.hints);
     refusal
 }
