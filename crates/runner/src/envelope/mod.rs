@@ -277,7 +277,7 @@ pub fn execute<'a>(
 /// Tells the user of the earlier cluster and its snapshots, if the run creates an empty one.
 async fn announce_empty_cluster(run: &Run<'_>, envelope: &Envelope, snapshot: &dyn SafetySnapshot) {
     let mut steps = run.cluster.plan.iter().flat_map(|plan| &plan.steps);
-    let initializes = steps.any(|step| step.action == Action::Init);
+    let initializes = steps.any(|it| it.action == Action::Init && run.limit.contains(&it.server));
     let (is_new, has_run) = {
         let state = envelope.state.lock();
         (
