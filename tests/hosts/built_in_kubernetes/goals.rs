@@ -401,6 +401,7 @@ fn the_disks_of_local_volumes_are_required_at_boot(cluster: &mut Cluster) {
     up(cluster, &objects, &[], 0);
     assert_eq!(required(cluster), "# /mnt/listed/files/below\n# /srv/used\n# /mnt/used");
     the_advice_for_a_pod_below_its_disk_returns_its_files(cluster);
+    the_advice_for_a_disk_that_was_mounted_by_hand_allows_the_reboot(cluster);
 }
 
 /// Mounts the disk of the application `writer` after its pod has started.
@@ -421,6 +422,23 @@ fn the_advice_for_a_pod_below_its_disk_returns_its_files(cluster: &mut Cluster) 
     }
     assert_eq!(files(cluster).trim(), "kept");
     assert!(!cluster.run("doctor", &[]).1.contains("has started before"));
+}
+
+/// The disk of `writer` has been mounted long after the boot, so it is lost without its line in /etc/fstab.
+fn the_advice_for_a_disk_that_was_mounted_by_hand_allows_the_reboot(cluster: &mut Cluster) {
+    const FINDING: &str = "/mnt/used was mounted by hand";
+    let remount = "sed -i '\\# /mnt/used #d' /etc/fstab; umount /mnt/used; systemctl daemon-reload
+        until [ $(($(systemctl show --value -p FinishTimestampMonotonic) / 1000000 + 32)) -lt $(cut -d . -f 1 /proc/uptime) ]; do sleep 1; done
+        mount --bind /srv/used /mnt/used";
+    cluster.fleet.on("server1", remount);
+    assert_has(&cluster.run("doctor", &[]).1, FINDING);
+    let (code, refusal) = cluster.run("reboot", &["--all", "--yes"]);
+    assert!(code == Some(6) && refusal.contains(FINDING), "{refusal}");
+    cluster.fleet.on("server1", "echo /srv/used /mnt/used none bind,nofail 0 0 >>/etc/fstab");
+    cluster.ok("up", &[]);
+    for (verb, options) in [("doctor", &[][..]), ("reboot", &["--all", "--check"])] {
+        assert!(!cluster.run(verb, options).1.contains("by hand"));
+    }
 }
 
 fn the_advice_for_a_downgrade_undoes_the_upgrade(

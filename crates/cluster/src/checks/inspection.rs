@@ -68,6 +68,9 @@ pub struct HostInspection {
     /// The mount points that the next boot would require, and whose devices are absent.
     #[doc(hidden)]
     pub absent_boot_disks: Vec<String>,
+    /// The mount points that hold files of the node or its pods, and that the next boot would not mount.
+    #[doc(hidden)]
+    pub mounted_by_hand: Vec<String>,
     /// The mount point of the data directory's file system.
     pub data_mount: Option<String>,
     /// The link of the node's address.

@@ -9,6 +9,7 @@ use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::fs::fstab;
 
 use super::reader::Reader;
+use super::used_mounts;
 use crate::distribution::embedded_files;
 
 /// The options with which systemd does not require a file system at boot (systemd.mount(5)).
@@ -25,28 +26,6 @@ done
 [ ! -e /run/k3sup-mounts-passed ] || echo started
 "#;
 
-/// Prints the namespace, the name and the argument for each pod that has a directory which that mount point hides.
-/// A mount's origin is its device and the directory in it, as `proc_pid_mountinfo(5)` gives them.
-const COVERED_PODS_SCRIPT: &str = r#"
-origin='function origin() { return $3 ($4 == "/" ? "" : $4) }'
-for path; do
-    covered=$(point=$(timeout 2 readlink -f -- "$path" | sed 's/ /\\040/g') awk "$origin"'
-        { origins[$1] = origin(); points[$1] = $5 == "/" ? "" : $5 }
-        $5 == ENVIRON["point"] { if (!own) parent = $2; own = origin() }
-        END {
-            below = origins[parent] substr(ENVIRON["point"], length(points[parent]) + 1)
-            if (own && index(own "/", below "/") != 1) print below
-        }' /proc/self/mountinfo)
-    [ "$covered" ] || continue
-    for task in /run/k3s*/containerd/io.containerd.runtime.v2.task/k8s.io/*; do
-        covered=$covered awk "$origin"' index(origin() "/", ENVIRON["covered"] "/") == 1 { found = 1 } END { exit !found }' \
-            "/proc/$(cat "$task/init.pid")/mountinfo" || continue
-        sandbox() { grep -o "\"io.kubernetes.cri.sandbox-$1\":\"[^\"]*" "$task/config.json" | cut -d '"' -f 4; }
-        printf '%s %s %s\n' "$(sandbox namespace)" "$(sandbox name)" "$path"
-    done
-done 2>/dev/null | sort -u
-"#;
-
 /// Notes the mount points that the check of `playbooks/plays/required-mounts.yml` requires, and that are not mounted,
 /// or were mounted too late for a pod.
 pub(super) fn inspect(layout: &Layout, reader: &mut Reader<'_>, inspection: &mut HostInspection) {
@@ -59,16 +38,18 @@ pub(super) fn inspect(layout: &Layout, reader: &mut Reader<'_>, inspection: &mut
     let unmounted = output.lines().filter(|it| it.starts_with('/')).map(str::to_owned).collect();
     if output.lines().last() == Some("started") {
         inspection.lost_mounts = unmounted;
-        let pods = reader.script(COVERED_PODS_SCRIPT, &arguments).unwrap_or_default();
-        let fields =
-            |line: &str| line.splitn(3, ' ').map(str::to_owned).collect::<Vec<_>>().try_into().ok();
-        inspection.pods_below_mounts = pods.lines().filter_map(fields).collect();
+        inspection.pods_below_mounts = used_mounts::covered_pods(&arguments, reader);
     } else {
         inspection.awaited_mounts = unmounted;
     }
 }
 
-fn run_with_functions(script: &str, arguments: &[&str], reader: &mut Reader<'_>) -> Option<String> {
+/// Runs `script` with the shell functions of the check at boot.
+pub(super) fn run_with_functions(
+    script: &str,
+    arguments: &[&str],
+    reader: &mut Reader<'_>,
+) -> Option<String> {
     let functions = embedded_files().find(|(path, _)| *path == FUNCTIONS).map_or("", |it| it.1);
     reader.script(&[functions, script].concat(), arguments)
 }

@@ -20,7 +20,7 @@ use k3sup_rs_distribution::settings::eval_host_var;
 use super::balancer::inspect_balancer;
 use super::reader::Reader;
 use super::system::{inspect_firewall, inspect_kubelet, unmet_prerequisites};
-use super::{SurveyDepth, boot_disks, drop_ins, location_of, survey_all};
+use super::{SurveyDepth, boot_disks, drop_ins, location_of, survey_all, used_mounts};
 use crate::Run;
 use crate::address::NodeLocation;
 use crate::cluster::ClusterState;
@@ -161,6 +161,8 @@ fn inspect_host(
         if depth.node {
             if Path::new(&location.layout.unit_file).extension().is_some_and(|it| it == "service") {
                 inspection.absent_boot_disks = boot_disks::absent(reader);
+                inspection.mounted_by_hand =
+                    used_mounts::mounted_by_hand(&location.layout.data_dir, reader);
             }
             boot_disks::inspect(&location.layout, reader, &mut inspection);
             let link = reader.script(LINK_SCRIPT, &[&location.node_ip]);

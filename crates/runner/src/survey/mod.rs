@@ -13,6 +13,7 @@ mod network;
 mod reader;
 mod reads;
 mod system;
+mod used_mounts;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

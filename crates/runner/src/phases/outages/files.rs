@@ -4,6 +4,7 @@ use std::path::Path;
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::__private::check_hand_mount;
 use k3sup_rs_cluster::__private::is_shared_credential;
 use k3sup_rs_cluster::checks::{FileFault, FileKind, HostInspection, Inspections};
 use k3sup_rs_cluster::layout::Distribution;
@@ -149,6 +150,7 @@ pub(crate) async fn refuse_missing_files(
         }
     }
     if lines.is_empty() {
+        refuse_hand_mounts(run, kind, &inspections)?;
         return refuse_killing_pods(run, kind, &inspections);
     }
     let message = format!("these nodes would not start again\n{}", lines.join("\n"));
@@ -163,6 +165,32 @@ pub(crate) async fn refuse_missing_files(
     };
     let remedy = repairs.into_iter().fold(Remedy::default(), Remedy::then).then(last).then_again();
     Err(Refusal::new(message, remedy).unchanged("no node was stopped").into())
+}
+
+/// Refuses to reboot a host on which a disk would not return.
+fn refuse_hand_mounts(
+    run: &Run<'_>,
+    kind: RestartKind,
+    inspections: &Inspections,
+) -> Result<(), Failure> {
+    if kind != RestartKind::Reboot || keeps_changes(run) {
+        return Ok(());
+    }
+    let (mut lines, mut remedy) = (Vec::new(), Remedy::default());
+    for (host, found) in inspections {
+        for finding in found.mounted_by_hand.iter().map(|point| check_hand_mount(host, point)) {
+            lines.push(format!("{host}: {}", finding.message));
+            remedy = remedy.then(Remedy::from_hint(&finding.action.unwrap_or_default()));
+        }
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let anyway = Remedy::again_with("--keep-changes").when("something else mounts it at boot");
+    Err(Refusal::new(lines.join("\n"), remedy.then_again())
+        .or(anyway)
+        .unchanged("no node was stopped")
+        .into())
 }
 
 /// Names the drop-in of the unit among the inventory's `files` for `host`, if it would kill the pods.

@@ -1,0 +1,74 @@
+//! Compares the mounts of a host with those of its running containers.
+
+use super::boot_disks::run_with_functions;
+use super::reader::Reader;
+
+/// A mount's origin is its device and the directory in it, as `proc_pid_mountinfo(5)` gives them. `pods_using` prints the
+/// namespace and the name of each pod that has a mount from inside the origin $1, unless it sees the whole host.
+const FUNCTIONS: &str = r#"
+origin='function origin() { return $3 ($4 == "/" ? "" : $4) }'
+origin_of() { point=$1 awk "$origin"' $5 == ENVIRON["point"] { last = origin() } END { print last }' /proc/self/mountinfo; }
+escape() { sed 's/ /\\040/g'; }
+sandbox() { grep -o "\"io.kubernetes.cri.sandbox-$1\":\"[^\"]*" "$task/config.json" | cut -d '"' -f 4; }
+pods_using() {
+    root=$(origin_of /)
+    for task in /run/k3s*/containerd/io.containerd.runtime.v2.task/k8s.io/*; do
+        used=$1 root=$root awk "$origin"'
+            index(origin() "/", ENVIRON["used"] "/") == 1 { found = 1 }
+            origin() == ENVIRON["root"] { sees_all = 1 }
+            END { exit !found || sees_all }' "/proc/$(cat "$task/init.pid")/mountinfo" &&
+            printf '%s %s\n' "$(sandbox namespace)" "$(sandbox name)"
+    done 2>/dev/null | sort -u
+}
+"#;
+
+/// Prints each pod that has a directory which one of the arguments hides, and that argument.
+const COVERED_PODS_SCRIPT: &str = r#"
+for path; do
+    covered=$(point=$(timeout 2 readlink -f -- "$path" | escape) awk "$origin"'
+        { origins[$1] = origin(); points[$1] = $5 == "/" ? "" : $5 }
+        $5 == ENVIRON["point"] { if (!own) parent = $2; own = origin() }
+        END {
+            below = origins[parent] substr(ENVIRON["point"], length(points[parent]) + 1)
+            if (own && index(own "/", below "/") != 1) print below
+        }' /proc/self/mountinfo)
+    [ "$covered" ] || continue
+    pods_using "$covered" | while IFS= read -r pod; do printf '%s %s\n' "$pod" "$path"; done
+done
+"#;
+
+/// Prints the points that were mounted well after the boot, that nothing declares, and that hold the directory $1 or files
+/// of a pod. What was mounted during the boot returns with the next one, and ZFS, FUSE and autofs have their own services.
+const BY_HAND_SCRIPT: &str = r#"
+booted=$(systemctl show --value -p FinishTimestampMonotonic) && [ "$booted" -gt 0 ] || exit 0
+data=$(timeout 2 readlink -m -- "$1")
+awk '$3 == "autofs" { automatic[$2 "/"] } { for (above in automatic) if (index($2 "/", above) == 1) next }
+    $2 ~ /^\/((dev|proc|run|sys|tmp)(\/|$)|$)|\/(kubelet|containerd|docker)(\/|$)/ { next }
+    $3 !~ /^(tmpfs|ramfs|nsfs|squashfs|zfs|fuse\..*)$/ && !seen[$2]++ { print $2 }' /proc/self/mounts |
+while IFS= read -r point; do
+    path=$(unescape "$point")
+    options_of "$path" >/dev/null && continue
+    unit=$(basename -- "$(unit_of "$path")")
+    case $(systemctl show --value -p FragmentPath -- "$unit") in '' | /run/systemd/transient/*) ;; *) continue ;; esac
+    [ "$(systemctl show --value -p ActiveEnterTimestampMonotonic -- "$unit")" -gt $((booted + 30000000)) ] || continue
+    case $data/ in "$path"/*) ;; *) [ "$(pods_using "$(origin_of "$point")")" ] || continue ;; esac
+    printf '%s\n' "$path"
+done
+"#;
+
+fn output(script: &str, arguments: &[&str], reader: &mut Reader<'_>) -> String {
+    run_with_functions(&[FUNCTIONS, script].concat(), arguments, reader).unwrap_or_default()
+}
+
+/// Returns the namespace and the name of each pod that has started before one of `points` was mounted, and that point.
+pub(super) fn covered_pods(points: &[&str], reader: &mut Reader<'_>) -> Vec<[String; 3]> {
+    let fields =
+        |line: &str| line.splitn(3, ' ').map(str::to_owned).collect::<Vec<_>>().try_into().ok();
+    output(COVERED_PODS_SCRIPT, points, reader).lines().filter_map(fields).collect()
+}
+
+/// Returns the mount points that hold `data_dir` or files of a pod, and that the next boot would not mount.
+pub(super) fn mounted_by_hand(data_dir: &str, reader: &mut Reader<'_>) -> Vec<String> {
+    let output = output(BY_HAND_SCRIPT, &[data_dir], reader);
+    output.lines().filter(|it| it.starts_with('/')).map(str::to_owned).collect()
+}
