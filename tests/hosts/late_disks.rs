@@ -41,6 +41,8 @@ fn nothing_is_written_below_a_missing_disk() {
     let output = fleet.run(&["snapshot", "save", "-i", &fleet.inventory()]);
     let expected = "/mnt/usb, which mnt-usb.mount lists but is not mounted";
     assert!(!output.status.success() && shown(&output).contains(expected), "{}", shown(&output));
+    let list = shown(&fleet.run(&["snapshot", "ls", "-i", &fleet.inventory()]));
+    assert!(list.contains(expected), "{list}");
     let output = shown(&fleet.run(&["up", "--yes", "-i", &fleet.inventory()]));
     assert!(output.contains("because /mnt/usb is not mounted"), "{output}");
     assert_eq!(fleet.on(HOST, "ls -A /mnt/usb"), "");

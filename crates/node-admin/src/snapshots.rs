@@ -7,6 +7,7 @@ use std::path::Path;
 use k3sup_rs_cluster::protocol::HostError;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_core::__private::local_mounts;
 use k3sup_rs_core::error::chain;
 use k3sup_rs_executor::files::absolute;
 use k3sup_rs_node::node::database::bump_revision;
@@ -65,7 +66,11 @@ pub(crate) fn list(dir: &str, metadata: &str) -> HostResult<Vec<SnapshotView>> {
     let (dir, metadata) = (absolute(dir)?, absolute(metadata)?);
     let io_error = |error: io::Error| HostError::io("list", dir.display(), &error);
     let entries = match std::fs::read_dir(dir) {
-        Err(error) if is_absent(&error) => return Ok(Vec::new()),
+        Err(error) if is_absent(&error) => {
+            // An empty list would say that the snapshots are gone.
+            let Some(mount) = local_mounts::missing_above(dir) else { return Ok(Vec::new()) };
+            return Err(io_error(io::Error::other(format!("it is below {mount}"))));
+        }
         other => other.map_err(io_error)?,
     };
     let mut snapshots = Vec::new();
