@@ -91,6 +91,10 @@ pub async fn undo_upgrade(context: &Context, to: Option<&str>) -> Result<Restore
     {
         selected = inventory;
     } else if to.is_none() {
+        context.warning(&format!(
+            "note: the inventory does not have {version}, so it is downloaded; without internet access, add `--to` with \
+             the path of that release"
+        ));
         distribution.resolve_target(context, &mut selected, Some(&version)).await?;
     }
     let is_source = |name: &str| name.starts_with("k3s_") || name.starts_with("kubernetes_");

@@ -38,8 +38,8 @@ impl Upgrade for K3s {
             sources.iter().any(|name| !matches!(eval_server_var(inventory, name), Ok(Json::Null)));
         if to.is_some() && has_stale_airgap_images(inventory) {
             context.warning(
-                "warning: --to selects only the binary, and the inventory's air-gap \
-                     images may be those of the old K3s; pass the new ones with `-e \
+                "warning: this selects only the binary, and the inventory's air-gap \
+                     images may be those of another K3s; pass the right ones with `-e \
                      k3s_airgap_images=FILE`",
             );
         }
