@@ -41,7 +41,7 @@ impl Losses {
         let mut losses = Self::default();
         for old in before.iter().filter(|it| !it.ready_on.is_empty()) {
             let Some(new) = after.iter().find(|it| it.name == old.name) else {
-                losses.others.push(format!("{} is gone", old.name));
+                losses.others.push(gone(&old.name));
                 losses.has_edits = true;
                 continue;
             };
@@ -74,6 +74,10 @@ impl Losses {
         let failed = self.failed.iter().map(harm(if is_strict { TIMEOUT } else { REFUSAL_TIME }));
         self.starting.iter().map(harm(TIMEOUT)).chain(failed).collect()
     }
+}
+
+fn gone(workload: &str) -> String {
+    format!("{workload} is gone")
 }
 
 /// Returns whether the only unready pods of `workload` are surplus ones on a node that is down.
@@ -208,6 +212,8 @@ pub(crate) struct Comparison {
     pub(crate) is_strict: bool,
     /// Whether the caller has waited for the edited objects.
     pub(crate) has_settled: bool,
+    /// The objects whose deletion the plan has announced.
+    pub(crate) pruned: Vec<String>,
     /// The workloads because of which it has failed.
     pub(crate) lost: BTreeSet<String>,
     /// The Services that have a ready pod, and a port that has closed.
@@ -230,6 +236,7 @@ pub(crate) async fn compare(
         Err(error) => return report_unknown(run, &error, is_strict),
     };
     let Losses { mut failed, starting, mut others, .. } = Losses::between(before, &after);
+    others.retain(|loss| comparison.pruned.iter().all(|name| *loss != gone(name)));
     if let Some(index) = client(run) {
         let open = ports::of(before, None);
         let closed = ports::closed(run, index, &open, ports::of(&after, None)).await;

@@ -133,8 +133,12 @@ pub(in crate::envelope) async fn observe(
             finish_rollouts(run, envelope, &scope, &before).await?;
         }
         let is_strict = run.hosts.iter().all(|host| !host.is_out);
-        let mut comparison =
-            Comparison { is_strict, has_settled: has_rollouts, ..Comparison::default() };
+        let mut comparison = Comparison {
+            is_strict,
+            has_settled: has_rollouts,
+            pruned: pruned(envelope),
+            ..Comparison::default()
+        };
         let result = compare(run, &before, &mut comparison).await;
         record(run, with_stranded(&comparison.lost & &scope.entries), BTreeSet::new()).await?;
         result?;
@@ -156,6 +160,14 @@ pub(in crate::envelope) async fn observe(
     let line = run.context.masker.mask(&conclusion(parts));
     envelope.state.lock().conclusion = (!run.context.options.check).then_some(line);
     Ok(())
+}
+
+/// Returns the objects that the plan deletes, as `Kind namespace/name`. It leaves out a namespace that no manifest names.
+fn pruned(envelope: &Envelope) -> Vec<String> {
+    let qualified = |object: &String| {
+        if object.contains('/') { object.clone() } else { object.replacen(' ', " default/", 1) }
+    };
+    envelope.state.lock().plan.objects.get("delete").into_iter().flatten().map(qualified).collect()
 }
 
 fn warn_of_missed_edits(run: &Run<'_>, applications: &Applications) {
