@@ -12,14 +12,14 @@ use crate::ops::maintenance::{RebootRequest, reboot};
 Examples:
   k3sup-rs reboot -i inventory.yaml --check   show which hosts need a reboot
   k3sup-rs reboot -i inventory.yaml           reboot those hosts, one at a time
-  k3sup-rs reboot -i inventory.yaml --all server2
+  k3sup-rs reboot -i inventory.yaml server2   reboot this host, even if it does not need it
 
 A host needs a reboot if the system says so (`/run/reboot-required`, `needs-restarting`) or a newer
 kernel is installed. A server is rebooted only if the others keep quorum without it, and the next
 one waits until it is voting again. Each node is drained first, and the next one waits until the
 evicted pods are ready again. `--check` names the disruption budgets and pods that would block.")]
 #[command(arg = crate::cli::playbook::keep_changes())]
-#[command(arg = playbook::hosts("Hosts or groups to reboot, as with --limit [default: all]"))]
+#[command(arg = playbook::hosts("Hosts or groups to reboot, as with --all and --limit"))]
 pub struct Args {
     /// Also reboot hosts that do not need it
     #[arg(long)]
@@ -33,7 +33,8 @@ pub struct Args {
 
 /// Asks for confirmation, then reboots the hosts.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
+    let all = args.all || !args.run.occurrences.operands.is_empty();
     args.run.limit_to_operands();
-    reboot(&args.drain.apply(&args.run.context()), RebootRequest { all: args.all }).await?;
+    reboot(&args.drain.apply(&args.run.context()), RebootRequest { all }).await?;
     playbook::print_next_step(&args.run, "To check the nodes:", "status")
 }

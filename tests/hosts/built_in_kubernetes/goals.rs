@@ -432,13 +432,12 @@ fn the_advice_for_a_disk_that_was_mounted_by_hand_allows_the_reboot(cluster: &mu
         mount --bind /srv/used /mnt/used";
     cluster.fleet.on("server1", remount);
     assert_has(&cluster.run("doctor", &[]).1, FINDING);
-    let (code, refusal) = cluster.run("reboot", &["--all", "--yes"]);
+    let (code, refusal) = cluster.run("reboot", &["server1", "--yes"]);
     assert!(code == Some(6) && refusal.contains(FINDING), "{refusal}");
     cluster.fleet.on("server1", "echo /srv/used /mnt/used none bind,nofail 0 0 >>/etc/fstab");
     cluster.ok("up", &[]);
-    for (verb, options) in [("doctor", &[][..]), ("reboot", &["--all", "--check"])] {
-        assert!(!cluster.run(verb, options).1.contains("by hand"));
-    }
+    assert!(!cluster.run("doctor", &[]).1.contains("by hand"));
+    assert_has(&cluster.run("reboot", &["server1", "--check"]).1, "Reboot the host");
 }
 
 fn the_advice_for_a_downgrade_undoes_the_upgrade(
