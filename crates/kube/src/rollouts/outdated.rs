@@ -29,7 +29,7 @@ pub(crate) async fn read(
         return Ok(BTreeMap::new());
     }
     let controllers = read_controllers(client).await?;
-    Ok(describe(findings, &controllers))
+    Ok(describe(findings, &controllers, pods))
 }
 
 pub(super) fn find<'a>(entries: &'a BTreeSet<String>, pods: &'a [Pod]) -> Findings<'a> {
@@ -51,6 +51,7 @@ pub(super) fn find<'a>(entries: &'a BTreeSet<String>, pods: &'a [Pod]) -> Findin
 pub(super) fn describe(
     findings: Findings<'_>,
     controllers: &[(&'static str, Controller)],
+    pods: &[Pod],
 ) -> BTreeMap<String, String> {
     let mut warnings = BTreeMap::new();
     for (workload, (pod, objects)) in findings {
@@ -58,13 +59,23 @@ pub(super) fn describe(
         let controller = controllers.iter().find(|(its_kind, it)| {
             *its_kind == kind && it.metadata.namespace == namespace && it.metadata.name == name
         });
+        let deletion = Remedy::delete_object(namespace, "Pod", &pod.metadata.name)
+            .then(Remedy::manual("replace any other pods in the same way, one at a time"));
+        let is_own = |it: &&Pod| name_of(it).is_some_and(|it| it == workload);
+        let lacks_room = pods.iter().filter(is_own).any(|it| it.scheduling_problem().is_some());
         let step = match controller {
-            Some((_, it)) if replaces(it, pod) => continue,
-            Some((_, it)) if follows_a_restart(it) => {
-                Remedy::restart_workload(namespace, kind, name)
+            Some((_, it)) if replaces(it, pod) && !lacks_room => continue,
+            Some((_, it)) if follows_a_restart(it) && !lacks_room => {
+                let restart = Remedy::restart_workload(namespace, kind, name);
+                // Only a Deployment starts a new pod beside the old one.
+                if kind == "Deployment" && has_host_port(pod) {
+                    restart.or(deletion.when("the new pod finds no node with its host port free"))
+                } else {
+                    restart
+                }
             }
-            _ => Remedy::delete_object(namespace, "Pod", &pod.metadata.name)
-                .then(Remedy::manual("replace any other pods in the same way, one at a time")),
+            _ if lacks_room => deletion.when("that pod may be interrupted, which frees its room"),
+            _ => deletion,
         };
         let warning = format!(
             "the pods of {workload} keep the old values of {}, which they read only when they start; to apply the change, {step}",
@@ -73,6 +84,10 @@ pub(super) fn describe(
         warnings.insert(workload, warning);
     }
     warnings
+}
+
+fn has_host_port(pod: &Pod) -> bool {
+    pod.spec.containers.iter().flat_map(|it| &it.ports).any(|it| it.host_port != 0)
 }
 
 /// Returns whether `pod` gets replaced anyway. During a rollout, an unready one may be what holds that up.

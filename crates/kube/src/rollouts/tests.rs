@@ -240,8 +240,21 @@ fn a_missed_edit_is_reported_with_a_working_command_until_its_container_has_ende
             "initContainerStatuses": [{ "containerID": format!("containerd://{id}") }],
         }));
         let controllers = [("StatefulSet", set(spec, &pods))];
-        let warnings = outdated::describe(outdated::find(&entries, &pods), &controllers);
+        let warnings = outdated::describe(outdated::find(&entries, &pods), &controllers, &pods);
         let warning = warnings.get("StatefulSet shop/db");
         assert_eq!(warning.and_then(|it| it.get(it.find('`')?..)), expected, "{warning:?}");
     }
+}
+
+#[test]
+fn a_missed_edit_is_reported_while_the_replacement_of_its_pod_finds_no_room() {
+    let entries = BTreeSet::from([outdated::entry("ConfigMap shop/level", "containerd://1")]);
+    let mut pods = pods(&[("old", "ready"), ("new", "Unschedulable")]);
+    pods[0].status = parse(json!({
+        "conditions": [{ "type": "Ready", "status": "True" }],
+        "containerStatuses": [{ "containerID": "containerd://1" }],
+    }));
+    let controllers = [("StatefulSet", set(json!({}), &pods))];
+    let warnings = outdated::describe(outdated::find(&entries, &pods), &controllers, &pods);
+    assert!(warnings["StatefulSet shop/db"].contains("`kubectl -n shop delete pod db-0`"));
 }
