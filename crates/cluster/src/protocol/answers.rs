@@ -56,7 +56,7 @@ pub enum ReadResult {
     Text(String),
     /// The result of [`Read::Snapshot`]; `None` if the file does not exist.
     Snapshot(Option<Box<SnapshotView>>),
-    /// The result of [`Read::Snapshots`], sorted by name. A missing directory gives an empty list.
+    /// The result of [`Read::Snapshots`], sorted by name. A missing directory gives an empty list, unless its disk is missing.
     Snapshots(Vec<SnapshotView>),
     /// The result of [`Read::LogEnd`]; `None` if there is no log.
     LogEnd(Option<crate::restore::LogEnd>),
