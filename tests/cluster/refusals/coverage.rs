@@ -115,7 +115,10 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("runner/src/transaction/domain.rs", &[FollowedIn("the_domain_changes")]),
     (
         "runner/src/phases/outages/files.rs",
-        &[FollowedIn("no_restart_kills_the_pods_or_meets_a_damaged_file")],
+        &[
+            FollowedIn("the_advice_for_a_disk_that_was_mounted_by_hand_allows_the_reboot"),
+            FollowedIn("no_restart_kills_the_pods_or_meets_a_damaged_file"),
+        ],
     ),
     ("runner/src/transaction/drains.rs", &[FollowedIn("the_only_pod_stays_with_its_image")]),
     ("runner/src/transaction/judge.rs", &[NeedsPods]),

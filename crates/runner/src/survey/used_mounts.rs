@@ -5,7 +5,7 @@ use super::reader::Reader;
 
 /// A mount's origin is its device and the directory in it, as `proc_pid_mountinfo(5)` gives them. `pods_using` prints the
 /// namespace and the name of each pod that has a mount from inside the origin $1, unless it sees the whole host.
-const FUNCTIONS: &str = r#"
+const PRELUDE: &str = r#"
 origin='function origin() { return $3 ($4 == "/" ? "" : $4) }'
 origin_of() { point=$1 awk "$origin"' $5 == ENVIRON["point"] { last = origin() } END { print last }' /proc/self/mountinfo; }
 escape() { sed 's/ /\\040/g'; }
@@ -57,7 +57,7 @@ done
 "#;
 
 fn output(script: &str, arguments: &[&str], reader: &mut Reader<'_>) -> String {
-    run_with_functions(&[FUNCTIONS, script].concat(), arguments, reader).unwrap_or_default()
+    run_with_functions(&[PRELUDE, script].concat(), arguments, reader).unwrap_or_default()
 }
 
 /// Returns the namespace and the name of each pod that has started before one of `points` was mounted, and that point.
