@@ -63,9 +63,11 @@ pub(super) fn describe(
             .then(Remedy::manual("replace any other pods in the same way, one at a time"));
         let is_own = |it: &&Pod| name_of(it).is_some_and(|it| it == workload);
         let lacks_room = pods.iter().filter(is_own).any(|it| it.scheduling_problem().is_some());
+        let is_stalled = lacks_room && controller.is_some_and(|(_, it)| it.outdated() > 0);
         let step = match controller {
-            Some((_, it)) if replaces(it, pod) && !lacks_room => continue,
-            Some((_, it)) if follows_a_restart(it) && !lacks_room => {
+            _ if is_stalled => deletion.when("that pod may be interrupted, which frees its room"),
+            Some((_, it)) if replaces(it, pod) => continue,
+            Some((_, it)) if follows_a_restart(it) => {
                 let restart = Remedy::restart_workload(namespace, kind, name);
                 // Only a Deployment starts a new pod beside the old one.
                 if kind == "Deployment" && has_host_port(pod) {
@@ -74,7 +76,6 @@ pub(super) fn describe(
                     restart
                 }
             }
-            _ if lacks_room => deletion.when("that pod may be interrupted, which frees its room"),
             _ => deletion,
         };
         let warning = format!(
