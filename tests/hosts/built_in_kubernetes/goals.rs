@@ -440,6 +440,16 @@ fn the_advice_for_a_disk_that_was_mounted_by_hand_allows_the_reboot(cluster: &mu
     assert_has(&cluster.run("reboot", &["server1", "--check"]).1, "Reboot the host");
 }
 
+/// Returns the arguments of the `upgrade` that the refusal of `up` advises.
+fn advised_upgrade(cluster: &mut Cluster) -> Vec<String> {
+    let (_, refusal) = cluster.run("up", &[]);
+    let advice = refusal.split('`').find_map(|it| it.strip_prefix("k3sup-rs upgrade "));
+    let mut words = shell_words::split(advice.expect(&refusal)).unwrap();
+    // The test adds the inventory itself.
+    words.truncate(words.iter().position(|it| it == "-i").unwrap());
+    words
+}
+
 fn the_advice_for_a_downgrade_undoes_the_upgrade(
     cluster: &mut Cluster,
     release: &str,
@@ -448,11 +458,10 @@ fn the_advice_for_a_downgrade_undoes_the_upgrade(
     let output = cluster.ok("upgrade", &["--to", release, "--yes"]);
     assert_has(&output, &format!("Upgraded 1 node from {old} to {new}; "));
     cluster.kubectl("create configmap late");
-    let (_, refusal) = cluster.run("up", &[]);
-    let advice = refusal.split('`').find_map(|it| it.strip_prefix("k3sup-rs upgrade "));
-    let mut words = shell_words::split(advice.expect(&refusal)).unwrap();
-    // The test adds the inventory itself.
-    words.truncate(words.iter().position(|it| it == "-i").unwrap());
+    // `up` installs an earlier patch release itself, so only another minor version gets advice.
+    let is_same_minor = old.split('.').take(2).eq(new.split('.').take(2));
+    let words =
+        if is_same_minor { vec!["--rollback".to_owned()] } else { advised_upgrade(cluster) };
     let words: Vec<&str> = words.iter().map(String::as_str).chain(["--yes"]).collect();
     let output = cluster.ok("upgrade", &words);
     assert_has(&output, &format!("the nodes will run {old} instead of {new}"));
