@@ -1,5 +1,7 @@
 //! `up` answers for what it deploys, and an upgrade is undone by its advice.
 
+use std::process::Stdio;
+
 use serde_json::{Value as Json, json};
 
 use super::cluster::{Cluster, HOSTS};
@@ -62,6 +64,7 @@ pub fn run_deployment_scenarios(cluster: &mut Cluster) {
         a_worker_that_shares_a_service_fails_until_the_selector_is_narrowed(cluster),
         a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster),
         a_service_that_has_lost_its_pods_fails_every_run(cluster),
+        the_advice_for_a_taken_host_port_completes_the_rollout(cluster),
         the_advice_for_localhost_and_a_missed_edit_opens_the_service(cluster),
         the_advice_for_a_missed_edit_replaces_a_pod_with_a_host_port(cluster),
         the_advice_for_a_failed_job_runs_it_again(cluster),
@@ -161,11 +164,15 @@ fn service(name: &str, target: u16) -> Json {
     object("v1", "Service", name, json!({ "selector": { "app": name }, "ports": ports }))
 }
 
+fn write_manifest(cluster: &Cluster, objects: &[Json]) {
+    let list = json!({ "apiVersion": "v1", "kind": "List", "items": objects });
+    std::fs::write(cluster.file("web.yaml"), list.to_string()).unwrap();
+}
+
 /// Runs `up` with `objects` as the manifests, and returns its output.
 #[track_caller]
 fn up(cluster: &mut Cluster, objects: &[Json], options: &[&str], code: i32) -> String {
-    let list = json!({ "apiVersion": "v1", "kind": "List", "items": objects });
-    std::fs::write(cluster.file("web.yaml"), list.to_string()).unwrap();
+    write_manifest(cluster, objects);
     let (actual, output) = cluster.run("up", options);
     assert_eq!(actual, Some(code), "{output}");
     output
@@ -410,13 +417,40 @@ fn a_service_that_has_lost_its_pods_fails_every_run(cluster: &mut Cluster) {
         });
         [forum, pods]
     };
-    up(cluster, &objects("front", 1), &[], 0);
-    for _ in 0..2 {
+    let assert_fails = |cluster: &mut Cluster| {
         let output = up(cluster, &objects("web", 1), &IMPATIENT, 2);
         assert_has(&output, "Service default/forum has lost its pods");
-    }
-    up(cluster, &objects("front", 1), &[], 0);
+    };
+    // The first failing run also prunes an object of the same namespace.
+    up(cluster, &[&objects("front", 1)[..], &[settings("")]].concat(), &[], 0);
+    assert_fails(cluster);
+    assert_fails(cluster);
     up(cluster, &objects("front", 0), &[], 0);
+    up(cluster, &objects("front", 1), &[], 0);
+
+    write_manifest(cluster, &objects("web", 1));
+    let mut run = cluster.fleet.command(&["up", "--yes", "-i", &cluster.fleet.inventory()]);
+    let mut run = run.stdout(Stdio::null()).spawn().unwrap();
+    cluster.wait_for_output("get deployment forum -o jsonpath={..template..tier}", "web");
+    run.kill().unwrap();
+    run.wait().unwrap();
+    cluster.kubectl("rollout status deployment/forum");
+    assert_fails(cluster);
+    up(cluster, &objects("front", 1), &[], 0);
+}
+
+fn the_advice_for_a_taken_host_port_completes_the_rollout(cluster: &mut Cluster) {
+    let gate = |revision: &str, strategy: Json| {
+        [workload("Deployment", "gate", |it| {
+            it["strategy"] = strategy;
+            it["template"]["metadata"]["annotations"] = json!({ "revision": revision });
+            container(it)["ports"] = json!([{ "containerPort": 8080, "hostPort": 8089 }]);
+        })]
+    };
+    up(cluster, &gate("1", json!({})), &[], 0);
+    let output = up(cluster, &gate("2", json!({})), &IMPATIENT, 2);
+    assert_has(&output, "set `strategy.rollingUpdate.maxUnavailable: 1`");
+    up(cluster, &gate("2", json!({ "rollingUpdate": { "maxUnavailable": 1 } })), &[], 0);
 }
 
 fn the_advice_for_localhost_and_a_missed_edit_opens_the_service(cluster: &mut Cluster) {

@@ -162,7 +162,7 @@ async fn record<'a>(
             pending.insert(entry);
         }
     }
-    rollouts::pending::record(client, &pending, &BTreeSet::new()).await?;
+    rollouts::begin(client, pending).await?;
     Ok((desired, ledger))
 }
 

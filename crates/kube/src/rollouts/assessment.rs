@@ -98,21 +98,6 @@ impl Situation<'_> {
             .then(|| self.rollout(format!("{kind} {namespace}/{name}"), &[], state))
     }
 
-    /// Returns the rollout of a Service that must have a pod. An operator may still move the label that it selects.
-    pub(super) fn stranded_service(&self, namespace: &str, name: &str) -> Option<Rollout> {
-        let mut rollout = self.object("Service", namespace, name)?;
-        let is_named =
-            |it: &&Service| it.metadata.namespace == namespace && it.metadata.name == name;
-        if !self.services.iter().find(is_named)?.pods(self.pods)?.iter().any(|pod| pod.is_live()) {
-            let text = format!(
-                "{} has lost its pods, because its `selector` no longer matches their labels",
-                rollout.object
-            );
-            (rollout.state, rollout.has_failure) = (RolloutState::Pending(text), true);
-        }
-        Some(rollout)
-    }
-
     /// Returns the rollout of a Deployment that K3s creates itself. It fails only if a pod cannot get its image,
     /// or has started and does not serve: a later step may add a node for it, and its download may be slow.
     pub(super) fn packaged(&self, namespace: &str, name: &str) -> Rollout {

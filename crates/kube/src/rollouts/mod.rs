@@ -7,20 +7,24 @@ mod assessment;
 pub(crate) mod backends;
 pub(crate) mod outdated;
 pub(crate) mod pending;
+mod selections;
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::__private::{Applications, Rollout, RolloutState};
 use k3sup_rs_cluster::protocol::ApiError;
 use serde_json::Value as Json;
 
 use self::assessment::Situation;
+use crate::client::retry;
 use crate::discovery::{ObjectName, object_path};
 use crate::health::list;
 use crate::manifests::charts;
 use crate::objects::{Controller, Job, Node, Pod};
 use crate::workloads::{
-    self, CONTROLLERS, WARNINGS, deleted_claims, list_controllers, stale_addresses,
+    self, CONTROLLERS, SERVICES, WARNINGS, deleted_claims, list_controllers, stale_addresses,
 };
 use crate::{Client, escape};
 
@@ -40,10 +44,16 @@ pub(crate) fn release_entry((namespace, name): (&str, &str)) -> String {
     format!("{RELEASE} {namespace}/{name}")
 }
 
-/// Returns the entry by which later runs remember that the object `entry` has lost all its pods, if its own entry would
-/// not show that. Any other `DaemonSet` or Service may have no pods on purpose.
+/// Returns the entry by which later runs remember that the object `entry` has lost all its pods, if it is a `DaemonSet`.
+/// Any other one may have no pods on purpose.
 pub fn stranded_entry(entry: &str) -> Option<String> {
-    matches!(split(entry).0, "DaemonSet" | "Service").then(|| format!("Stranded {entry}"))
+    (split(entry).0 == "DaemonSet").then(|| format!("Stranded {entry}"))
+}
+
+/// Returns the objects whose edits `entry` follows: itself, or a Service and its workload.
+pub fn subjects(entry: &str) -> impl Iterator<Item = &str> {
+    let (object, workload) = selections::parse(entry).unwrap_or((entry, None));
+    [object].into_iter().chain(workload)
 }
 
 /// The entry for the `CoreDNS` that K3s deploys itself.
@@ -76,6 +86,18 @@ fn split(entry: &str) -> (&str, &str, &str) {
 fn path(entry: &str, api: &str) -> String {
     let (kind, namespace, name) = split(entry);
     object_path(api, kind, namespace, name)
+}
+
+/// Records `entries` before their objects are applied, together with what the Services select until then.
+pub(crate) async fn begin(client: &Client, mut entries: BTreeSet<String>) -> Result<(), ApiError> {
+    if !entries.is_empty() {
+        let read =
+            || async { futures::try_join!(list(client, SERVICES), read_controllers(client)) };
+        // The control node refuses a run that cannot list them, unless the user accepts that.
+        let (services, controllers) = retry(read).await.unwrap_or_default();
+        entries.extend(selections::entries(&services, &controllers));
+    }
+    pending::record(client, &entries, &BTreeSet::new()).await
 }
 
 /// Reads the applications and their pending rollouts.
@@ -137,12 +159,14 @@ async fn assess(
     situation: &Situation<'_>,
     entry: &str,
 ) -> Result<Vec<Rollout>, ApiError> {
+    if let Some((service, workload)) = selections::parse(entry) {
+        return Ok(selections::failure(situation, service, workload).into_iter().collect());
+    }
     let (kind, namespace, name) = split(entry);
     Ok(match kind {
         _ if entry == PACKAGED_DNS => vec![situation.packaged(namespace, name)],
         RELEASE => situation.release(namespace, name),
         "Stranded DaemonSet" => situation.stranded(namespace, name).into_iter().collect(),
-        "Stranded Service" => situation.stranded_service(namespace, name).into_iter().collect(),
         "HelmChart" => {
             let path = path(entry, "helm.cattle.io/v1");
             let Some(chart) = client.find::<Json>(&path).await? else { return Ok(Vec::new()) };

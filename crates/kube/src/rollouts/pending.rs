@@ -100,10 +100,18 @@ mod tests {
     }
 
     #[test]
-    fn a_stranded_service_is_read() {
-        let stored = include_str!("fixtures/k3sup-rs-rollouts-service.json");
-        let entry = crate::rollouts::stranded_entry("Service shop/web");
-        assert_eq!(decode(&serde_json::from_str(stored).unwrap()).pending.first(), entry.as_ref());
+    fn both_entries_for_the_pods_of_a_service_are_read() {
+        for (stored, workload) in [
+            (include_str!("fixtures/k3sup-rs-rollouts-service.json"), None),
+            (
+                include_str!("fixtures/k3sup-rs-rollouts-selection.json"),
+                Some("Deployment shop/web"),
+            ),
+        ] {
+            let pending = decode(&serde_json::from_str(stored).unwrap()).pending;
+            let parsed = crate::rollouts::selections::parse(pending.first().unwrap());
+            assert_eq!(parsed, Some(("Service shop/web", workload)));
+        }
     }
 
     #[test]

@@ -23,6 +23,8 @@ use crate::objects::{Controller, Event, Metadata, Node, Pod, Service};
 /// from their pods.
 pub(crate) const CONTROLLERS: [&str; 3] = ["Deployment", "StatefulSet", "DaemonSet"];
 
+pub(crate) const SERVICES: &str = "/api/v1/services";
+
 pub(crate) const WARNINGS: &str = "/api/v1/events?fieldSelector=type%3DWarning";
 
 /// The age up to which a rejected pod shows that the next one would be rejected too.
@@ -51,7 +53,7 @@ pub(crate) async fn read_objects(
     let (nodes, pods, services) = futures::try_join!(
         client.list::<Node>("/api/v1/nodes"),
         client.list("/api/v1/pods"),
-        list(client, "/api/v1/services"),
+        list(client, SERVICES),
     )?;
     Ok((nodes.iter().map(Node::state).collect(), pods, services))
 }

@@ -9,7 +9,6 @@ use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_kube::__private::stranded_entry;
 
 use super::judge::{BASELINE_TIMEOUT, POLL_INTERVAL};
 use super::planner::{Harm, REFUSAL_TIME, Step, Verification, lacks_pods};
@@ -79,34 +78,6 @@ impl Losses {
 
 fn gone(workload: &str) -> String {
     format!("{workload} is gone")
-}
-
-/// Returns the Services that had an open port and now select no pod, unless an application of their namespace has ended
-/// or something there was `pruned`.
-pub(super) fn stranded_services(
-    before: &[WorkloadState],
-    after: &[WorkloadState],
-    pruned: &[String],
-) -> BTreeSet<String> {
-    let serves = |all: &[WorkloadState], name: &str| {
-        all.iter().find(|it| it.name == name).map(|it| !it.ready_on.is_empty())
-    };
-    // `before` lacks the workloads that the user has exempted.
-    let has_ended = |it: &WorkloadState| {
-        it.kind() != "Service"
-            && serves(before, &it.name) != Some(false)
-            && serves(after, &it.name) != Some(true)
-    };
-    let has_reason = |namespace: &str| {
-        before.iter().chain(after).any(|it| it.namespace() == namespace && has_ended(it))
-            || pruned.iter().any(|it| it.contains(&format!(" {namespace}/")))
-    };
-    let is_stranded = |service: &&WorkloadState| {
-        !service.ports.is_empty()
-            && after.iter().any(|it| it.name == service.name && it.desired == 0)
-            && !has_reason(service.namespace())
-    };
-    before.iter().filter(is_stranded).map(|it| it.name.clone()).collect()
 }
 
 /// Returns whether the only unready pods of `workload` are surplus ones on a node that is down.
@@ -245,7 +216,7 @@ pub(crate) struct Comparison {
     pub(crate) pruned: Vec<String>,
     /// The workloads because of which it has failed.
     pub(crate) lost: BTreeSet<String>,
-    /// The entries of rollouts for the Services that have lost their pods, or a port although a pod is ready.
+    /// The Services that have lost a port, although a pod is ready.
     pub(crate) closed: BTreeSet<String>,
 }
 
@@ -272,8 +243,6 @@ pub(crate) async fn compare(
         comparison.closed = closed.keys().filter_map(|port| open.get(port)).cloned().collect();
         others.extend(closed.into_values());
     }
-    let stranded = stranded_services(before, &after, &comparison.pruned);
-    comparison.closed.extend(stranded.iter().filter_map(|it| stranded_entry(it)));
     let fatal = if is_strict { std::mem::take(&mut failed) } else { Vec::new() };
     warn(run, &[failed, starting, others].concat());
     if fatal.is_empty() {

@@ -166,31 +166,6 @@ fn a_service_whose_new_workload_fails_has_stopped_serving() {
 }
 
 #[test]
-fn a_service_is_stranded_unless_its_pods_were_meant_to_end() {
-    let service = |fields: Json| {
-        let mut service = web(&fields);
-        "Service shop/web".clone_into(&mut service[0].name);
-        service
-    };
-    let before = [
-        service(json!({ "ports": { "10.43.0.80:80": "80" } })),
-        web(&json!({ "name": "Deployment shop/web" })),
-    ]
-    .concat();
-    let none = json!({ "name": "Deployment shop/web", "ready_on": [], "desired": 0 });
-    for (workload, pruned, expected) in [
-        (json!({ "name": "Deployment shop/web" }), "Pod other/web", 1),
-        (json!({ "name": "Deployment shop/web" }), "Pod shop/web", 0),
-        (json!({ "name": "Deployment shop/next" }), "", 0),
-        (none.clone(), "", 0),
-    ] {
-        let after = [service(none.clone()), web(&workload)].concat();
-        let stranded = comparison::stranded_services(&before, &after, &[pruned.to_owned()]);
-        assert_eq!(stranded.len(), expected, "{workload} {pruned}");
-    }
-}
-
-#[test]
 fn earlier_crashes_excuse_only_further_crashes() {
     for (has_crashed, cause, count) in
         [(true, "application", 0), (true, "cluster", 1), (false, "application", 1)]

@@ -172,11 +172,12 @@ impl<'a> Releases<'a> {
             return Err(ApiError::other(problem));
         }
         if next.is_upgrade() {
-            self.check_upgrade(&name, (&next.old_objects, &new?), staying).await?;
+            let new = new?;
+            self.check_upgrade(&name, (&next.old_objects, &new), staying).await?;
+            self.await_selectors(&new, timeout).await?;
         }
         next.check_hooks().await?;
-        rollouts::pending::record(self.client, &[name.qualified()].into(), &BTreeSet::new())
-            .await?;
+        rollouts::begin(self.client, [name.qualified()].into()).await?;
         next.deploy().await
     }
 

@@ -13,6 +13,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_kube::__private::{
     PACKAGED_DNS, failure_entry, qualify, replacement_note, rollout_entries, stranded_entry,
+    subjects,
 };
 
 use super::course::{Course, problem};
@@ -74,7 +75,9 @@ impl Scope {
     }
 
     fn covers(&self, rollout: &Rollout) -> bool {
-        rollout.release.iter().chain([&rollout.entry]).any(|it| self.entries.contains(it))
+        subjects(&rollout.entry)
+            .chain(rollout.release.as_deref())
+            .any(|it| self.entries.contains(it))
     }
 
     fn is_exempt(&self, object: &str) -> bool {
@@ -151,7 +154,7 @@ pub(in crate::envelope) async fn observe(
         let result = compare(run, &before, &mut comparison).await;
         record(run, with_stranded(&comparison.lost & &scope.entries), BTreeSet::new()).await?;
         result?;
-        // An edited workload may no longer match its Service or listen where that expects, or may still be starting.
+        // An edited workload may no longer listen where its Service expects, or may still be starting.
         if scope.is_binding && !comparison.closed.is_empty() {
             scope.entries.extend(comparison.closed.iter().cloned());
             record(run, comparison.closed, BTreeSet::new()).await?;
