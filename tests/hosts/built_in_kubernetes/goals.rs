@@ -389,10 +389,15 @@ fn a_closed_port_of_a_chart_fails_every_run() {
     let misspelt = service("docs", 8080).to_string().replace(r#""app":"docs""#, r#""app":"dcos""#);
     std::fs::write(cluster.file("docs/templates/service.yaml"), misspelt).unwrap();
     assert_has(&up(cluster, &[settings("")], &[], 2), "the new one matches no ready pod");
-    assert_eq!(
-        cluster.kubectl("-n kube-system get service docs -o jsonpath={..selector.app}"),
-        "docs"
-    );
+    let selector = "-n kube-system get service docs -o jsonpath={..selector.app}";
+    assert_eq!(cluster.kubectl(selector), "docs");
+
+    let mut successor = workload("Deployment", "dcos", |it| {
+        container(it)["readinessProbe"]["initialDelaySeconds"] = json!(5);
+    });
+    successor["metadata"]["namespace"] = json!("kube-system");
+    up(cluster, &[successor], &[], 0);
+    assert_eq!(cluster.kubectl(selector), "dcos");
 }
 
 fn a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster: &mut Cluster) {

@@ -111,6 +111,15 @@ impl Releases<'_> {
             None => {}
         }
         self.check_upgrade(&name, (&old, &new), staying).await?;
+        match self.check_selectors(&new).await {
+            // An earlier change may create the pods.
+            Err(error) if follows_changes => {
+                warnings.push(format!(
+                    "{name} fails unless an earlier change starts new pods: {error}"
+                ));
+            }
+            result => result?,
+        }
         Ok(Preview::Changes(differences(&old, &new, release.is_secret || history.is_secret())))
     }
 }

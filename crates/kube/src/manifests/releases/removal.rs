@@ -1,14 +1,15 @@
 //! Applies the rules of pruning to what Helm would delete.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::protocol::ApiError;
 use serde::Deserialize as _;
 use serde_json::Value as Json;
 
-use super::helm::Helm;
+use super::helm::{Helm, check_run};
 use super::{OUR_MANAGERS, Releases, annotation, name_of, release_of};
+use crate::client::POLL_INTERVAL;
 use crate::discovery::{Discovery, ObjectName};
 use crate::manifests::dependents::{self, HELM_POLICY, PartialObject};
 use crate::manifests::pruning::{Fate, StaleObject, fate_of_owner, reason_to_keep};
@@ -65,7 +66,7 @@ impl Releases<'_> {
         self.live(objects).await
     }
 
-    /// Refuses an upgrade from the objects `old` to `new` that deletes what pruning would keep, or takes the pods from a Service.
+    /// Refuses an upgrade from the objects `old` to `new` that deletes what pruning would keep.
     pub(super) async fn check_upgrade(
         &self,
         name: &ObjectName,
@@ -87,11 +88,12 @@ impl Releases<'_> {
                 )));
             }
         }
-        self.check_selectors(new).await
+        Ok(())
     }
 
-    /// Helm applies all objects at once, so a selector may also match the pods that the same revision creates.
-    async fn check_selectors(&self, new: &[Json]) -> Result<(), ApiError> {
+    /// Refuses a selector that takes the pods from a Service. Helm applies all objects at once, so it may also match
+    /// the pods that the same revision creates.
+    pub(super) async fn check_selectors(&self, new: &[Json]) -> Result<(), ApiError> {
         let services = new.iter().filter(|it| text(it, "/kind") == "Service");
         for service in services.filter(|it| !new.iter().any(|workload| selects(it, workload))) {
             let name = ObjectName::of(service);
@@ -101,6 +103,22 @@ impl Releases<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Repeats [`Self::check_selectors`] for up to `timeout`, because the pods of an earlier change may be starting.
+    pub(super) async fn await_selectors(
+        &self,
+        new: &[Json],
+        timeout: Duration,
+    ) -> Result<(), ApiError> {
+        let started_at = Instant::now();
+        loop {
+            match self.check_selectors(new).await {
+                Err(_) if started_at.elapsed() < timeout => tokio::time::sleep(POLL_INTERVAL).await,
+                result => return result,
+            }
+            check_run(self.set)?;
+        }
     }
 
     /// Explains a node port that the `new` objects of the release `name` need, and that another Service has.
