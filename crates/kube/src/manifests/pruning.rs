@@ -12,7 +12,6 @@ use super::references::{object_that_needs, pod_that_needs};
 use super::{Desired, FIELD_MANAGER, items, text, uid};
 use crate::Client;
 use crate::discovery::{Discovery, ObjectName};
-use crate::rollouts::RELEASE;
 
 /// The kinds whose deletion destroys objects or data that the inventory does not describe.
 pub const PROTECTED_KINDS: [&str; 6] = [
@@ -95,10 +94,6 @@ impl StaleObject {
     pub(super) fn message(&self, deleted: &str) -> Option<String> {
         let outcome = match &self.fate {
             Fate::Forget => return None,
-            Fate::Keep(reason) if self.name.kind == RELEASE => format!(
-                "has left the inventory, but is kept: {reason}. Once nothing needs it or its data, run `helm uninstall {} -n {}`",
-                self.name.name, self.name.namespace
-            ),
             Fate::Keep(reason) => format!("has left the inventory, but is kept: {reason}"),
             Fate::Postpone(reason) => format!("is not pruned: {reason}"),
             Fate::Delete(others) if others.is_empty() => {
