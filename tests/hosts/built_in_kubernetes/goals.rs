@@ -714,8 +714,13 @@ fn the_advice_for_a_taken_volume_moves_its_files(cluster: &mut Cluster) {
     let files = |cluster: &Cluster, namespace: &str| {
         cluster.kubectl(&format!("-n {namespace} exec deployment/photos -- /busybox ls /data"))
     };
+    let mut with_mistake = in_namespace("new", &objects);
+    with_mistake.push(workload("Deployment", "album", |it| it["replicas"] = json!(-1)));
+    let check = up(cluster, &with_mistake, &["--check"], 2);
+    assert_has(&check, "must be greater than or equal to 0");
+    assert_has(&check, "which is bound to the claim old/photos");
     let refusal = up(cluster, &in_namespace("new", &objects), &IMPATIENT, 2);
-    assert_has(&refusal, "which is bound to the claim old/photos");
+    assert_has(&refusal, "correct any other error that `k3sup-rs up --check` reports");
     assert_eq!(files(cluster, "old").trim(), "kept");
     for command in advised_kubectl(&refusal, "photos") {
         cluster.kubectl(command);

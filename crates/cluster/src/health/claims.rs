@@ -63,14 +63,17 @@ pub struct TakenVolume {
 }
 
 impl TakenVolume {
-    /// Returns the advice. Deleting a `StatefulSet` may delete its claims, so the volume is retained first. It moves only
+    /// Returns the advice. The application is down until `up` succeeds, so other errors come first. Deleting a
+    /// `StatefulSet` may delete its claims, so the volume is retained before that. It moves only
     /// when its pods have ended, so that two applications never write to it.
     pub fn remedy(&self) -> Remedy {
         let patch = |spec| {
             let (volume, patch) = (&self.volume, json!({ "spec": spec }));
             Remedy::manual(format!("run `kubectl patch pv {volume} -p '{patch}'`"))
         };
-        let mut steps = patch(json!({ "persistentVolumeReclaimPolicy": "Retain" }));
+        let mut steps =
+            Remedy::manual("correct any other error that `k3sup-rs up --check` reports")
+                .then(patch(json!({ "persistentVolumeReclaimPolicy": "Retain" })));
         for (kind, name) in &self.users {
             let name = format!("{name} --cascade=foreground");
             let deletion = Remedy::delete_object(&self.holder.0, kind, &name);
