@@ -142,7 +142,11 @@ fn the_advice_for_a_disabled_manifest_keeps_its_objects(cluster: &mut Cluster) {
         refusal.contains(&format!("{FILE} has a Namespace")) && refusal.contains("`.skip`"),
         "{refusal}"
     );
+    cluster.fleet.on("server1", "systemctl stop k3s");
+    let refusal = fails(&cluster.fleet, "up", &["--yes"]);
+    assert!(refusal.contains("remove the new entries"), "{refusal}");
     cluster.fleet.common = inventory;
+    cluster.ok("up", &[]);
     cluster.fleet.on("server1", &format!("touch {FILE}.skip"));
     cluster.ok("restart", &["server1", "--yes"]);
     assert_eq!(cluster.kubectl(phase), "Active");

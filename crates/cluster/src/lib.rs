@@ -62,6 +62,10 @@ pub mod __private {
     /// The number of snapshots named [`crate::snapshots::CHANGE_SAFETY_BASE`] that each server keeps.
     pub const CHANGE_SAFETY_RETENTION: usize = 3;
 
+    /// The packaged components that K3s's `disable` can name, besides the user's own manifests.
+    pub const PACKAGED_COMPONENTS: [&str; 6] =
+        ["coredns", "local-storage", "metrics-server", "runtimes", "servicelb", "traefik"];
+
     /// The file in the data directory that has the settings with which a built-in node has started.
     pub const NODE_ARGUMENTS_FILE: &str = "node-args.json";
 

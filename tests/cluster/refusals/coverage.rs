@@ -88,7 +88,7 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("runner/src/envelope/hazards.rs", &[NeedsK3s]),
     (
         "runner/src/envelope/hazards/addons.rs",
-        &[NeedsK3s, FollowedIn("the_advice_for_a_disabled_manifest_keeps_its_objects")],
+        &[FollowedIn("the_advice_for_a_disabled_manifest_keeps_its_objects"); 2],
     ),
     (
         "runner/src/envelope/hazards/arguments.rs",

@@ -29,7 +29,7 @@ pub(super) async fn check(
 ) -> Result<(), Failure> {
     let (is_k3s, is_whole) =
         (run.fleet.distribution == Distribution::K3s, run.context.options.tags.is_empty());
-    let mut disabled = Vec::new();
+    let (mut listed, mut disabled) = (Vec::new(), Vec::new());
     for change in &plan.settings {
         let Some(flag) = change.name.strip_prefix("config.").and_then(flags::find) else {
             continue;
@@ -45,19 +45,20 @@ pub(super) async fn check(
                     run.context.warn(warning);
                 }
             }
-            Some(Hazard::DisablesListed) => disabled.extend(new_words(change)),
+            Some(Hazard::DisablesListed) => listed.extend(new_words(change)),
             Some(Hazard::Disables(name)) if new_words(change).contains(&"true".to_owned()) => {
                 disabled.push(name.to_owned());
             }
             Some(Hazard::ServerPort | Hazard::PodDomain | Hazard::Disables(_)) | None => {}
         }
     }
+    disabled.extend(listed.iter().cloned());
     // The built-in node's components are among the objects that `--tags workloads` prunes.
     if is_whole || !is_k3s {
         components::check(run, &disabled, applications).await?;
     }
     if is_whole && is_k3s {
-        addons::check(run, &disabled).await?;
+        addons::check(run, &listed).await?;
     }
     let restarting = plan.nodes.get("restart").filter(|_| is_whole && run.cluster.has_kubernetes());
     if let Some(restarting) = restarting {

@@ -1,5 +1,6 @@
 //! Normalizes a node's own settings: `config`, and its counterparts in k3s-ansible inventories.
 
+use k3sup_rs_cluster::__private::PACKAGED_COMPONENTS;
 use k3sup_rs_cluster::k3s::flags::{self, K3sFlagType};
 use k3sup_rs_cluster::k3s::installed;
 use k3sup_rs_cluster::layout::Distribution;
@@ -20,14 +21,11 @@ pub(super) const DATASTORE_SETTING: &str = "datastore-endpoint";
 /// The setting that names a node. Only the variables of k3s-ansible may have it.
 pub(super) const NAME_SETTING: &str = "node-name";
 
-/// The packaged components that `disable` can name, besides the user's own manifests.
-const COMPONENTS: [&str; 6] =
-    ["coredns", "local-storage", "metrics-server", "runtimes", "servicelb", "traefik"];
-
 /// Returns the word that `word` was probably meant to be, in a `setting` that accepts any and ignores
 /// unknown ones.
 pub fn intended_value(setting: &str, word: &str) -> Option<&'static str> {
-    did_you_mean(word, COMPONENTS).filter(|_| setting == "disable" && !COMPONENTS.contains(&word))
+    did_you_mean(word, PACKAGED_COMPONENTS)
+        .filter(|_| setting == "disable" && !PACKAGED_COMPONENTS.contains(&word))
 }
 
 /// Returns the form of a setting: its own syntax if it has one, and otherwise that of its type.

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use k3sup_rs_cluster::__private::PACKAGED_COMPONENTS;
 use k3sup_rs_cluster::protocol::{ApiAnswer, ApiError, ApiQuery};
 use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
@@ -12,21 +13,32 @@ use k3sup_rs_kube::__private::{PROTECTED_KINDS, items};
 use serde_json::Value as Json;
 
 use crate::Run;
+use crate::hosts::host::HostRun;
 use crate::transaction::api;
 
 const ADDONS: &str = "/apis/k3s.cattle.io/v1/namespaces/kube-system/addons";
 
 /// Fails if one of the names in `disabled` covers a manifest with data.
 pub(super) async fn check(run: &mut Run<'_>, disabled: &[String]) -> Result<(), Failure> {
-    // Without an API, the run creates or repairs the cluster.
-    if disabled.is_empty() || !run.cluster.has_working_api() {
+    let is_installed =
+        |host: &HostRun| host.is_server() && host.facts().is_some_and(|it| !it.k3s.is_empty());
+    // The run may be the repair of the API, which the packaged components must not hold up. They have no data.
+    let is_due = if run.cluster.has_working_api() {
+        !disabled.is_empty()
+    } else {
+        run.hosts.iter().any(is_installed) && disabled.iter().any(|it| !is_packaged(it))
+    };
+    if !is_due {
         return Ok(());
     }
     let addons = read(run).await.map_err(|error| {
         let message = format!(
             "K3s deletes all objects of the manifests in `disable`, and the API does not list those manifests: {error}"
         );
-        Refusal::new(message, Remedy::manual("wait until `k3sup-rs doctor` checks the workloads").then_again())
+        let postpone = Remedy::manual("remove the new entries")
+            .then_again()
+            .then(Remedy::manual("add them once `k3sup-rs doctor` checks the workloads"));
+        Refusal::new(message, postpone)
             .or(Remedy::again_with("--keep-changes").to("disable them without that check"))
             .nothing_changed()
     })?;
@@ -44,6 +56,11 @@ pub(super) async fn check(run: &mut Run<'_>, disabled: &[String]) -> Result<(), 
         .to("keep the objects, but stop K3s from applying them");
     let accept = Remedy::again_with("--keep-changes").to("delete them with their data");
     Err(Refusal::new(message, skip).or(accept).nothing_changed().into())
+}
+
+/// An empty name is a separator in the value of `disable`.
+fn is_packaged(name: &str) -> bool {
+    name.is_empty() || PACKAGED_COMPONENTS.contains(&name)
 }
 
 /// Returns the list of the Addons. K3s defines that kind before it deploys anything.
