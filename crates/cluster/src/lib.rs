@@ -71,4 +71,10 @@ pub mod __private {
 
     /// The value of a secret in that file, and in K3s's annotation `k3s.io/node-args`.
     pub const OMITTED_ARGUMENT: &str = "********";
+
+    /// Returns the key in [`crate::protocol::MachineFacts::files`] for the `node-ip` of the built-in node of `layout`.
+    /// The rest of its configuration is left out, because it may have secrets.
+    pub fn address_fact(layout: &crate::layout::Layout) -> String {
+        format!("{}#node-ip", layout.config_file)
+    }
 }

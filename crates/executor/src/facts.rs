@@ -8,9 +8,14 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::Path;
 
+use k3sup_rs_cluster::__private::address_fact;
+use k3sup_rs_cluster::addresses::InstalledNode;
+use k3sup_rs_cluster::k3s::installed::Files as _;
+use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{Cgroups, Facts};
 
+use crate::installed_k3s::HostFiles;
 use crate::serve::Host;
 use crate::{files, users};
 
@@ -47,6 +52,8 @@ fn gather(
     // A lab host runs no containers, so the real machine's cgroups do not apply to it.
     let read_under_root =
         |path| fs::read_to_string(lab_root.unwrap_or(Path::new("/")).join(path)).ok();
+    let mut machine = super::machine::machine(&release);
+    machine.files.extend(installed_address(lab_root));
     Ok(Facts {
         k3s: crate::installed_k3s::installed(lab_root, &hostname),
         hostname,
@@ -81,8 +88,15 @@ fn gather(
         is_root: user.is_root(),
         executor_path: executor.to_string_lossy().into_owned(),
         executor_sha256,
-        machine: super::machine::machine(&release),
+        machine,
     })
+}
+
+/// Returns the fact about the address with which the built-in node is installed.
+fn installed_address(lab_root: Option<&Path>) -> Option<(String, String)> {
+    let layout = Layout::new(Distribution::Embedded, Role::Server, lab_root.and_then(Path::to_str));
+    let node = InstalledNode::parse(&layout.config_file, &HostFiles.text(&layout.config_file)?);
+    Some((address_fact(&layout), node.address?.to_string()))
 }
 
 /// The identity of a lab host. Lab hosts share a kernel, so the kernel's names cannot distinguish

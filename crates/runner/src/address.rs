@@ -6,6 +6,7 @@
 use k3sup_rs_ansible::modules;
 use k3sup_rs_ansible::playbook::VarLayer;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_cluster::__private::address_fact;
 use k3sup_rs_cluster::addresses::{InstalledNode, NodeAddresses, first_address};
 use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, Role, external_installation};
 use k3sup_rs_cluster::protocol::{Facts, Read};
@@ -30,6 +31,8 @@ pub struct NodeLocation {
     pub layout: Layout,
     /// The host's address in the cluster.
     pub(crate) node_ip: String,
+    /// Whether only the host's routes or interfaces suggest that address.
+    pub(crate) is_inferred: bool,
     /// The address at which other nodes reach a server's supervisor: `node_ip`, unless the server
     /// listens only on another one.
     pub(crate) server_address: String,
@@ -58,7 +61,9 @@ impl NodeLocation {
         let provisioner = provisioner(distribution);
         let default_address = facts.default_address.as_ref().or_else(|| first_own_address(facts));
         let with_facts;
-        let (network, vars) = if let Ok(network) = NodeNetwork::configured(engine, vars) {
+        let configured = NodeNetwork::configured(engine, vars);
+        let is_unset = configured.as_ref().is_ok_and(|it| *it == NodeNetwork::default());
+        let (network, vars) = if let Ok(network) = configured {
             (network, vars)
         } else {
             with_facts = vars_with_facts(vars, facts, default_address);
@@ -72,8 +77,15 @@ impl NodeLocation {
             .or_else(|| adopted_address(distribution, role, facts))
             .or_else(|| default_address.cloned())
             .unwrap_or_else(|| configured_address(engine, name, vars));
+        let is_inferred = is_unset
+            && default_address == Some(&node_ip)
+            && (facts.default_address.is_none()
+                || configured_address(engine, name, vars) != node_ip);
+        let layout = Layout::on_host(distribution, role, facts);
+        // A modem or a VPN can take the default route. The server then keeps its address until the user decides.
+        let installed = is_inferred.then(|| installed_address(&layout, facts)).flatten();
         let port = server_port(engine, vars);
-        let url = server_url(&node_ip, port);
+        let url = server_url(installed.as_ref().unwrap_or(&node_ip), port);
         let supervisor = match role {
             // An agent's health endpoint is on loopback. A lab host (a simulated host, which has a
             // `lab_root`) has its own loopback address.
@@ -81,7 +93,6 @@ impl NodeLocation {
             Role::Agent => authority(&node_ip, AGENT_HEALTH_PORT),
             Role::Server | Role::LoadBalancer => url.trim_start_matches("https://").to_owned(),
         };
-        let layout = Layout::on_host(distribution, role, facts);
         let node =
             NodeInputs { engine, vars, facts, name, role, node_ip: &node_ip, layout: &layout };
         Self {
@@ -93,6 +104,7 @@ impl NodeLocation {
             supervisor,
             port,
             node_ip,
+            is_inferred,
         }
     }
 
@@ -118,14 +130,7 @@ impl NodeLocation {
         let name = self.k3s.as_ref().map_or(host, |k3s| &k3s.name);
         node.node = setting("node-name").unwrap_or_else(|| name.to_owned());
         node.desired = first_address(&self.node_ip);
-        let is_default = match &facts.default_address {
-            Some(address) => {
-                *address == self.node_ip && configured_address(engine, host, vars) != self.node_ip
-            }
-            None => first_own_address(facts) == Some(&self.node_ip),
-        };
-        node.is_inferred = is_default
-            && NodeNetwork::configured(engine, vars).is_ok_and(|it| it == NodeNetwork::default());
+        node.is_inferred = self.is_inferred;
         node.on_host = facts.addresses.iter().filter_map(|it| it.parse().ok()).collect();
         let member = disk.filter(|disk| disk.datastore == Datastore::Etcd && !disk.removed);
         node.member = member.map(|disk| disk.member_name.clone());
@@ -141,18 +146,6 @@ impl NodeLocation {
             None => config.map(|text| InstalledNode::parse(file, &String::from_utf8_lossy(text))),
         };
         node
-    }
-
-    /// Queries the server `node` at the address that it still has, if only a changed default route suggests another.
-    /// Returns whether that is so. Only `up` needs the user's decision, and a modem must not keep `start` from working.
-    #[doc(hidden)]
-    pub fn keep_installed_address(&mut self, node: &NodeAddresses) -> bool {
-        let address =
-            node.outdated_address().filter(|it| node.is_inferred && node.on_host.contains(it));
-        if let Some(address) = address {
-            self.supervisor = authority(&address.to_string(), self.port);
-        }
-        address.is_some()
     }
 
     /// Returns the read of the node's configuration file.
@@ -204,7 +197,53 @@ fn vars_with_facts(vars: &Vars, facts: &Facts, default_address: Option<&String>)
 
 /// Returns the `node-ip` of a K3s that another tool installed, if the host has that address.
 fn adopted_address(distribution: Distribution, role: Role, facts: &Facts) -> Option<String> {
-    let addresses = external_installation(distribution, role, facts)?.settings.get("node-ip")?;
-    let first = addresses.first()?.split(',').next()?;
+    present_address(
+        external_installation(distribution, role, facts)?.settings.get("node-ip")?.first()?,
+        facts,
+    )
+}
+
+/// Returns the `node-ip` with which the node of `layout` is installed, if the host has that address.
+fn installed_address(layout: &Layout, facts: &Facts) -> Option<String> {
+    let addresses = match facts.k3s.iter().find(|it| it.service == layout.service) {
+        Some(k3s) => k3s.settings.get("node-ip")?.first()?,
+        None => facts.machine.files.get(&address_fact(layout))?,
+    };
+    present_address(addresses, facts)
+}
+
+/// Returns the first of the comma-separated `addresses`, if the host has it.
+fn present_address(addresses: &str, facts: &Facts) -> Option<String> {
+    let first = addresses.split(',').next()?;
     facts.addresses.iter().find(|address| *address == first).cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_queried_at_its_installed_address_while_the_host_has_it() {
+        let layout = Layout::new(Distribution::Embedded, Role::Server, None);
+        for (installed, expected) in
+            [("10.0.0.1", "10.0.0.1:6443"), ("10.0.0.9", "192.168.8.2:6443")]
+        {
+            let mut facts = Facts {
+                addresses: vec!["10.0.0.1".to_owned(), "192.168.8.2".to_owned()],
+                default_address: Some("192.168.8.2".to_owned()),
+                ..Facts::default()
+            };
+            facts.machine.files.insert(address_fact(&layout), installed.to_owned());
+            let (engine, vars) = (Engine::new(), Vars::default());
+            let location = NodeLocation::locate(
+                &engine,
+                "a",
+                Role::Server,
+                &vars,
+                &facts,
+                Distribution::Embedded,
+            );
+            assert_eq!((&*location.supervisor, &*location.node_ip), (expected, "192.168.8.2"));
+        }
+    }
 }

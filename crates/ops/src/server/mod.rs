@@ -105,8 +105,7 @@ async fn probe_server<'a>(
 ) -> ClientResult<ActiveServer<'a>> {
     let mut session = open_session(connector, host).await?;
     let mut client = HostClient::borrowing(session.as_mut());
-    let facts = client.facts().await?;
-    let location = locate(inventory, host, &facts, &mut client).await;
+    let location = locate(inventory, host, &client.facts().await?);
     let view = client.cluster_view(location.cluster_read()).await?;
     let view = view.ok_or_else(|| client.error(ErrorCause::NodeUnresponsive))?;
     let NodeLocation { layout, supervisor, .. } = location;

@@ -29,7 +29,7 @@ impl ServerSession {
     ) -> ClientResult<Self> {
         let mut client = HostClient::connect(connector, host).await?;
         let facts = client.facts().await?;
-        let location = locate(inventory, host, &facts, &mut client).await;
+        let location = locate(inventory, host, &facts);
         Ok(Self { name: host.name.clone(), location, facts, client })
     }
 
@@ -44,22 +44,8 @@ impl ServerSession {
     }
 }
 
-/// Locates the node of the server `host`. Its configuration is read only if the default route suggests an address
-/// other than that of SSH.
-pub(crate) async fn locate(
-    inventory: &Inventory,
-    host: &Host,
-    facts: &Facts,
-    client: &mut HostClient<'_>,
-) -> NodeLocation {
+/// Locates the node of the server `host`.
+pub(crate) fn locate(inventory: &Inventory, host: &Host, facts: &Facts) -> NodeLocation {
     let (engine, distribution) = (Engine::new(), inventory.distribution);
-    let (name, vars) = (&host.name, &host.vars);
-    let mut location = NodeLocation::locate(&engine, name, Role::Server, vars, facts, distribution);
-    if location.addresses(&engine, name, vars, facts, None, None).is_inferred
-        && let Ok(config) = client.read_file(location.layout.config_file.clone()).await
-    {
-        let node = location.addresses(&engine, name, vars, facts, config.as_deref(), None);
-        location.keep_installed_address(&node);
-    }
-    location
+    NodeLocation::locate(&engine, &host.name, Role::Server, &host.vars, facts, distribution)
 }

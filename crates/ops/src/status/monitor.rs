@@ -104,7 +104,7 @@ impl MonitoredHost<'_> {
     /// Returns the cluster as this server's node sees it.
     async fn view(&mut self, inventory: &Inventory) -> Option<ClusterView> {
         let (client, facts) = self.session.as_mut()?;
-        let read = server::locate(inventory, self.host, facts, client).await.cluster_read();
+        let read = server::locate(inventory, self.host, facts).cluster_read();
         client.cluster_view(read).await.inspect_err(|error| self.drop_lost_session(error)).ok()?
     }
 

@@ -13,7 +13,7 @@ use super::identity::{Evidence, HostEvidence, UnobservedHost};
 use super::records::{HostRecords, exists, path_read};
 use super::unfinished;
 use crate::hosts::host::HostRun;
-use crate::phases::addresses::{addresses_of, keep_installed_addresses};
+use crate::phases::addresses::addresses_of;
 use crate::token::configured_token;
 use crate::{NodeLocation, Run};
 
@@ -70,9 +70,6 @@ pub(super) async fn observe(run: &mut Run<'_>, depth: Depth) {
     if is_first {
         let tasks = run.hosts.iter_mut().map(|host| host.read_run_files(&run.context));
         run.context.for_all_hosts(tasks).await;
-        if keep_installed_addresses(run).await {
-            Box::pin(observe(run, depth)).await;
-        }
     }
 }
 

@@ -19,7 +19,6 @@ pub(crate) use self::settings::has_custom_network;
 use crate::address::NodeLocation;
 use crate::event::EventSink;
 use crate::hosts::host::HostRun;
-use crate::phases::addresses::keep_installed_addresses;
 use crate::{Job, Run};
 
 type Reply = Result<ReadResult, HostError>;
@@ -37,7 +36,6 @@ pub async fn observe(
     run.hosts.retain(|host| settings::is_contacted(host.fleet.role, scope));
     run.read_all(vec![vec![Read::Facts]; run.hosts.len()]).await;
     run.cluster.locate_nodes(&run.context.engine, &run.fleet, &run.hosts);
-    keep_installed_addresses(&mut run).await;
     Ok(observe_health(&mut run, scope).await)
 }
 

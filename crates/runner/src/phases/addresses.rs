@@ -30,33 +30,7 @@ pub(crate) async fn plan_addresses(run: &mut Run<'_>) {
     cluster.unreachable_servers = run.hosts.iter().filter(is_unreachable).count();
     run.cluster.addresses = AddressPlan::new(&nodes, &cluster);
     ignore_vacated_ports(run);
-    if keep_installed_addresses(run).await {
-        run.refresh_cluster().await;
-    }
     observe_through_loopback(run).await;
-}
-
-/// Locates the servers whose default route has changed at the addresses that they still have. Returns whether there are any.
-pub(crate) async fn keep_installed_addresses(run: &mut Run<'_>) -> bool {
-    let missing_read = |host: &HostRun| {
-        let location = run.cluster.locations.get(host.name()).filter(|_| host.is_server())?;
-        let (engine, vars, read) = (&run.context.engine, &host.fleet.vars, location.config_read());
-        let node = location.addresses(engine, host.name(), vars, host.facts()?, None, None);
-        (node.is_inferred && host.host_state.peek(&read).is_none()).then_some(read)
-    };
-    let reads: Vec<Vec<Read>> =
-        run.hosts.iter().map(|it| Vec::from_iter(missing_read(it))).collect();
-    if reads.iter().any(|reads| !reads.is_empty()) {
-        run.read_all(reads).await;
-    }
-    let servers = run.hosts.iter().filter(|host| host.is_server());
-    let nodes: Vec<NodeAddresses> = servers.filter_map(|host| addresses_of(run, host)).collect();
-    let mut is_any_redirected = false;
-    for node in nodes {
-        let location = run.cluster.locations.get_mut(&node.host);
-        is_any_redirected |= location.is_some_and(|it| it.keep_installed_address(&node));
-    }
-    is_any_redirected
 }
 
 /// Exempts the addresses that lab hosts have left from the check for free ports. These hosts

@@ -251,6 +251,7 @@ mod tests {
         NodeLocation {
             layout: Layout::new(Distribution::Embedded, Role::Server, None),
             node_ip: "10.0.0.1".to_owned(),
+            is_inferred: false,
             server_address: "10.0.0.1".to_owned(),
             supervisor: "10.0.0.1:6443".to_owned(),
             port: 6443,
