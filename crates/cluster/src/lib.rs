@@ -45,6 +45,7 @@ pub mod __private {
     pub use crate::checks::secrets::check_secrets;
     pub use crate::checks::workloads::with_data::check_applications_with;
     pub use crate::health::claims::{DeletedClaim, TakenVolume};
+    pub use crate::health::nodes::lacks_kubelet;
     pub use crate::health::rollouts::{Applications, Rollout, RolloutState, StalePod};
     pub use crate::k3s::causes::{LogCause, classify};
     pub use crate::k3s::components::ComponentSettings;

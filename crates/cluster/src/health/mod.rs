@@ -9,7 +9,7 @@ mod control_plane;
 mod dns;
 mod facts;
 mod network;
-mod nodes;
+pub(crate) mod nodes;
 mod objects;
 mod probes;
 pub(crate) mod rollouts;

@@ -36,6 +36,11 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
     all
 }
 
+/// Returns whether the node of `host` is not Ready, or its kubelet does not answer.
+pub fn lacks_kubelet(health: &super::ClusterHealth, host: &str) -> bool {
+    health.faults_on(host).any(|it| it.is_loss_of_node() || it.aspect == Aspect::Kubelet)
+}
+
 fn missing_node(host: &HostHealthFacts) -> Option<Assessment> {
     let fault = Assessment::bad(Aspect::Node, format!("Kubernetes has no Node {}", host.node_name));
     // A kubelet registers only when it starts.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use k3sup_rs_cluster::__private::lacks_kubelet;
 use k3sup_rs_cluster::checks::Severity;
 use k3sup_rs_cluster::health::{Aspect, Assessment, ClusterHealth, WorkloadState};
 use k3sup_rs_cluster::layout::Layout;
@@ -29,6 +30,9 @@ pub(super) struct Record {
     pub(super) warnings: Vec<String>,
     /// The workloads that had a ready pod on the node.
     pub(super) workloads: Vec<WorkloadState>,
+    /// Whether the node was not Ready, or its kubelet did not answer. Like the pods' addresses, it is not stored.
+    #[serde(skip)]
+    lacks_kubelet: bool,
     /// Whether a test pod has started on the node.
     pub(super) starts_pods: bool,
     /// Whether the control plane has acted on a test Deployment and Service.
@@ -98,6 +102,7 @@ impl Record {
             unknown,
             warnings: component_warnings(health, host),
             workloads,
+            lacks_kubelet: lacks_kubelet(health, host),
             starts_pods: false,
             replaces_pods: false,
             admitted: BTreeMap::new(),
@@ -111,10 +116,7 @@ impl Record {
     /// Returns whether the recorded pods may have ended already. While a node has no working kubelet, for example since
     /// a power cut, its pods keep their last status.
     pub(super) fn may_have_stale_pods(&self) -> bool {
-        let lacks_kubelet = |(host, aspect): &(Option<String>, Aspect)| {
-            host.as_ref() == Some(&self.host) && matches!(aspect, Aspect::Node | Aspect::Kubelet)
-        };
-        !self.starts_pods && self.faulty.iter().any(lacks_kubelet)
+        self.lacks_kubelet && !self.starts_pods
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {

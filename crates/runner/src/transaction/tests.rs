@@ -81,10 +81,15 @@ fn only_a_new_sandbox_of_the_same_pod_on_the_node_is_a_restart() {
 #[test]
 fn a_node_without_a_kubelet_has_no_pods_that_a_restart_could_end() {
     let now = health(&json!({ "addresses": { "1": ["a", "::3"] } }));
-    for (host, starts_pods, is_harm) in [("a", false, false), ("a", true, true), ("b", false, true)]
-    {
+    for (host, aspect, starts_pods, is_harm) in [
+        ("a", Aspect::Kubelet, false, false),
+        ("a", Aspect::Kubelet, true, true),
+        ("b", Aspect::Kubelet, false, true),
+        // A Node under pressure is still Ready.
+        ("a", Aspect::Node, false, true),
+    ] {
         let mut before = health(&json!({ "addresses": { "1": ["a", "::1"] } }));
-        before.assessments.push(Assessment::new(Aspect::Kubelet, Severity::Bad, "").on(host));
+        before.assessments.push(Assessment::new(aspect, Severity::Bad, "").on(host));
         let mut record = Record::new("a", "a", &before);
         record.starts_pods = starts_pods;
         let harm = planner::restarted_pods(&record, &now);
