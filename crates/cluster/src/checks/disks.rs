@@ -2,6 +2,8 @@
 //! node's data. A `forceable` failure can be overridden with `--force`. On a simulated lab host, a
 //! slow disk is only a warning.
 
+use k3sup_rs_core::__private::local_mounts::DeclaredMount;
+
 use super::cluster_facts::{HostObservation, SpaceObservation};
 use super::finding::{Check, Finding};
 use super::inspection::HostInspection;
@@ -209,18 +211,14 @@ pub(super) fn check_mount(host: &HostObservation, inspection: &HostInspection) -
         return check_awaited_mounts(&host.name, &inspection.awaited_mounts);
     }
     let point = inspection.missing_mount.as_ref()?;
-    let (source, mount, release) = match inspection.missing_mount_unit.as_deref() {
-        Some(unit) => (
-            unit,
-            shell_words::join(["systemctl", "start", unit]),
-            format!("delete /etc/systemd/system/{unit}"),
-        ),
-        None => (
-            "/etc/fstab",
-            shell_words::join(["mount", point]),
-            "remove its entry from /etc/fstab".to_owned(),
-        ),
+    let declared = inspection.missing_data_mount.as_ref();
+    let (source, release) = match declared.and_then(|it| it.unit.as_deref()) {
+        Some(unit) => (unit, format!("delete /etc/systemd/system/{unit}")),
+        None => ("/etc/fstab", "remove its entry from /etc/fstab".to_owned()),
     };
+    let (program, arguments) =
+        declared.map_or_else(|| ("mount", vec![point.clone()]), DeclaredMount::command);
+    let mount = format!("{program} {}", shell_words::join(arguments));
     let message = format!("{source} has a disk for the node's data, but {point} is not mounted");
     Some(if host.disk.is_some() {
         Finding::warning(Check::Disk, "not mounted", message)
@@ -346,6 +344,20 @@ mod tests {
             check_mount(&host, &inspection).unwrap().stops(false)
         };
         assert_eq!([None, Some(DiskView::default())].map(stops), [true, false]);
+    }
+
+    #[test]
+    fn a_data_disk_with_dependencies_is_mounted_through_systemd() {
+        let inspection = HostInspection {
+            missing_mount: Some("/data".to_owned()),
+            missing_data_mount: DeclaredMount::from_entry(
+                "/pool /data none bind,x-systemd.after=pool.service",
+            ),
+            ..HostInspection::default()
+        };
+        let host = HostObservation { disk: None, ..server(Vec::new()) };
+        let finding = format!("{:?}", check_mount(&host, &inspection).unwrap());
+        assert!(finding.contains("`systemctl start /data`"), "{finding}");
     }
 
     #[test]

@@ -47,9 +47,9 @@ pub struct HostInspection {
     pub inodes: Option<(u64, u64)>,
     /// A declared mount point that would hold the node's data, but is not mounted.
     pub missing_mount: Option<String>,
-    /// The unit that declares that mount point, unless `/etc/fstab` does.
+    /// The declaration of that mount point.
     #[doc(hidden)]
-    pub missing_mount_unit: Option<String>,
+    pub missing_data_mount: Option<k3sup_rs_core::__private::local_mounts::DeclaredMount>,
     /// A declared mount point that would hold a server's snapshots, but is not mounted.
     #[doc(hidden)]
     pub missing_snapshot_mount: Option<String>,

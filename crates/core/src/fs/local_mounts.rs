@@ -26,47 +26,46 @@ pub struct DeclaredMount {
     /// Whether a boot mounts it.
     pub is_automatic: bool,
     /// The name of its unit, if it is not an entry of `/etc/fstab`.
-    unit: Option<String>,
-    /// Whether its entry makes it wait for another unit, which `mount` would ignore.
-    has_dependencies: bool,
+    pub unit: Option<String>,
+    /// Whether systemd has to mount it. `mount` knows no units, and ignores the dependencies of an entry.
+    needs_systemd: bool,
 }
 
 impl DeclaredMount {
-    fn from_entry(line: &str) -> Option<Self> {
+    /// Reads a line of `/etc/fstab`.
+    pub fn from_entry(line: &str) -> Option<Self> {
         let options = line.split_whitespace().nth(3).unwrap_or_default();
         let is_automatic = options.split(',').all(|it| it != "noauto");
-        let has_dependencies = ["after", "requires", "wants"]
+        let needs_systemd = ["after", "requires", "wants"]
             .iter()
             .any(|it| options.contains(&format!("x-systemd.{it}")));
         Some(Self {
             point: fstab::mount_points(line).pop()?,
             is_automatic,
             unit: None,
-            has_dependencies,
+            needs_systemd,
         })
     }
 
-    /// Reads a unit that is enabled, and which the boot therefore starts whatever its options are.
+    /// Returns the mount of a unit that is enabled, and which the boot therefore starts whatever its options are.
+    pub fn of_unit(name: &str, point: PathBuf) -> Self {
+        Self { point, is_automatic: true, unit: Some(name.to_owned()), needs_systemd: true }
+    }
+
     fn from_unit(name: &str, text: &str) -> Option<Self> {
         let value = |key| text.lines().rev().find_map(|line| Some(line.strip_prefix(key)?.trim()));
         let point = value("Where=")?.into();
         let is_disk = value("Type=").is_none_or(|it| !OTHER_TYPES.contains(&it));
-        is_disk.then(|| Self {
-            point,
-            is_automatic: true,
-            unit: Some(name.to_owned()),
-            has_dependencies: false,
-        })
+        is_disk.then(|| Self::of_unit(name, point))
     }
 
-    /// Returns the program and the arguments that mount it.
+    /// Returns the program and the arguments that mount it. systemctl takes a mount point for its unit.
     pub fn command(&self) -> (&'static str, Vec<String>) {
-        let point = self.point.display().to_string();
-        match &self.unit {
-            Some(unit) => ("systemctl", vec!["start".to_owned(), unit.clone()]),
-            // systemctl takes a mount point for its unit.
-            None if self.has_dependencies => ("systemctl", vec!["start".to_owned(), point]),
-            None => ("mount", vec![point]),
+        let name = self.unit.clone().unwrap_or_else(|| self.point.display().to_string());
+        if self.needs_systemd {
+            ("systemctl", vec!["start".to_owned(), name])
+        } else {
+            ("mount", vec![name])
         }
     }
 }

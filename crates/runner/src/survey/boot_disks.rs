@@ -6,6 +6,7 @@ use k3sup_rs_ansible::modules::HostState;
 use k3sup_rs_cluster::checks::HostInspection;
 use k3sup_rs_cluster::layout::Layout;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_core::__private::local_mounts::DeclaredMount;
 use k3sup_rs_core::fs::fstab;
 
 use super::reader::Reader;
@@ -59,22 +60,19 @@ pub(super) fn run_with_functions(
     reader.script(&functions.chain([script]).collect::<String>(), arguments)
 }
 
-/// Returns a mount point that would hold `directory`, also through a link, but is not mounted. The second value is
-/// the name of its unit, unless `/etc/fstab` declares it.
-pub(super) fn missing_above(
-    directory: &str,
-    reader: &mut Reader<'_>,
-) -> Option<(String, Option<String>)> {
+/// Returns a mount that would hold `directory`, also through a link, but is missing.
+pub(super) fn missing_above(directory: &str, reader: &mut Reader<'_>) -> Option<DeclaredMount> {
     let [table, mounts] = ["/etc/fstab", "/proc/mounts"].map(|path| reader.text(path));
     let output = run_with_functions(r#"target_and_units "$1""#, &[directory], reader);
     let (target, units) =
         output.as_deref().and_then(|it| it.split_once('\n')).unwrap_or((directory, ""));
     let mounts = mounts?;
-    let missing = |table: &str| {
-        Some(fstab::missing_mount(table, &mounts, Path::new(target))?.display().to_string())
-    };
-    let of_unit = |line: &str| Some((missing(line)?, line.split(' ').next().map(str::to_owned)));
-    units.lines().find_map(of_unit).or_else(|| Some((missing(&table?)?, None)))
+    let missing = |line: &str| fstab::missing_mount(line, &mounts, Path::new(target));
+    let of_unit =
+        |line: &str| Some(DeclaredMount::of_unit(line.split(' ').next()?, missing(line)?));
+    let entry =
+        || DeclaredMount::from_entry(table.as_deref()?.lines().find(|it| missing(it).is_some())?);
+    units.lines().find_map(of_unit).or_else(entry)
 }
 
 /// Returns the mount points for which a node is waiting. `read` asks its host, and gives `None` if that fails.

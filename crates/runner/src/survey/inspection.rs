@@ -164,8 +164,9 @@ fn inspect_host(
     if host.lab_root().is_empty() {
         // The store may have a disk of its own, below the data directory.
         let store = format!("{}/server/db/etcd", location.layout.data_dir);
-        let (point, unit) = boot_disks::missing_above(&store, reader).unzip();
-        (inspection.missing_mount, inspection.missing_mount_unit) = (point, unit.flatten());
+        inspection.missing_data_mount = boot_disks::missing_above(&store, reader);
+        inspection.missing_mount =
+            inspection.missing_data_mount.as_ref().map(|it| it.point.display().to_string());
         inspection.data_mount = data_mount(&location.layout, reader);
         inspection.unmet_prerequisites = unmet_prerequisites(run, host, location, reader);
         if depth.node {
@@ -320,7 +321,7 @@ fn inspect_snapshot_directory(
     let path = path.unwrap_or_else(|| format!("{}/server/db/snapshots", layout.data_dir));
     if host.lab_root().is_empty() {
         inspection.missing_snapshot_mount =
-            boot_disks::missing_above(&path, reader).map(|(point, _)| point);
+            boot_disks::missing_above(&path, reader).map(|it| it.point.display().to_string());
     }
     if let Some(ReadResult::Space { free_bytes, .. }) =
         reader.get(Read::Space { path: path.clone() })
