@@ -57,7 +57,8 @@ pub fn parse(
     if diagnostics.is_empty() { Ok(values) } else { Err(diagnostics) }
 }
 
-/// Returns `<path>.d/*.yaml` and `*.yml` (extensions in any case), sorted by name.
+/// Returns `<path>.d/*.yaml` and `*.yml` (extensions in any case), sorted by name. Unlike K3s, this skips the
+/// metadata that macOS copies beside a file and the lock of Emacs, which would keep the node down after its next boot.
 fn drop_ins(path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut directory = path.as_os_str().to_owned();
     directory.push(".d");
@@ -69,7 +70,9 @@ fn drop_ins(path: &Path) -> io::Result<Vec<PathBuf>> {
     for entry in entries {
         let file = entry?.path();
         let suffix = file.extension().map(|suffix| suffix.to_string_lossy().to_lowercase());
-        if matches!(suffix.as_deref(), Some("yaml" | "yml")) && !file.is_dir() {
+        let name = file.file_name().unwrap_or_default().as_encoded_bytes();
+        let is_companion = name.starts_with(b"._") || name.starts_with(b".#");
+        if matches!(suffix.as_deref(), Some("yaml" | "yml")) && !is_companion && !file.is_dir() {
             files.push(file);
         }
     }

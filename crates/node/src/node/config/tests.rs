@@ -37,6 +37,12 @@ fn merge_rules_are_k3s_ones() {
     let cases: &[Case] = &[
         ("token: a", &[], "token", &["a"]),
         ("token: a", &[("1.yaml", "token: b")], "token", &["b"]),
+        (
+            "token: a",
+            &[(".1.yaml", "token: b"), ("._1.yaml", "\0\u{5}"), (".#1.yaml", "[")],
+            "token",
+            &["b"],
+        ),
         ("tls-san: [a]", &[("1.yaml", "tls-san: [b]")], "tls-san", &["b"]),
         ("tls-san: [a]", &[("1.yaml", "tls-san+: [b]")], "tls-san", &["a", "b"]),
         ("tls-san: a", &[("1.yaml", "tls-san+: b")], "tls-san", &["a", "b"]),
