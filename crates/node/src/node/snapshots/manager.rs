@@ -47,7 +47,7 @@ pub enum SnapshotManagerError {
     /// The disk lacks space.
     #[error(
         "no room for a snapshot in {dir}: {free} bytes are free, up to {wanted} are \
-             needed, including headroom for the store; free space there or set \
+             needed; free space there or set \
              etcd-snapshot-dir"
     )]
     NoRoom {
@@ -118,6 +118,7 @@ pub struct SnapshotManager {
     pub(super) config: SnapshotConfig,
     pub(super) dir: PathBuf,
     pub(super) metadata: PathBuf,
+    store_dir: PathBuf,
     started_at: Instant,
     busy: Mutex<()>,
     pub(super) snapshot_status: Lock<ServerSnapshotStatus>,
@@ -147,6 +148,7 @@ impl SnapshotManager {
             state,
             dir,
             metadata: data.snapshot_notes(),
+            store_dir: data.store(),
             config,
             started_at: Instant::now(),
             busy: Mutex::new(()),
@@ -239,6 +241,7 @@ impl SnapshotManager {
         let _busy = self.busy.try_lock().map_err(|_| SnapshotManagerError::Busy)?;
         let job = SnapshotJob {
             dir: self.directory(options)?,
+            store_dir: self.store_dir.clone(),
             metadata: self.metadata.clone(),
             node: self.node.clone(),
             base: base.to_owned(),

@@ -20,9 +20,22 @@ use crate::node::records::unix_now;
 /// same disk.
 const RESERVED_FREE_BYTES: u64 = 256 * 1024 * 1024;
 
+fn free_bytes(directory: &Path) -> io::Result<u64> {
+    let stats = rustix::fs::statvfs(directory)?;
+    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+}
+
+/// Returns the space that a snapshot of `size` needs. The reserve does not apply if the store would keep it even on the
+/// same disk. Comparing devices instead would miss the subvolumes and datasets that share a pool.
+fn wanted_bytes(size: u64, free_for_store: u64) -> u64 {
+    let with_reserve = size.saturating_add(RESERVED_FREE_BYTES);
+    if free_for_store >= with_reserve { size } else { with_reserve }
+}
+
 /// The parameters of one snapshot, which is taken on a blocking thread.
 pub(super) struct SnapshotJob {
     pub(super) dir: PathBuf,
+    pub(super) store_dir: PathBuf,
     pub(super) metadata: PathBuf,
     pub(super) node: String,
     pub(super) base: String,
@@ -66,9 +79,8 @@ impl SnapshotJob {
     }
 
     fn check_free_space(&self) -> Result<(), SnapshotManagerError> {
-        let stats = rustix::fs::statvfs(&self.dir).map_err(io::Error::from)?;
-        let free = stats.f_bavail.saturating_mul(stats.f_frsize);
-        let wanted = self.state.size_bytes().total.saturating_add(RESERVED_FREE_BYTES);
+        let (free, size) = (free_bytes(&self.dir)?, self.state.size_bytes().total);
+        let wanted = wanted_bytes(size, free_bytes(&self.store_dir).unwrap_or_default());
         if free >= wanted {
             return Ok(());
         }
@@ -98,5 +110,16 @@ impl SnapshotJob {
         std::fs::rename(&part, path)?;
         sync_dir(&self.dir)?;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_store_that_is_short_of_space_needs_the_reserve() {
+        let wanted = [9, 10].map(|spare| wanted_bytes(10, RESERVED_FREE_BYTES + spare));
+        assert_eq!(wanted, [10 + RESERVED_FREE_BYTES, 10]);
     }
 }
