@@ -114,7 +114,7 @@ mod tests {
         old.metadata.labels.insert("tier".to_owned(), "data".to_owned());
         let (services, pods) = (&[service("data")], &[old]);
         let fails = |entry, controllers: &[_], pods: &[_]| {
-            let situation = Situation { services, controllers, pods, ..Situation::default() };
+            let situation = Situation { pods, services, controllers, ..Situation::default() };
             let (service, workload) = parse(entry).unwrap();
             failure(&situation, service, workload).is_some()
         };
