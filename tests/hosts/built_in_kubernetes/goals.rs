@@ -64,6 +64,7 @@ pub fn run_deployment_scenarios(cluster: &mut Cluster) {
         a_worker_that_shares_a_service_fails_until_the_selector_is_narrowed(cluster),
         a_daemon_set_that_has_lost_its_nodes_fails_every_run(cluster),
         a_service_that_has_lost_its_pods_fails_every_run(cluster),
+        the_advice_for_a_service_without_a_selector_connects_it(cluster),
         the_advice_for_a_taken_host_port_completes_the_rollout(cluster),
         the_advice_for_localhost_and_a_missed_edit_opens_the_service(cluster),
         the_advice_for_a_missed_edit_replaces_a_pod_with_a_host_port(cluster),
@@ -442,6 +443,30 @@ fn a_service_that_has_lost_its_pods_fails_every_run(cluster: &mut Cluster) {
     cluster.kubectl("rollout status deployment/forum");
     assert_fails(cluster);
     up(cluster, &objects("front", 1), &[], 0);
+}
+
+fn the_advice_for_a_service_without_a_selector_connects_it(cluster: &mut Cluster) {
+    const ADDRESS: &str = "10.43.0.93";
+    let pods = workload("Deployment", "legacy", |_| {});
+    let mut legacy = service("legacy", 8080);
+    legacy["spec"]["clusterIP"] = json!(ADDRESS);
+    up(cluster, &[pods.clone(), legacy.clone()], &[], 0);
+    let pod = cluster.kubectl("get pods -l app=legacy -o jsonpath={..status.podIP}");
+    let slice = json!({
+        "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+        "metadata": { "name": "own", "labels": { "kubernetes.io/service-name": "legacy" } },
+        "ports": [{ "name": "http", "port": 8080 }], "endpoints": [{ "addresses": [pod] }],
+    });
+    legacy["spec"].as_object_mut().unwrap().remove("selector");
+    let mut objects = [pods, legacy, slice];
+    let output = up(cluster, &objects, &IMPATIENT, 2);
+    cluster.kubectl(advised_kubectl(&output, "delete endpointslice/")[0]);
+    assert_has(&up(cluster, &objects, &IMPATIENT, 2), r#"such as "http" and TCP"#);
+    objects[1]["spec"]["ports"][0]["name"] = json!("http");
+    up(cluster, &objects, &[], 0);
+    let slices = "get endpointslices -l kubernetes.io/service-name=legacy -o jsonpath={.items[*].metadata.name}";
+    assert_eq!(cluster.kubectl(slices), "own");
+    wait_for("the Service to answer", || cluster.is_serving("server1", ADDRESS).then_some(()));
 }
 
 fn the_advice_for_a_taken_host_port_completes_the_rollout(cluster: &mut Cluster) {

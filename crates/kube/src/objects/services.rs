@@ -31,6 +31,7 @@ pub(crate) struct ServiceSpec {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ServicePort {
+    pub(crate) name: String,
     pub(crate) protocol: String,
     pub(crate) port: u16,
     pub(crate) node_port: Option<u16>,
@@ -97,9 +98,13 @@ impl Service {
         self.spec.kind == "LoadBalancer"
     }
 
+    pub(crate) fn is_external_name(&self) -> bool {
+        self.spec.kind == "ExternalName"
+    }
+
     /// Returns whether its ready endpoints are those of its pods that are ready.
     pub(crate) fn follows_readiness(&self) -> bool {
-        self.spec.kind != "ExternalName"
+        !self.is_external_name()
             && !self.spec.publish_not_ready_addresses
             && self.metadata.deletion_timestamp.is_none()
     }
@@ -160,6 +165,7 @@ pub(crate) struct EndpointSlice {
     pub(crate) metadata: Metadata,
     /// It is `null` in the slice of a Service without pods.
     endpoints: Option<Vec<Endpoint>>,
+    pub(crate) ports: Option<Vec<ServicePort>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

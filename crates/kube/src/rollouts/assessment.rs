@@ -69,12 +69,18 @@ impl Situation<'_> {
         self.nodes.iter().any(|node| node.problem.is_none())
     }
 
+    pub(super) fn find_service(&self, namespace: &str, name: &str) -> Option<&Service> {
+        self.services
+            .iter()
+            .find(|it| it.metadata.namespace == namespace && it.metadata.name == name)
+    }
+
     /// Returns the rollout of a controller, a Service or a pod, unless it is gone.
     pub(super) fn object(&self, kind: &str, namespace: &str, name: &str) -> Option<Rollout> {
         let is_named = |it: &Metadata| it.namespace == namespace && it.name == name;
         Some(match kind {
             "Service" => {
-                let service = self.services.iter().find(|it| is_named(&it.metadata))?;
+                let service = self.find_service(namespace, name)?;
                 let mut rollout = self.service(service);
                 rollout.release = service.metadata.release().map(super::release_entry);
                 rollout

@@ -5,6 +5,7 @@
 
 mod assessment;
 pub(crate) mod backends;
+mod manual_endpoints;
 pub(crate) mod outdated;
 pub(crate) mod pending;
 mod selections;
@@ -179,6 +180,16 @@ async fn assess(
                 rollouts.push(job);
             }
             rollouts
+        }
+        "Service" => {
+            let mut rollout = situation.object(kind, namespace, name);
+            if let Some((rollout, service)) =
+                rollout.as_mut().zip(situation.find_service(namespace, name))
+                && let Some(problem) = manual_endpoints::read_problem(client, service).await?
+            {
+                (rollout.state, rollout.has_failure) = (RolloutState::Pending(problem), true);
+            }
+            rollout.into_iter().collect()
         }
         "Job" => {
             let job = client.find::<Job>(&path(entry, "batch/v1")).await?;

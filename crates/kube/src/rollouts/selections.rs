@@ -50,9 +50,9 @@ pub(super) fn failure(
     object: &str,
     workload: Option<&str>,
 ) -> Option<Rollout> {
-    let Situation { services, controllers, pods, .. } = situation;
-    let service =
-        services.iter().find(|it| object == format!("Service {}", it.metadata.qualified_name()))?;
+    let Situation { controllers, pods, .. } = situation;
+    let (_, namespace, name) = super::split(object);
+    let service = situation.find_service(namespace, name)?;
     let is_former = |(kind, it): &&(&str, Controller)| {
         it.desired() > 0 && workload == Some(&format!("{kind} {}", it.metadata.qualified_name()))
     };

@@ -76,8 +76,11 @@ impl Losses {
     }
 }
 
+/// A Service without a selector is not among the workloads.
 fn gone(workload: &str) -> String {
-    format!("{workload} is gone")
+    let alternative =
+        if workload.starts_with("Service ") { ", or no longer has a selector" } else { "" };
+    format!("{workload} is gone{alternative}")
 }
 
 /// Returns whether the only unready pods of `workload` are surplus ones on a node that is down.
