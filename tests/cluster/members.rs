@@ -106,6 +106,8 @@ fn a_linked_drop_in_is_undone_without_a_loss(lab: &Lab) {
     std::fs::write(&target, "debug: true\n").unwrap();
     std::os::unix::fs::symlink(&target, &link).unwrap();
     std::fs::write(&earlier, "earlier").unwrap();
+    // The node skips what macOS copies beside a file, so that is no obstacle.
+    std::fs::write(directory.join("._mine.yaml"), "\0\u{5}Mac OS X").unwrap();
     lab.operate_ok(&["restart", "--limit", "agent1"]);
 
     std::fs::write(&target, edit).unwrap();

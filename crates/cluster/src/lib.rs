@@ -73,6 +73,12 @@ pub mod __private {
     /// The value of a secret in that file, and in K3s's annotation `k3s.io/node-args`.
     pub const OMITTED_ARGUMENT: &str = "********";
 
+    /// Returns whether the built-in node skips the drop-in `name`. K3s reads the metadata that macOS copies beside a file
+    /// and the lock of Emacs, and then stays down after its next boot.
+    pub fn is_skipped_drop_in(name: &str) -> bool {
+        name.starts_with("._") || name.starts_with(".#")
+    }
+
     /// Returns the key in [`crate::protocol::MachineFacts::files`] for the `node-ip` of the built-in node of `layout`.
     /// The rest of its configuration is left out, because it may have secrets.
     pub fn address_fact(layout: &crate::layout::Layout) -> String {

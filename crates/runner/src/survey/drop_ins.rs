@@ -1,6 +1,7 @@
 //! Finds the drop-in files on a host that replace settings of the inventory.
 
-use k3sup_rs_cluster::layout::Layout;
+use k3sup_rs_cluster::__private::is_skipped_drop_in;
+use k3sup_rs_cluster::layout::{Distribution, Layout};
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::Value as Json;
@@ -15,15 +16,26 @@ const OWN_DROP_INS: [&str; 4] =
     ["bootstrap.yaml", "labels.yaml", "loadbalancer.yaml", "snapshot-s3.yaml"];
 
 /// Returns the drop-ins of the configuration, in the order in which the node reads them.
-pub(super) fn of_configuration(layout: &Layout, reader: &mut Reader<'_>) -> Vec<String> {
+pub(super) fn of_configuration(
+    run: &Run<'_>,
+    layout: &Layout,
+    reader: &mut Reader<'_>,
+) -> Vec<String> {
     let mut paths = reader.files_in(&format!("{}.d", layout.config_file), &[".yaml", ".yml"]);
+    if run.fleet.distribution == Distribution::Embedded {
+        paths.retain(|path| !is_skipped_drop_in(file_name(path)));
+    }
     paths.sort();
     paths
 }
 
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
+}
+
 /// Returns whether `up` neither writes nor removes the drop-in at `path`.
 pub(super) fn is_foreign(path: &str) -> bool {
-    let name = path.rsplit('/').next().unwrap_or_default();
+    let name = file_name(path);
     !OWN_DROP_INS.contains(&name) && !name.contains("k3sup")
 }
 
@@ -38,8 +50,12 @@ pub(crate) struct UntriedDropIn {
     pub(crate) base: Json,
 }
 
-pub(super) fn untried(layout: &Layout, reader: &mut Reader<'_>) -> Vec<UntriedDropIn> {
-    let mut paths = of_configuration(layout, reader);
+pub(super) fn untried(
+    run: &Run<'_>,
+    layout: &Layout,
+    reader: &mut Reader<'_>,
+) -> Vec<UntriedDropIn> {
+    let mut paths = of_configuration(run, layout, reader);
     paths.extend(reader.files_in(&format!("{}.d", layout.unit_file), &[".conf"]));
     paths.extend(reader.files_in(&format!("{}/agent/etc/containerd", layout.data_dir), &[".tmpl"]));
     paths.retain(|path| is_foreign(path));
@@ -104,7 +120,7 @@ pub(super) fn overrides(
     layout: &Layout,
     reader: &mut Reader<'_>,
 ) -> Vec<String> {
-    let paths = of_configuration(layout, reader);
+    let paths = of_configuration(run, layout, reader);
     if !paths.iter().any(|path| is_foreign(path)) {
         return Vec::new();
     }

@@ -84,7 +84,7 @@ pub(crate) async fn find_untried_drop_ins(
     let inspect =
         |run: &Run<'_>, index: usize, location: &NodeLocation, reader: &mut Reader<'_>| {
             (run.hosts.get(index)?.name() == name)
-                .then(|| drop_ins::untried(&location.layout, reader))
+                .then(|| drop_ins::untried(run, &location.layout, reader))
         };
     read_until_known(run, inspect).await.into_values().flatten().collect()
 }
@@ -343,7 +343,7 @@ fn inspect_files(
     inspection.is_adopted = adopted.is_some();
     inspection.frozen_pid = reader.frozen_pid(&layout.service);
     inspection.restarts = restarts(host, &layout.service, reader);
-    let drop_ins = drop_ins::of_configuration(layout, reader);
+    let drop_ins = drop_ins::of_configuration(run, layout, reader);
     let unit_drop_ins = reader.files_in(&format!("{}.d", layout.unit_file), &[".conf"]);
     let all = drop_ins.iter().chain(&unit_drop_ins);
     let written = "files | default([], true) | map(attribute='dest') | join(' ')";

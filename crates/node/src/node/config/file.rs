@@ -4,6 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use k3sup_rs_cluster::__private::is_skipped_drop_in;
 use k3sup_rs_core::yaml;
 use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
 
@@ -57,8 +58,7 @@ pub fn parse(
     if diagnostics.is_empty() { Ok(values) } else { Err(diagnostics) }
 }
 
-/// Returns `<path>.d/*.yaml` and `*.yml` (extensions in any case), sorted by name. Unlike K3s, this skips the
-/// metadata that macOS copies beside a file and the lock of Emacs, which would keep the node down after its next boot.
+/// Returns `<path>.d/*.yaml` and `*.yml` (extensions in any case), sorted by name.
 fn drop_ins(path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut directory = path.as_os_str().to_owned();
     directory.push(".d");
@@ -70,9 +70,9 @@ fn drop_ins(path: &Path) -> io::Result<Vec<PathBuf>> {
     for entry in entries {
         let file = entry?.path();
         let suffix = file.extension().map(|suffix| suffix.to_string_lossy().to_lowercase());
-        let name = file.file_name().unwrap_or_default().as_encoded_bytes();
-        let is_companion = name.starts_with(b"._") || name.starts_with(b".#");
-        if matches!(suffix.as_deref(), Some("yaml" | "yml")) && !is_companion && !file.is_dir() {
+        let is_skipped =
+            is_skipped_drop_in(&file.file_name().unwrap_or_default().to_string_lossy());
+        if matches!(suffix.as_deref(), Some("yaml" | "yml")) && !is_skipped && !file.is_dir() {
             files.push(file);
         }
     }
