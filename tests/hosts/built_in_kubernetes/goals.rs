@@ -792,6 +792,8 @@ fn the_advice_for_a_downgrade_undoes_the_upgrade(
     release: &str,
     [old, new]: [&str; 2],
 ) {
+    // The last line counts applications only if there are any, and K3s runs without its DNS here.
+    up(cluster, &[workload("Deployment", "shop", |_| {})], &[], 0);
     let output = cluster.ok("upgrade", &["--to", release, "--yes"]);
     assert_has(&output, &format!("Upgraded 1 node from {old} to {new}; "));
     cluster.kubectl("create configmap late");
