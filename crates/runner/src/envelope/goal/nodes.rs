@@ -10,7 +10,7 @@ use k3sup_rs_cluster::protocol::{HttpRequest, Read, ReadResult};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::outcome::{Outcome, nodes};
+use super::outcome::{Outcome, mark_unready, nodes};
 use super::{Expectation, Goal, conclusion, describe_applications, stale_addresses};
 use crate::Run;
 use crate::envelope::Envelope;
@@ -28,6 +28,8 @@ const REQUEST_TIMEOUT_MS: u64 = 15_000;
 pub(in crate::envelope) struct Start {
     /// The node of each reachable host that the command covers.
     targets: BTreeMap<String, String>,
+    /// The nodes of the hosts that are unreachable or left out.
+    absent: Vec<String>,
     views: Vec<ClusterView>,
 }
 
@@ -38,11 +40,17 @@ fn views(run: &Run<'_>) -> Vec<ClusterView> {
 
 impl Start {
     pub(in crate::envelope) fn of(run: &Run<'_>) -> Self {
-        let hosts = run.hosts.iter().filter(|host| !host.is_out && !host.observe_only);
-        let hosts =
-            hosts.filter(|host| matches!(host.fleet.role, Some(Role::Server | Role::Agent)));
-        let node = |name: &str| (name.to_owned(), run.cluster.node_name(name).to_owned());
-        Self { targets: hosts.map(|host| node(host.name())).collect(), views: views(run) }
+        let (mut targets, mut absent) = (BTreeMap::new(), Vec::new());
+        let hosts = run.hosts.iter();
+        for host in hosts.filter(|it| matches!(it.fleet.role, Some(Role::Server | Role::Agent))) {
+            let node = run.cluster.node_name(host.name()).to_owned();
+            if host.is_out {
+                absent.push(node);
+            } else if !host.observe_only {
+                targets.insert(host.name().to_owned(), node);
+            }
+        }
+        Self { targets, absent, views: views(run) }
     }
 }
 
@@ -102,7 +110,11 @@ pub(in crate::envelope) async fn observe(
             waiter = new_waiter();
         }
         evicted.extend(stale_addresses::workloads(&stale));
-        let after = nodes(&views(run), applications.as_ref().map_or(&[], |it| &it.nodes));
+        let mut after = nodes(&views(run), applications.as_ref().map_or(&[], |it| &it.nodes));
+        if matches!(goal, Goal::Restored(_)) {
+            // Restored data calls an absent node ready until Kubernetes notices its absence.
+            mark_unready(&mut after, &start.absent);
+        }
         let (expectation, targets, before, after) = (&expectation, &start.targets, &before, &after);
         let outcome = Outcome { goal, expectation, targets, leaving, disrupted, before, after };
         let mut shortfalls = outcome.shortfalls();

@@ -48,6 +48,14 @@ pub(super) fn nodes(views: &[ClusterView], objects: &[NodeState]) -> Nodes {
     nodes
 }
 
+/// Counts the nodes with these `names` as not ready, whatever the cluster says about them.
+pub(super) fn mark_unready(nodes: &mut Nodes, names: &[String]) {
+    for (_, node) in nodes.iter_mut().filter(|(name, _)| names.contains(name)) {
+        node.is_ready = false;
+        node.is_schedulable = node.is_schedulable.and(Some(false));
+    }
+}
+
 /// The facts from which the end of a command is judged.
 pub(super) struct Outcome<'a> {
     pub(super) goal: Goal,
