@@ -126,6 +126,33 @@ fn a_running_cluster_is_restored_and_rolled_back() {
     }
 }
 
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn a_rollback_without_the_old_data_is_refused() {
+    let lab = Lab::new(3, 0);
+    lab.up(&[]);
+    lab.ok(lab.args("restore", &[text(&snapshot(&lab, "snapshot"))]));
+    let restored = assert_one_cluster(&lab, &ALL);
+    for server in ["server1", "server2", "server3"] {
+        let entries = std::fs::read_dir(lab.host_dir(server).join("var/lib/k3sup/server/db"));
+        let mut paths = entries.unwrap().map(|entry| entry.unwrap().path());
+        std::fs::remove_dir_all(paths.find(|path| text(path).contains("/etcd-old-")).unwrap())
+            .unwrap();
+    }
+    let refusal = lab.refused("restore", &["--rollback"], 6);
+    assert!(refusal.contains("no server still has the old data"), "{refusal}");
+
+    // One server is replaced on its own disk, and the other on an empty one.
+    lab.ok(lab.args("replace", &["server2"]));
+    lab.lab("kill", "server3");
+    std::fs::remove_dir_all(lab.host_dir("server3").join("var/lib/k3sup")).unwrap();
+    lab.lab("start", "server3");
+    lab.ok(lab.args("replace", &["server3"]));
+    let refusal = lab.refused("restore", &["--rollback"], 6);
+    assert!(refusal.contains("the old data of server2, server3 is gone"), "{refusal}");
+    assert_eq!(assert_one_cluster(&lab, &ALL), restored);
+}
+
 fn snapshot_revision(file: &Path) -> i64 {
     let view = k3sup_rs::node::snapshots::inspect::inspect(file).unwrap();
     assert_eq!(view.problem, None);

@@ -93,6 +93,26 @@ fn a_lost_quorum_is_recovered() {
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
 }
 
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_rollback_is_refused_once_another_server_has_joined() {
+    let lab = lab(3, 0, "");
+    lab.up(&[]);
+    let file = snapshot(&lab, "early");
+    kubectl(&lab, "server1", &["create", "configmap", "late"]);
+    lab.lab("kill", "server3");
+    let printed = lab.ok(lab.args("restore", &[text(&file), "--leave-out", "server3"]));
+    assert!(printed.contains("2 of 3 nodes are ready and schedulable (not server3)"), "{printed}");
+    std::fs::remove_dir_all(lab.host_dir("server3")).unwrap();
+    lab.up(&[]);
+    let refusal = lab.refused("restore", &["--rollback"], 6);
+    assert!(refusal.contains("server3 joined after the restore"), "{refusal}");
+    let name = refusal.split(' ').find(|word| word.starts_with("before-restore-"));
+    lab.ok(lab.args("restore", &[name.expect(&refusal).trim_end_matches(['`', ','])]));
+    assert_healthy(&lab, 3);
+    assert_eq!(configmaps(&lab), "late");
+}
+
 /// Takes a snapshot on a server and copies it to the test's directory.
 fn snapshot(lab: &Lab, name: &str) -> PathBuf {
     let printed = lab.ok(["snapshot", "save", "-i", lab.inventory_path(), "--name", name]);

@@ -24,6 +24,12 @@ fn interrupt_a_restore(lab: &Lab) {
     assert!((1..30).any(|steps| lab.killed_at_step(&restore, steps) && is_fenced()));
 }
 
+fn rejoin_a_server_after_a_restore(lab: &Lab) {
+    lab.lab("kill", "server3");
+    lab.ok(lab.args("restore", &["latest", "--leave-out", "server3"]));
+    lab.ok(lab.args("restore", &["--resume"]));
+}
+
 fn interrupt_a_token_rotation(lab: &Lab) {
     let arguments = ["token", "rotate", "-i", lab.inventory_path(), "--yes"];
     let is_unfinished = || lab.bundle().join("token.next").exists();
@@ -229,6 +235,14 @@ pub(super) const CHOICES: &[Refusal] = &[
         message: "cannot be left out",
         choice: "remove --leave-out",
         by_hand: Some(|_, command| *command = command.replace(" --leave-out server3", "")),
+    },
+    Refusal {
+        source: "ops/src/restore/rollback.rs",
+        provoke: rejoin_a_server_after_a_restore,
+        command: "restore --rollback",
+        message: "server3 joined after the restore",
+        choice: "restore before-restore-",
+        by_hand: None,
     },
     Refusal {
         source: "ops/src/snapshot/push.rs",

@@ -20,6 +20,7 @@ mod node_names;
 mod recovery;
 mod release;
 mod request;
+mod rollback;
 mod safety_snapshot;
 pub(crate) mod server;
 pub(crate) mod servers;
@@ -29,13 +30,12 @@ mod volumes;
 
 use job::RestoreJob;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation};
-use k3sup_rs_cluster::restore::{
-    RestoreIntent, RestoreServerState, find_unfinished_intent, rollback_intent,
-};
+use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, find_unfinished_intent};
 use k3sup_rs_core::__private::{Refusal, Remedy};
-use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::error::Failure;
 pub use release::undo_upgrade;
 pub use request::{RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
+use rollback::undo_last;
 use servers::RestoreServers;
 
 use crate::context::Context;
@@ -225,28 +225,4 @@ async fn resume_if_same_snapshot(
     let intent = job.without_left_out(intent);
     let notes = [format!("resuming operation {}", intent.id)];
     job.confirm_and_execute(servers, &states, &intent, None, &notes, "Continue?").await
-}
-
-async fn undo_last(
-    job: &RestoreJob<'_>,
-    mut servers: RestoreServers<'_>,
-    states: &[RestoreServerState],
-) -> Result<RestoreOutcome, Failure> {
-    let unfinished_intent = find_unfinished_intent(states, &now_unix_s().to_string())
-        .filter(|intent| !intent.only_rejoins());
-    let intent = match unfinished_intent {
-        Some(intent) => intent,
-        None => servers
-            .last_restore()
-            .ok_or_else(|| Failure::new(ExitCode::BadInput, "there is no restore to roll back"))?,
-    };
-    let states = servers.observe(Some(&intent)).await?;
-    let intent = rollback_intent(job.without_left_out(intent), &states);
-    let states = servers.observe(Some(&intent)).await?;
-    job.distribution.check_rollback(job, &mut servers, &states).await?;
-    addresses::check(&addresses::plan(job, &mut servers).await?)?;
-    let notes = [format!("rolling back {}", intent.id)];
-    let question =
-        "Roll back to the old data? Everything written since the restore is moved aside.";
-    job.confirm_and_execute(servers, &states, &intent, None, &notes, question).await
 }

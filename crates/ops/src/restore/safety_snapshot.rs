@@ -1,6 +1,7 @@
 //! Saves the state that a restore is about to replace.
 
-use k3sup_rs_cluster::snapshots::SAFETY_BASE;
+use k3sup_rs_cluster::restore::RestoreIntent;
+use k3sup_rs_cluster::snapshots::{SAFETY_BASE, is_safety_snapshot};
 use k3sup_rs_core::error::Failure;
 
 use super::job::RestoreJob;
@@ -33,6 +34,25 @@ pub(super) async fn take(
         }
     };
     job.report_notice("safety", &text)
+}
+
+/// Returns the name of the snapshot that `restore` has taken, if a server still has it.
+pub(super) async fn find(
+    job: &RestoreJob<'_>,
+    servers: &mut RestoreServers<'_>,
+    restore: &RestoreIntent,
+) -> Result<Option<String>, Failure> {
+    let started_at = restore.id.split('-').next().and_then(|stamp| stamp.parse().ok());
+    let Some(started_at) = started_at else { return Ok(None) };
+    let mut views = Vec::new();
+    for server in servers.participants(restore) {
+        let (dir, metadata) = (job.snapshot_dir(server), server.snapshot_metadata_dir());
+        views.extend(server.client.list_snapshots(dir, metadata).await?);
+    }
+    views.retain(|it| {
+        is_safety_snapshot(&it.name) && it.problem.is_none() && it.created_unix_s >= started_at
+    });
+    Ok(views.into_iter().min_by_key(|it| it.created_unix_s).map(|it| it.name))
 }
 
 /// Saves a snapshot on a serving server and returns that server's name, or `None` if no server is

@@ -32,6 +32,8 @@ pub(crate) struct RestoreServer {
     pub(super) distribution: &'static dyn Distribution,
     pub(crate) client: HostClient<'static>,
     pub(crate) restored: Option<Fence>,
+    /// When `up` or `replace` last moved the whole directory `db` aside, in seconds since the Unix epoch.
+    pub(super) db_removed_unix_s: Option<u64>,
     pub(crate) has_damaged_identity: bool,
 }
 
@@ -54,6 +56,7 @@ impl RestoreServer {
             distribution,
             client,
             restored: None,
+            db_removed_unix_s: None,
             has_damaged_identity: false,
         })
     }
@@ -134,6 +137,8 @@ impl RestoreServer {
         let is_earlier = |fence: &Fence| intent.is_some_and(|intent| fence.restore_id < intent.id);
         state.fence.take_if(|fence| is_earlier(fence) && super::recovery::is_replaceable(fence));
         self.restored = observed.last_restore.and_then(|text| serde_json::from_slice(&text).ok());
+        let removals = observed.paths.iter().filter_map(|it| it.strip_prefix("server/db-removed-"));
+        self.db_removed_unix_s = removals.filter_map(|stamp| stamp.parse().ok()).max();
         self.view = observed.view;
         self.distribution.identify_cluster(self, &mut state);
         Ok(state)

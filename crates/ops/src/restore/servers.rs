@@ -117,16 +117,19 @@ impl<'a> RestoreServers<'a> {
     }
 
     /// Returns the intent of the last finished restore, from the record (`restored`) that it left
-    /// on the servers.
+    /// on the servers. The later rejoin of a server leaves a record too, but is not a restore.
     pub(crate) fn last_restore(&self) -> Option<RestoreIntent> {
-        let fences = self.connected.iter().filter_map(|server| server.restored.as_ref());
-        fences.max_by_key(|fence| fence.since_unix_s).map(|fence| RestoreIntent {
+        let mut fences: Vec<_> =
+            self.connected.iter().filter_map(|server| server.restored.as_ref()).collect();
+        fences.sort_by_key(|fence| fence.since_unix_s);
+        let mut intents = fences.into_iter().map(|fence| RestoreIntent {
             id: fence.restore_id.clone(),
             operation: fence.operation,
             first: fence.first.clone(),
             cluster: (!fence.cluster.is_empty()).then(|| fence.cluster.clone()),
             servers: fence.servers.clone(),
-        })
+        });
+        intents.rfind(|intent| !intent.only_rejoins())
     }
 
     /// Uploads the snapshot to the server that is restored first, and returns its path there.
