@@ -67,8 +67,20 @@ fn manual_real_k3s_keeps_its_dns_and_its_pods_reachable() {
         a_wrong_corefile_stops_the_drain(cluster),
         up_does_not_apply_a_wrong_corefile(cluster),
         up_replaces_the_pods_of_a_former_network(cluster),
+        the_advice_for_disabled_forwarding_turns_it_on(cluster),
         the_advice_for_a_disabled_manifest_keeps_its_objects(cluster),
     ];
+}
+
+/// The test pods of `doctor` turn forwarding on, and must not hide the fault.
+fn the_advice_for_disabled_forwarding_turns_it_on(cluster: &mut Cluster) {
+    cluster.fleet.on("agent1", "sysctl net.ipv4.ip_forward=0");
+    let (_, report) = cluster.run("doctor", &["-e", &format!("doctor_image={}", pods::IMAGE)]);
+    assert!(report.contains("agent1: net.ipv4.ip_forward is 0"), "{report}");
+    assert!(report.contains("run `k3sup-rs restart"), "{report}");
+    cluster.fleet.on("agent1", "sysctl net.ipv4.ip_forward=0");
+    cluster.ok("restart", &["agent1", "--yes"]);
+    assert_eq!(cluster.fleet.on("agent1", "sysctl -n net.ipv4.ip_forward").trim(), "1");
 }
 
 fn a_wrong_corefile_stops_the_drain(cluster: &mut Cluster) {

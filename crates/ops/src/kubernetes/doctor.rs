@@ -1,5 +1,6 @@
 //! The part of `doctor` that asks what applications would lose with each node.
 
+use futures::channel::oneshot;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::__private::{
@@ -13,8 +14,12 @@ use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::kubeconfig;
 
-/// Returns the findings about the workloads.
-pub(crate) async fn examine(inventory: &Inventory, connector: &InventoryConnector) -> Vec<Finding> {
+/// Returns the findings about the workloads. Test pods start once `after_host_checks` has closed.
+pub(crate) async fn examine(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+    after_host_checks: oneshot::Receiver<()>,
+) -> Vec<Finding> {
     let mut findings = Vec::from_iter(check_endpoint(inventory));
     let client = match super::connect(inventory, connector).await {
         Ok(client) => client,
@@ -34,6 +39,8 @@ pub(crate) async fn examine(inventory: &Inventory, connector: &InventoryConnecto
         }
     };
     if let Some(image) = super::server_variable(inventory, "doctor_image") {
+        // A new pod turns IP forwarding on, which would hide that fault from the hosts' checks.
+        let _ = after_host_checks.await;
         let ready = facts.nodes.iter().filter(|node| node.problem.is_none());
         let nodes: Vec<String> = ready.map(|node| node.node.clone()).collect();
         match network_test::run(&client, &image, &nodes).await {

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 pub use backups::TOTAL_LOSS;
+use futures::FutureExt as _;
+use futures::channel::oneshot;
 use futures::future::OptionFuture;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
@@ -54,6 +56,7 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
     let (inventory, connector) = open(context, SurveyPurpose::Doctor)?;
     let limit = context.options.limit.as_deref();
     let has_kubernetes = kubernetes::is_enabled(&inventory);
+    let (hosts_checked, after_host_checks) = oneshot::channel();
     // All wait for the same unreachable hosts.
     let (secrets, backups, findings, workloads) = futures::join!(
         OptionFuture::from(
@@ -63,10 +66,11 @@ pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
         OptionFuture::from(
             limit.is_none().then(|| Box::pin(backups::examine(context, &inventory, &connector)))
         ),
-        Box::pin(run_checks(context, &inventory, limit, &connector, SurveyPurpose::Doctor)),
-        OptionFuture::from(
-            has_kubernetes.then(|| Box::pin(kubernetes::doctor::examine(&inventory, &connector)))
-        )
+        Box::pin(run_checks(context, &inventory, limit, &connector, SurveyPurpose::Doctor))
+            .inspect(|_| drop(hosts_checked)),
+        OptionFuture::from(has_kubernetes.then(|| {
+            Box::pin(kubernetes::doctor::examine(&inventory, &connector, after_host_checks))
+        }))
     );
     let (_, mut findings) = findings?;
     let surveyed: Vec<String> =
