@@ -138,7 +138,8 @@ fn versions(objects: &ClusterObjects) -> Option<Assessment> {
         nodes.iter().map(|(version, nodes)| format!("{version} on {}", names(nodes))).collect();
     let message = format!("the kubelets have different versions: {}", groups.join("; "));
     let warning = Assessment::warning(Aspect::Node, message);
-    (groups.len() > 1).then(|| warning.advise("set the newest in the inventory").then(Remedy::up()))
+    (groups.len() > 1)
+        .then(|| warning.advise("set the newest in the inventory").then(Remedy::run("upgrade")))
 }
 
 fn kubelet(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment> {
