@@ -16,6 +16,7 @@ fn usage_errors_name_what_was_meant() {
         ("up --dry-run", "'--check'"),
         ("snapshot save --dry-run", "'--check'"),
         ("up inventory.yaml", "'-i inventory.yaml'"),
+        ("upgrade v1.34.3", "'--to v1.34.3'"),
     ] {
         assert!(!project.run(line, 5, &[tip]).contains("similar"), "{line}");
     }

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use k3sup_rs_cluster::rolling::skew::Version;
 
 /// The commands that other tools' commands correspond to.
 const COMMANDS: [(&[&str], &str); 15] = [
@@ -70,6 +71,9 @@ fn argument_tip(word: &str, command: &clap::Command) -> Option<String> {
     if word.starts_with('-') {
         let meant = counterpart(&OPTIONS, word).filter(has_option)?;
         return Some(format!("use '{meant}'"));
+    }
+    if Version::parse(word).is_some() && command.get_name() == "upgrade" {
+        return Some(format!("to name a version, use '--to {}'", shell_words::quote(word)));
     }
     let path = Path::new(word);
     let is_inventory = path.exists() || path.extension().is_some() || word.contains([',', '@']);
