@@ -82,6 +82,10 @@ impl Rejection {
                     .then(Remedy::up().which("leaves its existing claims as they are"))
                     .or(Remedy::manual("do not rename it, which would give it new, empty claims"))
             }
+            Self::Immutable if name.kind == "ConfigMap" || object["immutable"] == true => {
+                Remedy::manual("rename it in the manifest, and in the workloads that use it")
+                    .because("a node keeps the former content while one of its pods uses this name")
+            }
             Self::Immutable => {
                 Remedy::manual("rename it in the manifest").to("replace the object").or(delete("")
                     .then(Remedy::up())
@@ -127,6 +131,7 @@ mod tests {
             ("v1", "PersistentVolumeClaim", json!({}), "would not have its data"),
             ("postgresql.cnpg.io/v1", "Cluster", json!({}), "would not have its data"),
             ("apps/v1", "Deployment", json!({}), "rename it in the manifest"),
+            ("v1", "ConfigMap", json!({}), "a node keeps the former content"),
         ] {
             let object = json!({ "apiVersion": version, "kind": kind, "metadata": { "name": "db" }, "spec": spec });
             let object = ApiBody(object.to_string());
