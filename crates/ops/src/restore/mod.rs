@@ -4,7 +4,7 @@
 //! Everything that can be checked is checked while the cluster still runs. Then every server is
 //! fenced and stopped, one is reset, and the others join it. A fence is a marker file on the server
 //! that, while closed, keeps its node from starting with old data. The state of a restore is stored
-//! on the servers, so an interrupted one can be [resumed](resume) or [rolled back](rollback).
+//! on the servers, so an interrupted one can be [resumed](resume) or [rolled back](rollback()).
 //!
 //! An intent identifies one restore and its servers.
 
