@@ -59,6 +59,8 @@ pub mod __private {
     pub use crate::protocol::pods::{KubeletRestart, PodRejection};
     pub use crate::protocol::store::StoredSecrets;
     pub use crate::rolling::server_order::ServerCondition;
+    use crate::rolling::skew::{self, NodeVersion, SkewDatastore};
+    use crate::safety::SafetyFinding;
 
     /// The number of snapshots named [`crate::snapshots::CHANGE_SAFETY_BASE`] that each server keeps.
     pub const CHANGE_SAFETY_RETENTION: usize = 3;
@@ -72,6 +74,14 @@ pub mod __private {
 
     /// The value of a secret in that file, and in K3s's annotation `k3s.io/node-args`.
     pub const OMITTED_ARGUMENT: &str = "********";
+
+    /// Like [`skew::check_version_skew`], for the Kubernetes programs of built-in nodes.
+    ///
+    /// # Errors
+    /// Fails if a change is not allowed.
+    pub fn check_kubernetes_skew(nodes: &[NodeVersion]) -> Result<(), SafetyFinding> {
+        skew::check(SkewDatastore::Own, Some(crate::layout::Distribution::Embedded), nodes)
+    }
 
     /// Returns whether the built-in node skips the drop-in `name`. K3s reads the metadata that macOS copies beside a file
     /// and the lock of Emacs, and then stays down after its next boot.

@@ -780,7 +780,7 @@ fn the_advice_for_an_offline_rollback_undoes_the_upgrade(cluster: &mut Cluster) 
 /// Returns the arguments of the `upgrade` that the refusal of `up` advises.
 fn advised_upgrade(cluster: &mut Cluster) -> Vec<String> {
     let (_, refusal) = cluster.run("up", &[]);
-    let (harmless_advice, _) = refusal.split_once("to undo an upgrade").expect(&refusal);
+    let (harmless_advice, _) = refusal.split_once("To undo an upgrade").expect(&refusal);
     assert_has(harmless_advice, "_version");
     let advice = refusal.split('`').find_map(|it| it.strip_prefix("k3sup-rs upgrade "));
     let mut words = shell_words::split(advice.expect(&refusal)).unwrap();

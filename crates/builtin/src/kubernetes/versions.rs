@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::__private::check_kubernetes_skew;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::ReadResult;
-use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore, Version, check_version_skew};
-use k3sup_rs_cluster::safety::SafetyFinding;
+use k3sup_rs_cluster::rolling::skew::{NodeVersion, Version};
 use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{RunHost, RunState};
@@ -70,26 +70,10 @@ pub(super) async fn choose(
         });
         choices.insert(node.name.clone(), VersionChoice { current, target, is_kept });
     }
-    if let (Err(finding), false) =
-        (check_version_skew(SkewDatastore::Own, &versions), run.is_past_fence())
-    {
-        run.refuse_run(with_newer_version(finding, &choices))?;
+    if let (Err(finding), false) = (check_kubernetes_skew(&versions), run.is_past_fence()) {
+        run.refuse_run(finding)?;
     }
     Ok(choices)
-}
-
-/// Puts the harmless answer to a downgrade first: the inventory often lags behind `upgrade --to`.
-fn with_newer_version(
-    finding: SafetyFinding,
-    choices: &BTreeMap<String, VersionChoice>,
-) -> SafetyFinding {
-    let newer = choices.values().find_map(|it| {
-        it.current.as_deref().filter(|now| Version::parse(now) > Version::parse(&it.target))
-    });
-    let Some((newer, hint)) = newer.zip(finding.hint.clone()) else { return finding };
-    finding.hint(format!(
-        "to keep {newer}, set `{VERSION}: {newer}` and update any `kubernetes_bin_dir`; {hint}"
-    ))
 }
 
 /// Refuses to turn Kubernetes off, or to change its version without the drains of an upgrade.

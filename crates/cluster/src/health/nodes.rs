@@ -11,12 +11,13 @@ use super::{
 use crate::checks::Remedy;
 use crate::checks::workloads::names;
 use crate::layout::Distribution;
+use crate::rolling::skew::{Version, select_version};
 
 /// The value of the finding about a Node that is not Ready.
 pub(super) const NOT_READY: &str = "not ready";
 
 pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Assessment> {
-    let mut all = Vec::from_iter(versions(objects));
+    let mut all = Vec::from_iter(versions(facts, objects));
     for host in &facts.hosts {
         let mut found = match objects.node(&host.node_name) {
             Some(node) => conditions(facts, objects, host, node),
@@ -129,7 +130,7 @@ fn pressure(host: &str, condition: &str) -> Assessment {
     Assessment::bad(Aspect::Node, message).advise(format!("{step} on {host}")).then_restart(host)
 }
 
-fn versions(objects: &ClusterObjects) -> Option<Assessment> {
+fn versions(facts: &HealthFacts, objects: &ClusterObjects) -> Option<Assessment> {
     let mut nodes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in objects.nodes.iter().filter(|node| node.problem.is_none()) {
         nodes.entry(&node.version).or_default().push(node.name.clone());
@@ -137,9 +138,9 @@ fn versions(objects: &ClusterObjects) -> Option<Assessment> {
     let groups: Vec<String> =
         nodes.iter().map(|(version, nodes)| format!("{version} on {}", names(nodes))).collect();
     let message = format!("the kubelets have different versions: {}", groups.join("; "));
-    let warning = Assessment::warning(Aspect::Node, message);
-    (groups.len() > 1)
-        .then(|| warning.advise("set the newest in the inventory").then(Remedy::run("upgrade")))
+    let newest = nodes.keys().max_by_key(|it| Version::parse(it)).filter(|_| nodes.len() > 1)?;
+    let remedy = select_version(facts.settings.distribution, newest).then(Remedy::run("upgrade"));
+    Some(Assessment::warning(Aspect::Node, message).then(remedy))
 }
 
 fn kubelet(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment> {

@@ -5,6 +5,7 @@
 pub use super::version::{Version, is_newer};
 use k3sup_rs_core::__private::Remedy;
 
+use crate::layout::Distribution;
 use crate::safety::{SafetyFinding, SafetyRule};
 
 /// The maximum number of minor versions that a kubelet may be behind the API servers.
@@ -63,6 +64,15 @@ pub fn check_version_skew(
     store: SkewDatastore,
     nodes: &[NodeVersion],
 ) -> Result<(), SafetyFinding> {
+    check(store, (store != SkewDatastore::Own).then_some(Distribution::K3s), nodes)
+}
+
+/// Like [`check_version_skew`], with the `distribution` whose settings the advice names.
+pub(crate) fn check(
+    store: SkewDatastore,
+    distribution: Option<Distribution>,
+    nodes: &[NodeVersion],
+) -> Result<(), SafetyFinding> {
     let read = |text: &Option<String>| text.as_deref().and_then(Version::parse);
     let steps: Vec<ParsedNodeVersion<'_>> = nodes
         .iter()
@@ -72,7 +82,7 @@ pub fn check_version_skew(
             target: read(&source.to),
         })
         .collect();
-    let checker = SkewChecker { store, steps: &steps };
+    let checker = SkewChecker { store, distribution, steps: &steps };
     for step in steps.iter().filter(|step| step.is_changing()) {
         let Some(to) = step.target else { continue };
         checker.check_downgrade(step, to)?;
@@ -108,6 +118,8 @@ pub fn takeover_refusal(from: &str, to: &str) -> Option<String> {
 
 struct SkewChecker<'a> {
     store: SkewDatastore,
+    /// `None` for the program itself, whose version is not in the inventory.
+    distribution: Option<Distribution>,
     steps: &'a [ParsedNodeVersion<'a>],
 }
 
@@ -146,17 +158,19 @@ impl SkewChecker<'_> {
         let etcd =
             store_refusal(&current.to_string(), to).filter(|_| self.store == SkewDatastore::Etcd);
         let reason = etcd.map(|reason| format!(" ({reason})")).unwrap_or_default();
-        let pin_version_hint = match self.store {
-            SkewDatastore::Own => "",
-            _ => "set `k3s_version` to the running version or a newer one; ",
-        };
-        Err(skew_finding(format!(
-            "{affected}, and {to} is older: downgrades are not supported{reason}"
-        ))
-        .hint(format!(
-            "{pin_version_hint}to undo an upgrade, with the changes to the cluster's objects since then, run \
-             `k3sup-rs upgrade --rollback --to {to}`"
-        )))
+        let message =
+            format!("{affected}, and {to} is older: downgrades are not supported{reason}");
+        Err(skew_finding(message).hint(self.downgrade_remedy(to)))
+    }
+
+    /// Puts the harmless answer first, because the inventory often lags behind `upgrade --to`.
+    fn downgrade_remedy(&self, to: &str) -> Remedy {
+        let undo = Remedy::run(&format!("upgrade --rollback --to {to}"))
+            .to("undo an upgrade, with the changes to the cluster's objects since then");
+        let newest = self.steps.iter().max_by_key(|step| step.current);
+        let newest = newest.and_then(|step| step.source.now.as_deref());
+        let Some((distribution, newest)) = self.distribution.zip(newest) else { return undo };
+        select_version(distribution, newest).to(&format!("keep {newest}")).or(undo)
     }
 
     /// Checks that API servers stay within one minor version of each other, even during the rolling
@@ -301,6 +315,15 @@ impl SkewChecker<'_> {
             }
         }
     }
+}
+
+/// Advises the edit with which the inventory selects this `version` of Kubernetes.
+pub(crate) fn select_version(distribution: Distribution, version: &str) -> Remedy {
+    let (setting, files) = match distribution {
+        Distribution::K3s => ("k3s_version", "`k3s_bin_dir` or `k3s_binary`"),
+        Distribution::Embedded => ("kubernetes_version", "`kubernetes_bin_dir`"),
+    };
+    Remedy::manual(format!("set `{setting}: {version}` in the inventory, and update any {files}"))
 }
 
 fn skew_finding(message: String) -> SafetyFinding {
@@ -472,6 +495,15 @@ mod tests {
         let far = own("0.1.3", "0.3.0").unwrap_err();
         assert_eq!(far.hint.as_deref(), Some("upgrade to 0.2 first, then to the next"));
         assert!(own("0.2.0", "0.1.3").is_err() && own("0.9.0", "1.0.0").is_err());
+    }
+
+    #[test]
+    fn a_downgrade_is_answered_with_the_newest_running_version() {
+        let nodes = [agent("a", "v1.34.1", "v1.33.4"), server("b", "v1.34.3", "v1.33.4")];
+        let hint = crate::__private::check_kubernetes_skew(&nodes).unwrap_err().hint.unwrap();
+        assert!(hint.starts_with("to keep v1.34.3, set `kubernetes_version: v1.34.3`"), "{hint}");
+        assert!(refused(SkewDatastore::Etcd, &nodes).1.contains("`k3s_version: v1.34.3`"));
+        assert!(refused(SkewDatastore::Own, &nodes).1.starts_with("to undo an upgrade"));
     }
 
     #[test]
