@@ -133,24 +133,23 @@ fn a_rollback_without_the_old_data_is_refused() {
     lab.up(&[]);
     lab.ok(lab.args("restore", &[text(&snapshot(&lab, "snapshot"))]));
     let restored = assert_one_cluster(&lab, &ALL);
-    for server in ["server1", "server2", "server3"] {
-        let entries = std::fs::read_dir(lab.host_dir(server).join("var/lib/k3sup/server/db"));
-        let mut paths = entries.unwrap().map(|entry| entry.unwrap().path());
-        std::fs::remove_dir_all(paths.find(|path| text(path).contains("/etcd-old-")).unwrap())
-            .unwrap();
-    }
+    let refusal = lab.refused("restore", &["--rollback", "--leave-out", "server3"], 6);
+    assert!(refusal.contains("server3 is reachable and cannot be left out"), "{refusal}");
+
+    lab.ok(lab.args("replace", &["server2"]));
+    delete_old_data(&lab, "server3");
+    let refusal = lab.refused("restore", &["--rollback"], 6);
+    assert!(refusal.contains("needs 2 of its 3 servers, but only server1 can"), "{refusal}");
+    delete_old_data(&lab, "server1");
     let refusal = lab.refused("restore", &["--rollback"], 6);
     assert!(refusal.contains("no server still has the old data"), "{refusal}");
-
-    // One server is replaced on its own disk, and the other on an empty one.
-    lab.ok(lab.args("replace", &["server2"]));
-    lab.lab("kill", "server3");
-    std::fs::remove_dir_all(lab.host_dir("server3").join("var/lib/k3sup")).unwrap();
-    lab.lab("start", "server3");
-    lab.ok(lab.args("replace", &["server3"]));
-    let refusal = lab.refused("restore", &["--rollback"], 6);
-    assert!(refusal.contains("the old data of server2, server3 is gone"), "{refusal}");
     assert_eq!(assert_one_cluster(&lab, &ALL), restored);
+}
+
+fn delete_old_data(lab: &Lab, server: &str) {
+    let entries = std::fs::read_dir(lab.host_dir(server).join("var/lib/k3sup/server/db"));
+    let mut paths = entries.unwrap().map(|entry| entry.unwrap().path());
+    std::fs::remove_dir_all(paths.find(|path| text(path).contains("/etcd-old-")).unwrap()).unwrap();
 }
 
 fn snapshot_revision(file: &Path) -> i64 {

@@ -94,7 +94,7 @@ impl Fence {
     /// Returns the timestamp part of the restore ID, which appears in the names of backup
     /// directories.
     pub fn stamp(&self) -> &str {
-        self.restore_id.split('-').next().unwrap_or_default()
+        crate::__private::restore_stamp(&self.restore_id)
     }
 
     /// Returns the commands to run on the control node to resolve the fence.

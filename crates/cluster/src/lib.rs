@@ -58,6 +58,7 @@ pub mod __private {
     };
     pub use crate::protocol::pods::{KubeletRestart, PodRejection};
     pub use crate::protocol::store::StoredSecrets;
+    pub use crate::restore::old_cluster::{OLD_CLUSTER_PATH, OldCluster, RollbackObstacle};
     pub use crate::rolling::server_order::ServerCondition;
     use crate::rolling::skew::{self, NodeVersion, SkewDatastore};
     use crate::safety::SafetyFinding;
@@ -81,6 +82,11 @@ pub mod __private {
     /// Fails if a change is not allowed.
     pub fn check_kubernetes_skew(nodes: &[NodeVersion]) -> Result<(), SafetyFinding> {
         skew::check(SkewDatastore::Own, Some(crate::layout::Distribution::Embedded), nodes)
+    }
+
+    /// Returns the timestamp that starts the ID of a restore, and ends the names of its backup directories.
+    pub fn restore_stamp(restore_id: &str) -> &str {
+        restore_id.split('-').next().unwrap_or_default()
     }
 
     /// Returns whether the built-in node skips the drop-in `name`. K3s reads the metadata that macOS copies beside a file

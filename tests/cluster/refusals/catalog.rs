@@ -237,7 +237,7 @@ pub(super) const CHOICES: &[Refusal] = &[
         by_hand: Some(|_, command| *command = command.replace(" --leave-out server3", "")),
     },
     Refusal {
-        source: "ops/src/restore/rollback.rs",
+        source: "ops/src/restore/old_cluster.rs",
         provoke: rejoin_a_server_after_a_restore,
         command: "restore --rollback",
         message: "server3 joined after the restore",

@@ -14,6 +14,7 @@
 //! - **Old data is moved, never deleted**, so that a rollback remains possible.
 
 mod k3s;
+pub(crate) mod old_cluster;
 mod steps;
 #[cfg(test)]
 mod tests;

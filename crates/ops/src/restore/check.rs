@@ -38,6 +38,23 @@ fn check_free_space(free: u64, snapshot_bytes: u64) -> Result<(), SpaceShortage>
     Err(SpaceShortage { free, needed })
 }
 
+/// Refuses `--leave-out` for a server that is reachable.
+pub(super) fn refuse_reachable_left_out(
+    job: &RestoreJob<'_>,
+    states: &[RestoreServerState],
+) -> Result<(), Failure> {
+    let Some(host) = states.iter().find(|host| host.reachable && job.is_left_out(&host.name))
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "{} is reachable and cannot be left out: it would keep running with its current data",
+        host.name
+    );
+    let remedy = Remedy::manual("remove --leave-out, or power off the host").then_again();
+    Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into())
+}
+
 /// Runs all checks without changing anything, and returns notes for the user.
 pub(super) async fn run_checks(
     job: &RestoreJob<'_>,
@@ -47,27 +64,15 @@ pub(super) async fn run_checks(
     snapshot: Option<&SelectedSnapshot>,
 ) -> Result<Vec<String>, Failure> {
     job.distribution.check_servers(job, servers, first_server, snapshot.is_none()).await?;
+    refuse_reachable_left_out(job, states)?;
     let mut notes = Vec::new();
-    for host in states {
-        match (host.reachable, job.is_left_out(&host.name)) {
-            (false, false) => {
-                let blocker =
-                    k3sup_rs_cluster::restore::RestoreBlocker::Unreachable(vec![host.name.clone()]);
-                return Err(RestoreJob::blocked_error(&blocker, false));
-            }
-            (true, true) => {
-                let message = format!(
-                    "{} is reachable and cannot be left out: it would keep running with \
-                         its old data",
-                    host.name
-                );
-                let remedy =
-                    Remedy::manual("remove --leave-out, or power off the host").then_again();
-                return Err(Refusal::new(message, remedy).unchanged(UNTOUCHED).into());
-            }
-            (false, true) => notes.push(job.distribution.left_out_note(&host.name)),
-            (true, false) => {}
+    for host in states.iter().filter(|host| !host.reachable) {
+        if !job.is_left_out(&host.name) {
+            let blocker =
+                k3sup_rs_cluster::restore::RestoreBlocker::Unreachable(vec![host.name.clone()]);
+            return Err(RestoreJob::blocked_error(&blocker, false));
         }
+        notes.push(job.distribution.left_out_note(&host.name));
     }
     if let Some(snapshot) = snapshot {
         job.distribution.check_snapshot_version(job, servers, states, &snapshot.view).await?;

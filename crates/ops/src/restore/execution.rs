@@ -4,6 +4,7 @@
 //! The intent identifies the restore, its servers, and the server that is restored `first`. A fence
 //! is a marker file on a server that, while closed, keeps its node from starting with old data.
 
+use k3sup_rs_cluster::__private::OLD_CLUSTER_PATH;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, FenceStage, LAST_RESTORE_PATH};
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::restore;
@@ -18,7 +19,7 @@ use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
 use super::source::SelectedSnapshot;
-use super::{RestoreEvent, finalize, node_names, token};
+use super::{RestoreEvent, finalize, node_names, old_cluster, token};
 use crate::context::Context;
 use crate::operation::OperationSpec;
 use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success};
@@ -63,16 +64,24 @@ impl Execution<'_> {
             let root = server.lab_root();
             job.operation.share_lock(&mut server.client, &root).await?;
         }
-        if !states.iter().any(|host| host.fence.is_some()) {
+        let is_new = !states.iter().any(|host| host.fence.is_some());
+        if is_new {
             let result = self.prepare(servers, states, snapshot).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
         }
-        let mut leftovers = Vec::new();
+        let (mut leftovers, mut safety_snapshot) = (Vec::new(), None);
         if let Some(snapshot) = snapshot {
             let result = Box::pin(super::volumes::restore(job, snapshot)).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
             leftovers = Box::pin(super::volumes::leftovers(job, snapshot)).await;
-            super::safety_snapshot::take(job, servers, journal).await?;
+            safety_snapshot = super::safety_snapshot::take(job, servers, journal).await?;
+        }
+        if is_new
+            && self.intent.operation != FenceOperation::Rollback
+            && !self.intent.only_rejoins()
+        {
+            let result = old_cluster::save(servers, self.intent, states, safety_snapshot).await;
+            result.map_err(|failure| failure.hint("nothing was stopped"))?;
         }
         let mut result = self.run(servers, journal).await;
         if result.is_ok() {
@@ -338,8 +347,9 @@ impl Execution<'_> {
         let cluster = self.job.distribution.restored_cluster_id(self.intent, server);
         let fence = Fence { cluster, ..self.opened_fence() };
         if self.intent.operation == FenceOperation::Rollback {
-            let remove = Change::Remove { path: server.data_path(LAST_RESTORE_PATH) };
-            server.client.apply(vec![remove]).await?;
+            let remove = |file| Change::Remove { path: server.data_path(file) };
+            let changes = [LAST_RESTORE_PATH, OLD_CLUSTER_PATH].map(remove);
+            server.client.apply(changes.into()).await?;
         } else {
             server.write_fence(&fence, LAST_RESTORE_PATH).await?;
         }

@@ -5,6 +5,7 @@
 //! also records the restore, so that a later run can resume it.
 
 use k3sup_rs_ansible::inventory::Inventory;
+use k3sup_rs_cluster::__private::restore_stamp;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation, FenceStage, backup_dir_name};
 use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::restore;
@@ -147,12 +148,7 @@ impl RestoreJob<'_> {
         let had_data = |host: &RestoreServerState| host.disk.is_some() || host.aside;
         let backup_directory = (intent.operation != FenceOperation::Rollback
             && states.iter().any(had_data))
-        .then(|| {
-            format!(
-                "server/db/{}",
-                backup_dir_name(intent.id.split('-').next().unwrap_or_default())
-            )
-        });
+        .then(|| format!("server/db/{}", backup_dir_name(restore_stamp(&intent.id))));
         Ok(RestoreOutcome::Done { operation: intent.operation, backup_directory })
     }
 

@@ -17,6 +17,7 @@ mod join;
 mod loss;
 pub mod namespace;
 mod node_names;
+mod old_cluster;
 mod recovery;
 mod release;
 mod request;

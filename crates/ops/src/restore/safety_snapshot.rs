@@ -1,7 +1,6 @@
 //! Saves the state that a restore is about to replace.
 
-use k3sup_rs_cluster::restore::RestoreIntent;
-use k3sup_rs_cluster::snapshots::{SAFETY_BASE, is_safety_snapshot};
+use k3sup_rs_cluster::snapshots::SAFETY_BASE;
 use k3sup_rs_core::error::Failure;
 
 use super::job::RestoreJob;
@@ -9,21 +8,22 @@ use super::servers::RestoreServers;
 use crate::client::ClientResult;
 use crate::step_journal::StepJournal;
 
-/// Takes a snapshot of the current state, if that is still possible. The old data is kept aside in
-/// any case.
+/// Takes a snapshot of the current state, if that is still possible, and returns its name. The old
+/// data is kept aside in any case.
 pub(super) async fn take(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
     journal: &mut StepJournal,
-) -> Result<(), Failure> {
-    let text = match save(job, servers).await {
+) -> Result<Option<String>, Failure> {
+    let saved = save(job, servers).await;
+    let text = match &saved {
         None => "the cluster is not serving, so no safety snapshot was taken; the old data that \
              is kept aside preserves the current state"
             .to_owned(),
-        Some(Ok(server)) => {
-            let text = format!("a safety snapshot of the current state is on {server}");
-            journal.record_step(&server, "take a safety snapshot", Ok(Some(text.clone())));
-            format!("{text}: {SAFETY_BASE}-{server}-…")
+        Some(Ok((server, name))) => {
+            let text = format!("a safety snapshot of the current state is on {server}: {name}");
+            journal.record_step(server, "take a safety snapshot", Ok(Some(text.clone())));
+            text
         }
         Some(Err(error)) => {
             journal.record_failure("all", "take a safety snapshot", error.to_string());
@@ -33,29 +33,27 @@ pub(super) async fn take(
             )
         }
     };
-    job.report_notice("safety", &text)
+    job.report_notice("safety", &text)?;
+    Ok(saved.and_then(Result::ok).map(|(_, name)| name))
 }
 
-/// Returns the name of the snapshot that `restore` has taken, if a server still has it.
-pub(super) async fn find(
+/// Returns whether a server lists an intact snapshot called `name`.
+pub(super) async fn exists(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    restore: &RestoreIntent,
-) -> Result<Option<String>, Failure> {
-    let started_at = restore.id.split('-').next().and_then(|stamp| stamp.parse().ok());
-    let Some(started_at) = started_at else { return Ok(None) };
-    let mut views = Vec::new();
-    for server in servers.participants(restore) {
+    name: &str,
+) -> bool {
+    for server in &mut servers.connected {
         let (dir, metadata) = (job.snapshot_dir(server), server.snapshot_metadata_dir());
-        views.extend(server.client.list_snapshots(dir, metadata).await?);
+        let views = server.client.list_snapshots(dir, metadata).await.unwrap_or_default();
+        if views.iter().any(|it| it.name == name && it.problem.is_none()) {
+            return true;
+        }
     }
-    views.retain(|it| {
-        is_safety_snapshot(&it.name) && it.problem.is_none() && it.created_unix_s >= started_at
-    });
-    Ok(views.into_iter().min_by_key(|it| it.created_unix_s).map(|it| it.name))
+    false
 }
 
-/// Saves a snapshot on a serving server and returns that server's name, or `None` if no server is
+/// Saves a snapshot on a serving server and returns the names of both, or `None` if no server is
 /// serving.
 ///
 /// # Errors
@@ -63,7 +61,7 @@ pub(super) async fn find(
 async fn save(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-) -> Option<ClientResult<String>> {
+) -> Option<ClientResult<(String, String)>> {
     let server = servers.serving().min_by_key(|server| !job.distribution.runs_store(server))?;
     let name = server.name.clone();
     let request = job.distribution.save_snapshot_request(&server.location, SAFETY_BASE);
@@ -71,6 +69,6 @@ async fn save(
         if let Some(warning) = snapshot.warning {
             job.context.warning(&format!("warning: {name}: {warning}"));
         }
-        name
+        (name, snapshot.name)
     }))
 }

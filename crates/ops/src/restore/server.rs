@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use k3sup_rs_ansible::inventory::Host;
+use k3sup_rs_cluster::__private::restore_stamp;
 use k3sup_rs_cluster::fence::{Fence, backup_dir_name};
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::protocol::{Change, Facts, FileContent, HostErrorKind, ServiceAction};
@@ -32,8 +33,8 @@ pub(crate) struct RestoreServer {
     pub(super) distribution: &'static dyn Distribution,
     pub(crate) client: HostClient<'static>,
     pub(crate) restored: Option<Fence>,
-    /// When `up` or `replace` last moved the whole directory `db` aside, in seconds since the Unix epoch.
-    pub(super) db_removed_unix_s: Option<u64>,
+    /// Whether the store exists that the observed restore has moved aside.
+    pub(super) has_store_backup: bool,
     pub(crate) has_damaged_identity: bool,
 }
 
@@ -56,7 +57,7 @@ impl RestoreServer {
             distribution,
             client,
             restored: None,
-            db_removed_unix_s: None,
+            has_store_backup: false,
             has_damaged_identity: false,
         })
     }
@@ -112,12 +113,13 @@ impl RestoreServer {
         &mut self,
         intent: Option<&RestoreIntent>,
     ) -> Result<RestoreServerState, Failure> {
-        let stamp = intent.and_then(|intent| intent.id.split('-').next());
+        let stamp = intent.map(|intent| restore_stamp(&intent.id));
         let observed = self.client.observe_server(&self.location).await?;
         let store_backup = stamp.map(|stamp| format!("server/db/{}", backup_dir_name(stamp)));
         let credentials_backup =
             stamp.and_then(|stamp| self.distribution.credentials_backup(stamp));
-        let mut backups = store_backup.iter().chain(&credentials_backup);
+        let exists = |path: Option<String>| path.is_some_and(|it| observed.paths.contains(&it));
+        self.has_store_backup = exists(store_backup);
         let mut state = RestoreServerState {
             name: self.name.clone(),
             reachable: true,
@@ -126,7 +128,7 @@ impl RestoreServer {
             disk: observed.disk,
             ready: observed.view.as_ref().is_some_and(|view| view.ready),
             running: observed.is_running,
-            aside: backups.any(|path| observed.paths.contains(path)),
+            aside: self.has_store_backup || exists(credentials_backup),
         };
         self.has_damaged_identity = observed.has_damaged_identity;
         if self.has_damaged_identity {
@@ -137,8 +139,6 @@ impl RestoreServer {
         let is_earlier = |fence: &Fence| intent.is_some_and(|intent| fence.restore_id < intent.id);
         state.fence.take_if(|fence| is_earlier(fence) && super::recovery::is_replaceable(fence));
         self.restored = observed.last_restore.and_then(|text| serde_json::from_slice(&text).ok());
-        let removals = observed.paths.iter().filter_map(|it| it.strip_prefix("server/db-removed-"));
-        self.db_removed_unix_s = removals.filter_map(|stamp| stamp.parse().ok()).max();
         self.view = observed.view;
         self.distribution.identify_cluster(self, &mut state);
         Ok(state)
