@@ -146,6 +146,37 @@ fn a_rollback_without_the_old_data_is_refused() {
     assert_eq!(assert_one_cluster(&lab, &ALL), restored);
 }
 
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn a_rollback_to_data_without_a_quorum_is_refused_or_can_be_recovered() {
+    let lab = Lab::new(3, 0);
+    lab.up(&[]);
+    let file = snapshot(&lab, "snapshot");
+    let writer = Writer::start(&lab, &ALL, "late");
+    writer.wait_for_more(5);
+    let written = writer.stop();
+    let lose_two_servers = || {
+        for server in ["server2", "server3"] {
+            lab.lab("kill", server);
+            std::fs::remove_dir_all(lab.host_dir(server).join("var/lib/k3sup/server")).unwrap();
+        }
+    };
+    lose_two_servers();
+    lab.ok(lab.args("recover", &[]));
+    let refusal = lab.refused("restore", &["--rollback"], 6);
+    assert!(refusal.contains("only server1 can") && refusal.contains("snapshot ls"), "{refusal}");
+
+    // No server is running, so the restore cannot know that the old cluster had three members.
+    lose_two_servers();
+    lab.lab("kill", "server1");
+    lab.ok(lab.args("restore", &[text(&file)]));
+    let failure = lab.refused("restore", &["--rollback"], 2);
+    assert!(failure.contains("has no quorum, run `k3sup-rs recover"), "{failure}");
+    lab.ok(lab.args("recover", &[]));
+    assert_healthy(&lab, 3);
+    written.assert_all_in(&pairs(&lab));
+}
+
 fn delete_old_data(lab: &Lab, server: &str) {
     let entries = std::fs::read_dir(lab.host_dir(server).join("var/lib/k3sup/server/db"));
     let mut paths = entries.unwrap().map(|entry| entry.unwrap().path());

@@ -9,6 +9,7 @@ use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, FenceStage, LAS
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::restore;
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, RestoreStep};
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
@@ -260,6 +261,12 @@ impl Execution<'_> {
                     "if the data of {name} is damaged, run {}",
                     commands.collect::<Vec<_>>().join(" or ")
                 ));
+            }
+            if (step, self.intent.operation) == (&RestoreStep::Join, FenceOperation::Rollback) {
+                let remedy = Remedy::run("recover").when("the old cluster has no quorum");
+                failure = failure.hint(
+                    remedy.or(Remedy::run("restore latest").to("restore a snapshot instead")),
+                );
             }
             let message = format!("{}\nwhile: {description}", failure.message);
             self.with_recovery_hints(Failure { message, ..failure })

@@ -148,7 +148,10 @@ async fn recover_quorum(
     let from = request.from.as_deref();
     let is_other_source = |first: &str| from.is_some_and(|from| from != first);
     let mut now = now_unix_s();
-    if states.iter().flat_map(|host| &host.fence).any(|fence| is_other_source(&fence.first)) {
+    let is_other_operation = |fence: &Fence| {
+        fence.operation == FenceOperation::Rollback || is_other_source(&fence.first)
+    };
+    if states.iter().flat_map(|host| &host.fence).any(is_other_operation) {
         now = recovery::abandon_failed(&mut states, now);
     }
     let now = now.to_string();

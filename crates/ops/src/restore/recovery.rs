@@ -26,14 +26,18 @@ pub(super) fn require_no_leader(servers: &RestoreServers<'_>) -> Result<(), Fail
         .into())
 }
 
-/// Returns whether a later operation may replace `fence`. Without quorum a rollback cannot finish,
-/// so this is the only way on if the source of a recovery turns out to be unusable.
+/// Returns whether a later operation may replace `fence`. That is the only way on if the source of a
+/// recovery turns out to be unusable, or if a rollback has put back data that has no quorum.
 pub(super) fn is_replaceable(fence: &Fence) -> bool {
-    fence.operation == FenceOperation::Recover && !fence.is_open()
+    match fence.operation {
+        FenceOperation::Recover => !fence.is_open(),
+        FenceOperation::Rollback => fence.is_open(),
+        FenceOperation::Restore | FenceOperation::Superseded => false,
+    }
 }
 
-/// Removes from `states` the fences of a recovery whose reset has not succeeded. Returns the
-/// timestamp for a new operation, which is later than theirs.
+/// Removes the fences from `states` if all are replaceable and no server has the data of their
+/// reset. Returns the timestamp for a new operation, which is later than theirs.
 pub(super) fn abandon_failed(states: &mut [RestoreServerState], now_unix_s: u64) -> u64 {
     let disks = || states.iter().filter_map(|host| host.disk.as_ref());
     let is_reset = |id: &String| disks().any(|disk| disk.restore_id.as_ref() == Some(id));
