@@ -10,6 +10,7 @@ use k3sup_rs::node::snapshots::inspect::inspect;
 use k3sup_rs::node::snapshots::s3::Bucket;
 use k3sup_rs::node::wire::WireSecret;
 use k3sup_rs::secret::Secret;
+use k3sup_rs_cluster::fence::{Fence, backup_dir_name};
 
 use crate::support::k3s::{lab, state};
 use crate::support::s3::S3;
@@ -111,6 +112,24 @@ fn a_rollback_is_refused_once_another_server_has_joined() {
     lab.ok(lab.args("restore", &[name.expect(&refusal).trim_end_matches(['`', ','])]));
     assert_healthy(&lab, 3);
     assert_eq!(configmaps(&lab), "late");
+
+    // The backup of the credentials is of no use without that of the store.
+    let backups = ["server1", "server2"].map(|server| {
+        let record = std::fs::read(data(&lab, server).join("server/restored.json")).unwrap();
+        let record: Fence = serde_json::from_slice(&record).unwrap();
+        let backup = data(&lab, server).join("server/db").join(backup_dir_name(record.stamp()));
+        std::fs::rename(&backup, lab.dir.path().join(server)).unwrap();
+        backup
+    });
+    let refusal = lab.refused("restore", &["--rollback"], 6);
+    assert!(refusal.contains("only server3 can return to it"), "{refusal}");
+
+    // server2 joins the old cluster as a new member.
+    std::fs::rename(lab.dir.path().join("server1"), &backups[0]).unwrap();
+    let printed = lab.ok(lab.args("restore", &["--rollback"]));
+    assert_eq!(printed.matches("server1: stop the node").count(), 1, "{printed}");
+    assert_healthy(&lab, 3);
+    assert_eq!(configmaps(&lab), "");
 }
 
 /// Takes a snapshot on a server and copies it to the test's directory.

@@ -6,7 +6,7 @@
 //! cause that. The fence, a file that marks a restore as in progress on a server, therefore lists
 //! the previous names in `past`. Its `first` is the server that is reset, which the others join.
 
-use crate::fence::Fence;
+use crate::fence::{Fence, FenceOperation};
 use crate::view::DiskView;
 
 /// The placeholder ID of the cluster from before the restore.
@@ -26,7 +26,10 @@ pub fn cluster_of_k3s(
     };
     let name = &disk.member_name;
     // A store whose member has no name yet was not created by a restore.
-    if name.is_empty() || record.past.contains(name) {
+    let is_old = name.is_empty() || record.past.contains(name);
+    // A server that had no old data to put back joins the old cluster under a new name.
+    let is_rolled_back = record.operation == FenceOperation::Rollback && record.is_open();
+    if is_old || is_rolled_back {
         return PRE_RESTORE_CLUSTER.to_owned();
     }
     // The server was reset, or joined the one that was. An unfinished reset counts as the old
@@ -42,6 +45,7 @@ pub fn cluster_of_k3s(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fence::FenceStage;
 
     fn fence() -> Fence {
         Fence {
@@ -81,6 +85,16 @@ mod tests {
         assert_eq!(of(&disk("s1-000000aa", None)), PRE_RESTORE_CLUSTER, "an unfinished reset");
         let after_its_host = disk("ip-10-0-0-1-000000aa", None);
         assert_eq!(cluster_of_k3s("s1", &after_its_host, Some(&fence), None), PRE_RESTORE_CLUSTER);
+    }
+
+    #[test]
+    fn a_server_that_joins_in_a_rollback_belongs_to_the_old_cluster() {
+        let of = |stage| {
+            let fence = Fence { operation: FenceOperation::Rollback, stage, ..fence() };
+            cluster_of_k3s("s2", &disk("s2-000000bb", None), Some(&fence), None)
+        };
+        assert_eq!(of(FenceStage::Closed), "7-r");
+        assert_eq!(of(FenceStage::Open), PRE_RESTORE_CLUSTER);
     }
 
     #[test]

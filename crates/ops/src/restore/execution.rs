@@ -31,13 +31,18 @@ use crate::volume::restore::{WITHOUT_FILES, includes_files};
 /// The timeout of a reset, which reads and writes the entire state.
 pub(crate) const RESET_TIMEOUT_MS: u64 = 30 * 60 * 1000;
 
-/// The iteration limit that ends a restore which does not converge. It is far above what any
-/// restore needs.
-const ITERATIONS_MAX: usize = 1000;
-
-/// The number of times in a row that a node is awaited. It may be ready according to the snapshot,
-/// and then unready for a moment when its kubelet first reports.
-const STARTS_MAX: u32 = 3;
+/// Returns how often a run may execute `step`. Without a limit, a wrong observation would stop and
+/// start the cluster forever.
+fn attempts_max(step: &RestoreStep) -> usize {
+    match step {
+        // A node may be ready according to the snapshot, and then unready for a moment when its
+        // kubelet first reports.
+        RestoreStep::Start(_) => 5,
+        // A node may start or fail by itself in between.
+        RestoreStep::Stop(_) | RestoreStep::Join => 2,
+        _ => 1,
+    }
+}
 
 /// A restore in progress.
 pub(crate) struct Execution<'a> {
@@ -199,9 +204,8 @@ impl Execution<'_> {
         servers: &mut RestoreServers<'_>,
         journal: &mut StepJournal,
     ) -> Result<(), Failure> {
-        let mut previous_step: Option<RestoreStep> = None;
-        let mut attempts = 0;
-        for _ in 0..ITERATIONS_MAX {
+        let mut executed: Vec<RestoreStep> = Vec::new();
+        loop {
             let states = servers
                 .observe(Some(self.intent))
                 .await
@@ -209,10 +213,8 @@ impl Execution<'_> {
             let steps = restore::next(self.intent, &states).map_err(|blocker| {
                 self.with_recovery_hints(RestoreJob::blocked_error(&blocker, true))
             })?;
-            let Some(step) = steps.first().cloned() else { return Ok(()) };
-            attempts = if previous_step.as_ref() == Some(&step) { attempts + 1 } else { 1 };
-            let attempts_max = if matches!(step, RestoreStep::Start(_)) { STARTS_MAX } else { 1 };
-            if attempts > attempts_max {
+            let Some(step) = steps.first() else { return Ok(()) };
+            if executed.iter().filter(|it| *it == step).count() >= attempts_max(step) {
                 let message = format!(
                     "a restore step completed but had no effect: {}",
                     step.describe(self.intent)
@@ -231,12 +233,8 @@ impl Execution<'_> {
                 .zip(outcome)
                 .map(|(step, outcome)| self.record_step(journal, step, outcome));
             recorded.fold(Ok(()), Result::and)?;
-            previous_step = Some(step);
+            executed.extend_from_slice(batch);
         }
-        Err(self.with_recovery_hints(Failure::new(
-            ExitCode::Error,
-            "restore did not converge after 1000 iterations",
-        )))
     }
 
     /// Records the result of a step in the journal, and adds the step and advice to a failure.
