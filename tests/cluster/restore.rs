@@ -88,7 +88,8 @@ fn a_running_cluster_is_restored_and_rolled_back() {
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
 
-    lab.ok(lab.args("restore", &["--rollback"]));
+    let printed = lab.ok(lab.args("restore", &["--rollback"]));
+    assert!(printed.contains("Started the old cluster; 4 of 4 nodes are ready"), "{printed}");
     assert_eq!(assert_one_cluster(&lab, &ALL), before);
     assert_healthy(&lab, 4);
     let back = pairs(&lab);

@@ -132,9 +132,6 @@ impl RestoreJob<'_> {
             return Ok(RestoreOutcome::Planned);
         }
         self.operation.begin(question).await?;
-        if intent.operation == FenceOperation::Rollback {
-            self.operation.expect(Expectation::Waived);
-        }
         let command = match (intent.operation, snapshot) {
             (FenceOperation::Recover, _) => "recover".to_owned(),
             (FenceOperation::Rollback, _) => "restore --rollback".to_owned(),
@@ -145,6 +142,14 @@ impl RestoreJob<'_> {
         let execution = Execution { job: self, intent, fence, token, kept_names };
         let result = execution.execute(&mut servers, &mut journal, states, snapshot).await;
         journal.end(result)?;
+        if intent.operation == FenceOperation::Rollback {
+            let is_empty = servers.observe(None).await?.iter().all(|host| host.disk.is_none());
+            self.operation.expect(if is_empty {
+                Expectation::Waived
+            } else {
+                Expectation::Rollback
+            });
+        }
         let had_data = |host: &RestoreServerState| host.disk.is_some() || host.aside;
         let backup_directory = (intent.operation != FenceOperation::Rollback
             && states.iter().any(had_data))

@@ -54,8 +54,10 @@ pub enum Expectation {
     /// The goal needs nothing more.
     #[default]
     None,
-    /// The command is not meant to reach its goal, or returns to a state that may be broken.
+    /// The command starts no node, as when a rollback leaves the hosts empty.
     Waived,
+    /// The cluster has returned to its state before a restore.
+    Rollback,
     /// The nodes run these versions, as far as they are known.
     Release {
         /// The version of the node's program.

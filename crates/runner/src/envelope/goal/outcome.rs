@@ -165,6 +165,9 @@ impl Outcome<'_> {
             (Goal::Restored(action), Expectation::Release { kubernetes: Some(version), .. }) => {
                 Some(format!("{action} with {version}"))
             }
+            (Goal::Restored(_), Expectation::Rollback) => {
+                Some("Started the old cluster".to_owned())
+            }
             (Goal::Started, _) => Some("Started the cluster".to_owned()),
             (Goal::Restored(action), _) => Some(action.to_owned()),
             (Goal::Revoked | Goal::Deployed | Goal::Own(_), _) => None,
