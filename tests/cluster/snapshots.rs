@@ -121,6 +121,30 @@ fn snapshots_are_taken_under_writes_and_listed_in_one_table() {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
+fn latest_names_the_damaged_snapshot_that_it_skips() {
+    let lab = Lab::new(1, 0);
+    lab.up(&[]);
+    snapshot_ok(&lab, &["save", "--name", "older"]);
+    // The time of a snapshot has a resolution of one second.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    snapshot_ok(&lab, &["save", "--name", "newer"]);
+    let newer = listed(&lab).iter().map(name_of).find(|it| it.starts_with("newer")).unwrap();
+    let file = snapshots_dir(&lab, "server1").join(&newer);
+    // A listing reads only the header.
+    damage(&file);
+    let refusal = lab.refused("restore", &["latest"], 5);
+    assert!(refusal.contains("run `k3sup-rs snapshot ls"), "{refusal}");
+
+    std::fs::write(&file, "").unwrap();
+    let fetched = shown(&snapshot(&lab, &["fetch", "latest", "-o", "x.snap", "--plain"]));
+    for printed in [fetched, lab.refused("restore", &["latest", "--check"], 7)] {
+        assert!(printed.contains("warning: `latest` selects older-server1-"), "{printed}");
+        assert!(printed.contains(&format!("the newer {newer} cannot be used")), "{printed}");
+    }
+}
+
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
 fn a_bundle_brings_a_snapshot_to_another_server_with_its_token() {
     let lab = Lab::new(1, 0);
     lab.up(&[]);

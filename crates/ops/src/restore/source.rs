@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety_snapshot};
+use k3sup_rs_core::__private::Remedy;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
@@ -11,12 +12,14 @@ use k3sup_rs_node::node::snapshots::s3::Bucket;
 use tempfile::TempDir;
 
 use super::RestoreRequest;
+use super::check::UNTOUCHED;
 use super::job::RestoreJob;
 use super::server::RestoreServer;
 use super::servers::RestoreServers;
 use crate::snapshot::KeySource;
 use crate::snapshot::lineage::Lineage;
 use crate::snapshot::reader::describe_time;
+use crate::snapshot::skipped::warn_of_damaged;
 use crate::snapshot::stores::parse_s3_path;
 use crate::units;
 use crate::volume::placement::Placement;
@@ -63,7 +66,7 @@ impl SelectedSnapshot {
 }
 
 fn bad_input(message: impl Into<String>) -> Failure {
-    Failure::new(ExitCode::BadInput, message).hint("nothing was stopped or changed")
+    Failure::new(ExitCode::BadInput, message).hint(UNTOUCHED)
 }
 
 /// Finds and verifies the snapshot, and returns it with the server that is restored first.
@@ -145,8 +148,7 @@ fn open_local_file(
     let file = std::fs::canonicalize(requested_name).unwrap_or_else(|_| requested_name.into());
     let scratch = scratch_directory()?;
     let opened = key.open(job.context, &file, scratch.path());
-    let (path, manifest) =
-        opened.map_err(|failure| failure.hint("nothing was stopped or changed"))?;
+    let (path, manifest) = opened.map_err(|failure| failure.hint(UNTOUCHED))?;
     let mut snapshot = read_local_snapshot(job, requested_name, path, scratch)?;
     match manifest {
         Some(manifest) => {
@@ -215,11 +217,14 @@ fn validate_snapshot(
 ) -> Result<SelectedSnapshot, Failure> {
     let name = &snapshot.view.name;
     if let Some(problem) = &snapshot.view.problem {
-        return Err(bad_input(format!("snapshot {name} cannot be used: {problem}")));
+        let message = format!("snapshot {name} cannot be used: {problem}");
+        let others =
+            Remedy::run("snapshot ls").which("lists the snapshots that you can name instead");
+        return Err(Failure::new(ExitCode::BadInput, message).hint(others).hint(UNTOUCHED));
     }
     job.distribution
         .check_snapshot_format(&snapshot.view)
-        .map_err(|failure| failure.hint("nothing was stopped or changed"))?;
+        .map_err(|failure| failure.hint(UNTOUCHED))?;
     Ok(snapshot)
 }
 
@@ -246,7 +251,7 @@ async fn find_snapshot(
         name => view.name == name,
     };
     let mut candidates: Vec<(SnapshotView, SnapshotLocation)> = Vec::new();
-    let mut safety_snapshots = Vec::new();
+    let mut on_servers = Vec::new();
     for server in &mut servers.connected {
         if job.is_left_out(&server.name)
             || preferred_server.is_some_and(|preferred_server| preferred_server != server.name)
@@ -261,9 +266,7 @@ async fn find_snapshot(
                 SnapshotLocation::OnServer(server.name.clone(), format!("{dir}/{}", view.name));
             candidates.push((view.clone(), location));
         }
-        safety_snapshots.extend(
-            views.into_iter().filter(|it| it.problem.is_none() && is_safety_snapshot(&it.name)),
-        );
+        on_servers.extend(views);
     }
     let mut s3_note = String::new();
     match bucket.map(Bucket::list) {
@@ -298,6 +301,9 @@ async fn find_snapshot(
     let newest = candidates.into_iter().max_by_key(|(view, location)| {
         (view.created_unix_s, matches!(location, SnapshotLocation::OnServer(..)))
     });
+    if let Some((newest, _)) = &newest {
+        warn_of_damaged(job.context, requested_name, newest, on_servers.iter());
+    }
     if let Some((newest, _)) = &newest
         && let Some(other) = lineage.alternative(newest, &views)
     {
@@ -321,7 +327,8 @@ async fn find_snapshot(
             "it is not a local file or on any server"
         };
         let failure = bad_input(format!("there is no snapshot {requested_name}: {searched_locations}{s3_note}"));
-        match safety_snapshots.iter().max_by_key(|it| it.created_unix_s) {
+        let is_safety = |it: &&SnapshotView| it.problem.is_none() && is_safety_snapshot(&it.name);
+        match on_servers.iter().filter(is_safety).max_by_key(|it| it.created_unix_s) {
             // Otherwise S3 may have a better one.
             Some(newest) if requested_name == "latest" && s3_note.is_empty() => failure.hint(format!(
                 "`latest` skips the snapshots that commands save before a change; to restore the newest of those, run `k3sup-rs restore {}`",

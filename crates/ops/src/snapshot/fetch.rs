@@ -16,6 +16,7 @@ use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 use k3sup_rs_node::node::wire::WireSecret;
 
 use super::error::SnapshotError;
+use super::skipped::warn_of_damaged;
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::{KeySource, settings, token};
 use crate::context::Context;
@@ -51,8 +52,13 @@ pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSn
     let key = request.key.as_ref().map(|key| key.read(context, true)).transpose()?;
     let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
     let snapshots = stores.candidates(&request.name).await;
-    let selected =
-        select_snapshot(&snapshots, &request.name, request.from.as_deref(), &stores.problems)?;
+    let selected = select_snapshot(
+        context,
+        &snapshots,
+        &request.name,
+        request.from.as_deref(),
+        &stores.problems,
+    )?;
     // No lock is needed, because nothing changes on any host.
     let mut journal = StepJournal::start(context, "snapshot fetch", &inventory)?;
     let result = download_to_file(context, request, &inventory, &mut stores, &selected, key).await;
@@ -112,6 +118,7 @@ async fn download_to_file(
 /// Selects the snapshot `name`, or for `latest` the newest without known problems. Prefers a copy
 /// on a server to one in S3. `latest` skips the safety snapshots that a restore takes beforehand.
 pub(super) fn select_snapshot(
+    context: &Context,
     stored: &[StoredSnapshot],
     name: &str,
     from: Option<&str>,
@@ -119,7 +126,9 @@ pub(super) fn select_snapshot(
 ) -> Result<StoredSnapshot, Failure> {
     let in_location =
         stored.iter().filter(|stored| from.is_none_or(|location| stored.place == location));
-    let selected = select(in_location, name);
+    let selected = select(in_location.clone(), name).inspect(|selected| {
+        warn_of_damaged(context, name, &selected.view, in_location.map(|it| &it.view));
+    });
     selected.cloned().ok_or_else(|| {
         let summary = match from {
             Some(location) => format!("{location} has no snapshot {name}"),

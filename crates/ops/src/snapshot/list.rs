@@ -174,7 +174,8 @@ async fn verify_stored(
             let mut names = names.clone();
             for name in names.iter_mut().filter(|name| *name == "latest") {
                 let candidates = stores.candidates_for_latest(snapshots_listed.clone()).await;
-                *name = select_snapshot(&candidates, name, None, &stores.problems)?.view.name;
+                *name =
+                    select_snapshot(context, &candidates, name, None, &stores.problems)?.view.name;
             }
             snapshots_listed.retain(|snapshot| names.contains(&snapshot.view.name));
             let is_missing = |name: &&String| {

@@ -20,6 +20,7 @@ pub mod s3_probe;
 pub(crate) mod safety;
 mod save;
 mod settings;
+pub(crate) mod skipped;
 pub(crate) mod stores;
 pub(crate) mod token;
 

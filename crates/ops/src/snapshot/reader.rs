@@ -228,8 +228,8 @@ impl<'a> SnapshotReader<'a> {
                 .hint("to read a snapshot of a cluster by its name, pass -i INVENTORY"));
         }
         let stored = self.list(name).await?;
-        self.download(&fetch::select_snapshot(&stored, name, self.access.from.as_deref(), &[])?)
-            .await
+        let from = self.access.from.as_deref();
+        self.download(&fetch::select_snapshot(self.context, &stored, name, from, &[])?).await
     }
 
     /// Returns the candidates for `name`, oldest first, and warns of locations that cannot be listed.
