@@ -174,7 +174,7 @@ pub(super) fn show_outcome(outcome: RestoreOutcome, format: Format) -> Result<()
     };
     match outcome {
         RestoreOutcome::NothingToResume => nothing_to_do(
-            "no restore is in progress, and no server has data from a replaced cluster",
+            "no restore is in progress, and no server is known to have data from a replaced cluster",
         ),
         RestoreOutcome::AlreadyDone => {
             nothing_to_do("the operation is already complete; nothing left to do")

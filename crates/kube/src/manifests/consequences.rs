@@ -182,7 +182,8 @@ fn packaged_object(live: &Json) -> Option<Consequence> {
         ),
     };
     annotation("owner-gvk").ends_with("Kind=Addon").then(|| Consequence {
-        effect: "K3s deploys this object itself, and undoes the edit, at the latest when a server starts"
+        effect: "K3s deploys this object itself, and undoes the edit, at the latest when a server starts, unless \
+                 its manifest has a `.skip` file"
             .to_owned(),
         remedy: Remedy::manual(step),
     })
