@@ -89,6 +89,10 @@ fn a_running_cluster_is_restored_and_rolled_back() {
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
 
     let printed = lab.ok(lab.args("restore", &["--rollback"]));
+    assert!(printed.contains("everything written since that restore is removed"), "{printed}");
+    let saved = printed.split_whitespace().find(|it| it.starts_with("before-restore-server"));
+    let plan = lab.refused("restore", &[saved.expect(&printed), "--check"], 7);
+    assert!(plan.contains(&format!("of cluster {after:x},")), "{plan}");
     assert!(printed.contains("Started the old cluster; 4 of 4 nodes are ready"), "{printed}");
     assert_eq!(assert_one_cluster(&lab, &ALL), before);
     assert_healthy(&lab, 4);

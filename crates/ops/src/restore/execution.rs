@@ -75,17 +75,19 @@ impl Execution<'_> {
             let result = self.prepare(servers, states, snapshot).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
         }
-        let (mut leftovers, mut safety_snapshot) = (Vec::new(), None);
+        let mut leftovers = Vec::new();
         if let Some(snapshot) = snapshot {
             let result = Box::pin(super::volumes::restore(job, snapshot)).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
             leftovers = Box::pin(super::volumes::leftovers(job, snapshot)).await;
-            safety_snapshot = super::safety_snapshot::take(job, servers, journal).await?;
         }
-        if is_new
-            && self.intent.operation != FenceOperation::Rollback
-            && !self.intent.only_rejoins()
-        {
+        let is_rollback = self.intent.operation == FenceOperation::Rollback;
+        let safety_snapshot = if snapshot.is_some() || (is_new && is_rollback) {
+            super::safety_snapshot::take(job, servers, journal).await?
+        } else {
+            None
+        };
+        if is_new && !is_rollback && !self.intent.only_rejoins() {
             let result = old_cluster::save(servers, self.intent, states, safety_snapshot).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
         }

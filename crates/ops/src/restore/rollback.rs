@@ -34,7 +34,12 @@ pub(super) async fn undo_last(
     let states = servers.observe(Some(&intent)).await?;
     job.distribution.check_rollback(job, &mut servers, &states).await?;
     addresses::check(&addresses::plan(job, &mut servers).await?)?;
-    let notes = [format!("rolling back {}", intent.id)];
+    let mut notes = vec![format!("rolling back {}", intent.id)];
+    notes.extend(is_finished.then(|| {
+        "everything written since that restore is removed from the cluster; a safety snapshot is \
+         saved first if the cluster is serving"
+            .to_owned()
+    }));
     let question =
         "Roll back to the old data? Everything written since the restore is moved aside.";
     job.confirm_and_execute(servers, &states, &intent, None, &notes, question).await
