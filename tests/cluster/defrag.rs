@@ -67,6 +67,8 @@ fn a_store_full_of_history_is_diagnosed_and_repaired_with_the_leader_last() {
         let (code, text) = diagnose(&lab, command);
         assert!(code == Some(1) && text.contains("k3sup-rs defrag -i"), "{text}");
     }
+    let printed = lab.up(&[]);
+    assert!(printed.contains("; the store refuses writes (NOSPACE"), "{printed}");
     let plan = lab.refused("defrag", &["--check"], 7);
     assert!(plan.contains("clear the NOSPACE alarm"), "{plan}");
     let unconfirmed = lab.run(["defrag", "-i", lab.inventory_path()]);

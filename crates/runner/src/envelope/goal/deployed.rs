@@ -173,7 +173,7 @@ pub(in crate::envelope) async fn observe(
     let store_only =
         (!run.cluster.has_kubernetes()).then(|| "only the store, without Kubernetes".to_owned());
     let parts = [Some(describe_hosts(run)), store_only, counts];
-    let line = run.context.masker.mask(&conclusion(parts));
+    let line = conclusion(run, parts);
     envelope.state.lock().conclusion = (!run.context.options.check).then_some(line);
     Ok(())
 }

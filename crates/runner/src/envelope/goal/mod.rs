@@ -102,9 +102,13 @@ fn describe_applications(applications: &Applications) -> Option<String> {
     (total > 0 && !applications.nodes.is_empty()).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
-/// Joins the `parts` of a command's last line.
-fn conclusion(parts: impl IntoIterator<Item = Option<String>>) -> String {
-    parts.into_iter().flatten().collect::<Vec<_>>().join("; ") + "."
+/// Joins the `parts` of a command's last line, and adds an alarm of the store, which no node or pod shows.
+fn conclusion(run: &crate::Run<'_>, parts: impl IntoIterator<Item = Option<String>>) -> String {
+    let alarm = run.best_view().and_then(|view| view.alarms.first());
+    let alarm =
+        alarm.map(|it| format!("the store refuses writes ({it}), so run `k3sup-rs doctor`"));
+    let line = parts.into_iter().chain([alarm]).flatten().collect::<Vec<_>>().join("; ") + ".";
+    run.context.masker.mask(&line)
 }
 
 #[cfg(test)]

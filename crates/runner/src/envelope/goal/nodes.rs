@@ -160,8 +160,8 @@ pub(in crate::envelope) async fn conclude(
 ) {
     let applications = api::applications(run).await.ok();
     let counts = applications.as_ref().and_then(describe_applications);
-    let line = conclusion(parts.into_iter().chain([counts]));
-    envelope.state.lock().conclusion = Some(run.context.masker.mask(&line));
+    let line = conclusion(run, parts.into_iter().chain([counts]));
+    envelope.state.lock().conclusion = Some(line);
 }
 
 /// Returns whether the first pod of `workload` is starting, and was not stuck in the same way `before`.
