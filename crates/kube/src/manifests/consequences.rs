@@ -129,6 +129,7 @@ async fn examine(
             let replacement = Replacement::read(client, edit).await?;
             *certain_breakage = replacement.cordons();
             *breakage = replacement.pod_security(client, changes).await;
+            warnings.extend(held_by_pause(name, &edit.desired.object, edit.live, edit.next));
             warnings.extend(stranding(client, edit).await?);
             warnings.extend(mounts::other_source(edit.live, edit.next));
             warnings.extend(mounts::moving_host_path(&replacement));
@@ -228,6 +229,23 @@ fn failed_job(name: &ObjectName, job: &Json) -> Option<Consequence> {
         remedy: Remedy::delete_object(name.effective_namespace(), "Job", &name.name)
             .to("run it again")
             .then(Remedy::up()),
+    })
+}
+
+/// `kubectl rollout pause` outlasts every edit of a `manifest` that does not set the field.
+fn held_by_pause(
+    name: &ObjectName,
+    manifest: &Json,
+    live: &Json,
+    next: &Json,
+) -> Option<Consequence> {
+    let is_paused = |object: &Json| object.pointer("/spec/paused") == Some(&json!(true));
+    let is_behind = live.pointer("/spec/template") != next.pointer("/spec/template")
+        || live.pointer("/status/updatedReplicas") != live.pointer("/status/replicas");
+    let resume = format!("rollout resume deployment/{}", name.name);
+    (is_paused(next) && !is_paused(manifest) && is_behind).then(|| Consequence {
+        effect: "its rollout is paused, so its pods keep their earlier revision".to_owned(),
+        remedy: Remedy::kubectl(name.effective_namespace(), &resume),
     })
 }
 
@@ -395,6 +413,22 @@ mod tests {
         let own = advice("Addon", "notes").unwrap();
         assert!(own.contains("`.skip`") && !own.contains("disable"), "{own}");
         assert_eq!(advice("Service", "web"), None);
+    }
+
+    #[test]
+    fn a_pause_that_the_manifest_lacks_is_named_while_it_holds_back_a_revision() {
+        let name = ObjectName { name: "web".to_owned(), ..ObjectName::default() };
+        let deployment = |paused: bool, template: u32, updated: u32| {
+            let status = json!({ "replicas": 2, "updatedReplicas": updated });
+            json!({ "spec": { "paused": paused, "template": template }, "status": status })
+        };
+        let (plain, next) = (json!({}), deployment(true, 2, 2));
+        let warning = |manifest, live| held_by_pause(&name, manifest, &live, &next);
+        let edited = warning(&plain, deployment(true, 1, 2)).unwrap().to_string();
+        assert!(edited.contains("-n default rollout resume deployment/web"), "{edited}");
+        assert!(warning(&plain, deployment(true, 2, 0)).is_some(), "a rerun");
+        assert_eq!(warning(&plain, deployment(true, 2, 2)), None);
+        assert_eq!(warning(&next, deployment(true, 1, 2)), None);
     }
 
     #[test]
