@@ -61,12 +61,21 @@ pub(super) async fn require_places(
         "the new labels and taints would end these workloads, and leave them no node: {}",
         Vec::from_iter(stranded).join(", ")
     );
-    let correct =
-        Remedy::manual("correct them, or first give the workloads a toleration or another node");
-    Err(Refusal::new(run.context.masker.mask(&message), correct.then_again())
-        .or(keep_remedy())
-        .unchanged("no label or taint was changed")
-        .into())
+    // The manifests are applied after the taints, so one run cannot make both changes.
+    let prepare = Remedy::manual(
+        "take them out for now, and give the workloads a toleration or another node",
+    )
+    .then(Remedy::up())
+    .then(Remedy::manual("put them back"))
+    .then_again();
+    Err(Refusal::new(
+        run.context.masker.mask(&message),
+        Remedy::manual("correct them").then_again(),
+    )
+    .or(prepare.to("keep them"))
+    .or(keep_remedy())
+    .unchanged("no label or taint was changed")
+    .into())
 }
 
 /// Removes the taints that have left the inventory before any node is judged. That ends no pod, and
