@@ -7,6 +7,7 @@ mod essentials;
 pub mod goals;
 pub mod harm;
 mod health;
+mod lost_servers;
 pub mod overrides;
 mod removal;
 pub mod repositories;

@@ -12,6 +12,7 @@ mod dependents;
 mod drain;
 mod images;
 mod jobs;
+mod lost_nodes;
 mod moves;
 pub(crate) mod planning;
 mod power_cut;
@@ -33,6 +34,7 @@ use serde_json::{Value as Json, json};
 
 use self::drain::Protection;
 pub(crate) use self::images::pull_failure;
+pub use self::lost_nodes::vacate_lost_nodes;
 use self::planning::Surroundings;
 pub use self::planning::lasting_budgets;
 pub use self::power_cut::end_interrupted_drains;

@@ -1,11 +1,12 @@
 //! Verifies and cleans up a restored cluster: compares the members' stores, removes nodes that only
-//! the snapshot knew, undoes the cordons of drains, waits for the agents, and encrypts the Secrets.
+//! the snapshot knew, undoes the cordons of drains, moves the pods of servers that are left out, waits
+//! for the agents, and encrypts the Secrets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use k3sup_rs_ansible::inventory::{Host, Inventory};
+use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::fence::FenceOperation;
 use k3sup_rs_cluster::restore::RestoreIntent;
@@ -13,7 +14,7 @@ use k3sup_rs_cluster::view::NodeView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::settings::configured_address;
 use k3sup_rs_kube::__private::{Cordons, abandon_maintenance};
-use k3sup_rs_runner::reach::InventoryConnector;
+use k3sup_rs_kube::Client;
 use k3sup_rs_runner::waiter::Waiter;
 
 use super::job::RestoreJob;
@@ -66,7 +67,11 @@ pub(super) async fn run(
     let connector = job.context.connector(&inventory)?;
     let has_api = kubernetes::is_enabled(&inventory) && servers.find_serving().is_some();
     if has_api {
-        undo_cordons(job, &inventory, &connector).await?;
+        let client = kubernetes::connect(&inventory, &connector).await;
+        undo_cordons(job, client.as_ref()).await?;
+        if let Ok(client) = &client {
+            Box::pin(super::left_out::move_pods(job, client)).await?;
+        }
     }
     let not_ready = await_agents(job, servers).await?;
     if !not_ready.is_empty() {
@@ -100,12 +105,11 @@ pub(super) async fn run(
 /// of the operator.
 async fn undo_cordons(
     job: &RestoreJob<'_>,
-    inventory: &Inventory,
-    connector: &InventoryConnector,
+    client: Result<&Client, &Failure>,
 ) -> Result<(), Failure> {
-    let result = match kubernetes::connect(inventory, connector).await {
-        Ok(client) => abandon_maintenance(&client).await.map_err(|error| error.to_string()),
-        Err(failure) => Err(failure.message),
+    let result = match client {
+        Ok(client) => abandon_maintenance(client).await.map_err(|error| error.to_string()),
+        Err(failure) => Err(failure.message.clone()),
     };
     let Cordons { undone, kept, .. } = match result {
         Ok(cordons) => cordons,

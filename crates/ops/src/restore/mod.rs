@@ -14,6 +14,7 @@ pub(crate) mod execution;
 mod finalize;
 pub(crate) mod job;
 mod join;
+mod left_out;
 mod loss;
 pub mod namespace;
 mod node_names;

@@ -37,7 +37,7 @@ pub(super) fn is_due(run: &Run<'_>, envelope: &Envelope, applications: &Applicat
 }
 
 /// Lab hosts run no pods, and `pod_check: false` says that they need not start.
-fn runs_pods(run: &Run<'_>) -> bool {
+pub(super) fn runs_pods(run: &Run<'_>) -> bool {
     run.hosts.iter().all(|host| host.lab_root().is_empty())
         && setting(run, "1 if k3sup_setting('pod_check') | bool else 0").is_none_or(|it| it != "0")
 }

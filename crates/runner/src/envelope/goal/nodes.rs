@@ -11,7 +11,7 @@ use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::outcome::{Outcome, mark_unready, nodes};
-use super::{Expectation, Goal, conclusion, describe_applications, stale_addresses};
+use super::{Expectation, Goal, conclusion, describe_applications, dns, stale_addresses};
 use crate::Run;
 use crate::envelope::Envelope;
 use crate::transaction::{api, keeps_changes, ports, workload_timeout};
@@ -19,7 +19,7 @@ use crate::waiter::Waiter;
 
 /// The time in which the goal must show after the command's last step.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The time that `start` gives the pods that `stop` has not ended. They may have been broken before.
+/// The time that a restore gives the pods, and `start` those that `stop` has not ended. They may have been broken before.
 const OTHER_PODS_TIME: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT_MS: u64 = 15_000;
@@ -81,6 +81,7 @@ pub(in crate::envelope) async fn observe(
         return Ok(None);
     }
     let starts_all = matches!(goal, Goal::Restored(_) | Goal::Started);
+    let restores_pods = matches!(goal, Goal::Restored(_)) && dns::runs_pods(run);
     let needs_api = run.cluster.has_kubernetes() && (before.is_some() || starts_all);
     let had_stale_pods = before.is_none_or(|it| !it.stale_pods.is_empty());
     let workloads = before.map_or(&[][..], |it| &it.workloads);
@@ -127,7 +128,11 @@ pub(in crate::envelope) async fn observe(
             .filter(|it| evicted.contains(&it.name));
         shortfalls
             .extend(replaced.filter(|it| has_lost_pods(it, workloads)).map(ToString::to_string));
-        if !start_time.is_zero() || (goal == Goal::Started && waiter.elapsed() < OTHER_PODS_TIME) {
+        let is_early = waiter.elapsed() < OTHER_PODS_TIME;
+        if restores_pods && is_early {
+            shortfalls.extend(applications.as_ref().ok().and_then(dns::describe));
+        }
+        if !start_time.is_zero() || ((goal == Goal::Started || restores_pods) && is_early) {
             let now = applications.iter().flat_map(|it| &it.workloads);
             shortfalls.extend(now.filter(|it| is_starting(it, workloads)).map(ToString::to_string));
         }
