@@ -61,21 +61,24 @@ pub(super) async fn require_places(
         "the new labels and taints would end these workloads, and leave them no node: {}",
         Vec::from_iter(stranded).join(", ")
     );
-    // The manifests are applied after the taints, so one run cannot make both changes.
-    let prepare = Remedy::manual(
-        "take them out for now, and give the workloads a toleration or another node",
+    // The manifests are applied after the labels and taints, so one run cannot make both changes.
+    let tolerate = Remedy::manual("take it out for now, and give the workloads a toleration")
+        .then(Remedy::up())
+        .then(Remedy::manual("put the taint back"))
+        .then_again();
+    let reselect = Remedy::manual(
+        "keep it for now, add the new label under another key, and let the workloads select that",
     )
     .then(Remedy::up())
-    .then(Remedy::manual("put them back"))
+    .then(Remedy::manual("remove the old label"))
     .then_again();
-    Err(Refusal::new(
-        run.context.masker.mask(&message),
-        Remedy::manual("correct them").then_again(),
-    )
-    .or(prepare.to("keep them"))
-    .or(keep_remedy())
-    .unchanged("no label or taint was changed")
-    .into())
+    let correct = Remedy::manual("correct them").then_again();
+    Err(Refusal::new(run.context.masker.mask(&message), correct)
+        .or(tolerate.to("add a taint"))
+        .or(reselect.to("replace a label"))
+        .or(keep_remedy())
+        .unchanged("no label or taint was changed")
+        .into())
 }
 
 /// Removes the taints that have left the inventory before any node is judged. That ends no pod, and
