@@ -763,6 +763,7 @@ fn a_service_does_not_take_the_port_of_ssh(cluster: &mut Cluster) {
     assert_has(&up(cluster, &[git.clone()], &[], 2), "from the SSH server of server1");
     git["spec"]["ports"][0]["port"] = json!(2222);
     up(cluster, &[git], &[], 0);
+    cluster.ok("up", &["--skip-tags", "workloads"]);
 }
 
 /// The inventory no longer has the files of the earlier release, and the test's network has no internet access.
