@@ -171,10 +171,13 @@ fn a_rollback_to_data_without_a_quorum_is_refused_or_can_be_recovered() {
     let refusal = lab.refused("restore", &["--rollback"], 6);
     assert!(refusal.contains("only server1 can") && refusal.contains("snapshot ls"), "{refusal}");
 
-    // No server is running, so the restore cannot know that the old cluster had three members.
     lose_two_servers();
-    lab.lab("kill", "server1");
     lab.ok(lab.args("restore", &[text(&file)]));
+    // A restore of an earlier release has not recorded that the old cluster had three members.
+    for server in ["server1", "server2", "server3"] {
+        let record = lab.host_dir(server).join("var/lib/k3sup/server/old-cluster.json");
+        std::fs::remove_file(record).unwrap();
+    }
     let failure = lab.refused("restore", &["--rollback"], 2);
     assert!(failure.contains("has no quorum, run `k3sup-rs recover"), "{failure}");
     lab.ok(lab.args("recover", &[]));
