@@ -19,7 +19,7 @@ use super::servers::RestoreServers;
 use crate::snapshot::KeySource;
 use crate::snapshot::lineage::Lineage;
 use crate::snapshot::reader::describe_time;
-use crate::snapshot::skipped::warn_of_damaged;
+use crate::snapshot::selection::{Candidate, is_match, select};
 use crate::snapshot::stores::parse_s3_path;
 use crate::units;
 use crate::volume::placement::Placement;
@@ -229,11 +229,22 @@ fn validate_snapshot(
 }
 
 /// The location of a snapshot.
+#[derive(Clone)]
 enum SnapshotLocation {
     /// On this server, at this path.
     OnServer(String, String),
     /// In S3, under this name.
     InS3(String),
+}
+
+impl Candidate for (SnapshotView, SnapshotLocation) {
+    fn view(&self) -> &SnapshotView {
+        &self.0
+    }
+
+    fn is_in_s3(&self) -> bool {
+        matches!(self.1, SnapshotLocation::InS3(_))
+    }
 }
 
 /// Finds the newest snapshot that matches `requested_name`, preferring a copy on a server to one in
@@ -246,12 +257,7 @@ async fn find_snapshot(
     preferred_server: Option<&str>,
     lineage: &Lineage,
 ) -> Result<SnapshotLocation, Failure> {
-    let is_match = |view: &SnapshotView| match requested_name {
-        "latest" => view.problem.is_none() && !is_safety_snapshot(&view.name),
-        name => view.name == name,
-    };
     let mut candidates: Vec<(SnapshotView, SnapshotLocation)> = Vec::new();
-    let mut on_servers = Vec::new();
     for server in &mut servers.connected {
         if job.is_left_out(&server.name)
             || preferred_server.is_some_and(|preferred_server| preferred_server != server.name)
@@ -260,23 +266,17 @@ async fn find_snapshot(
         }
         let dir = job.snapshot_dir(server);
         let metadata = server.snapshot_metadata_dir();
-        let views = server.client.list_snapshots(dir.clone(), metadata).await?;
-        for view in views.iter().filter(|view| is_match(view)) {
-            let location =
-                SnapshotLocation::OnServer(server.name.clone(), format!("{dir}/{}", view.name));
-            candidates.push((view.clone(), location));
+        for view in server.client.list_snapshots(dir.clone(), metadata).await? {
+            let path = format!("{dir}/{}", view.name);
+            candidates.push((view, SnapshotLocation::OnServer(server.name.clone(), path)));
         }
-        on_servers.extend(views);
     }
     let mut s3_note = String::new();
     match bucket.map(Bucket::list) {
         None => {}
         Some(list) => match list.await {
             Ok(views) => candidates.extend(
-                views
-                    .into_iter()
-                    .filter(is_match)
-                    .map(|view| (view.clone(), SnapshotLocation::InS3(view.name))),
+                views.into_iter().map(|view| (view.clone(), SnapshotLocation::InS3(view.name))),
             ),
             // An S3 failure is not fatal if a server has the snapshot.
             Err(error) => {
@@ -285,28 +285,20 @@ async fn find_snapshot(
             }
         },
     }
-    let is_foreign = |(view, location): &mut (SnapshotView, SnapshotLocation)| {
-        requested_name == "latest"
-            && matches!(location, SnapshotLocation::InS3(_))
-            && lineage.is_foreign(view)
+    let is_foreign = |it: &mut (SnapshotView, SnapshotLocation)| {
+        requested_name == "latest" && it.is_in_s3() && lineage.is_foreign(it.view())
     };
-    if let Some((other, _)) =
-        candidates.extract_if(.., is_foreign).max_by_key(|it| it.0.created_unix_s)
-    {
+    let is_requested = |view: &SnapshotView| is_match(requested_name, view);
+    let foreign = candidates.extract_if(.., is_foreign).map(|(view, _)| view);
+    if let Some(other) = foreign.filter(is_requested).max_by_key(|it| it.created_unix_s) {
         s3_note = format!(" (S3 has {} of another cluster; name it to restore it)", other.name);
     }
-    let views: Vec<SnapshotView> = candidates.iter().map(|(view, _)| view.clone()).collect();
-    let now = std::time::SystemTime::now();
-    candidates.retain(|(view, _)| !views.iter().any(|other| view.is_misdated(other, now)));
-    let newest = candidates.into_iter().max_by_key(|(view, location)| {
-        (view.created_unix_s, matches!(location, SnapshotLocation::OnServer(..)))
-    });
-    if let Some((newest, _)) = &newest {
-        warn_of_damaged(job.context, requested_name, newest, on_servers.iter());
-    }
-    if let Some((newest, _)) = &newest
-        && let Some(other) = lineage.alternative(newest, &views)
-    {
+    let Some((newest, location)) = select(job.context, requested_name, candidates.iter()) else {
+        let on_servers = candidates.iter().filter(|it| !it.is_in_s3()).map(Candidate::view);
+        return Err(not_found(requested_name, bucket.is_some(), &s3_note, on_servers));
+    };
+    let views: Vec<_> = candidates.iter().map(|it| it.0.clone()).filter(is_requested).collect();
+    if let Some(other) = lineage.alternative(newest, &views) {
         let message = format!(
             "S3 has snapshots of several clusters: the newest are {} of {}, and {} of {}",
             newest.name, newest.cluster_id, other.name, other.cluster_id
@@ -320,21 +312,30 @@ async fn find_snapshot(
         job.context
             .warning(&format!("warning: {message}. If the first was a drill, name the second"));
     }
-    newest.map(|(_, candidates)| candidates).ok_or_else(|| {
-        let searched_locations = if bucket.is_some() {
-            "it is not a local file, on any server, or in S3"
-        } else {
-            "it is not a local file or on any server"
-        };
-        let failure = bad_input(format!("there is no snapshot {requested_name}: {searched_locations}{s3_note}"));
-        let is_safety = |it: &&SnapshotView| it.problem.is_none() && is_safety_snapshot(&it.name);
-        match on_servers.iter().filter(is_safety).max_by_key(|it| it.created_unix_s) {
-            // Otherwise S3 may have a better one.
-            Some(newest) if requested_name == "latest" && s3_note.is_empty() => failure.hint(format!(
-                "`latest` skips the snapshots that commands save before a change; to restore the newest of those, run `k3sup-rs restore {}`",
-                newest.name
-            )),
-            _ => failure,
-        }
-    })
+    Ok(location.clone())
+}
+
+/// Returns the error for a name that matches no snapshot. `s3_note` says what was wrong with S3, if anything.
+fn not_found<'a>(
+    requested_name: &str,
+    has_bucket: bool,
+    s3_note: &str,
+    on_servers: impl Iterator<Item = &'a SnapshotView>,
+) -> Failure {
+    let searched_locations = if has_bucket {
+        "it is not a local file, on any server, or in S3"
+    } else {
+        "it is not a local file or on any server"
+    };
+    let failure =
+        bad_input(format!("there is no snapshot {requested_name}: {searched_locations}{s3_note}"));
+    let is_safety = |it: &&SnapshotView| it.problem.is_none() && is_safety_snapshot(&it.name);
+    match on_servers.filter(is_safety).max_by_key(|it| it.created_unix_s) {
+        // Otherwise S3 may have a better one.
+        Some(newest) if requested_name == "latest" && s3_note.is_empty() => failure.hint(format!(
+            "`latest` skips the snapshots that commands save before a change; to restore the newest of those, run `k3sup-rs restore {}`",
+            newest.name
+        )),
+        _ => failure,
+    }
 }

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::inventory::{Connection, Inventory};
-use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
+use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
@@ -16,7 +16,7 @@ use k3sup_rs_node::node::snapshots::inspect::inspect_copy;
 use k3sup_rs_node::node::wire::WireSecret;
 
 use super::error::SnapshotError;
-use super::skipped::warn_of_damaged;
+use super::selection::{newest, select};
 use super::stores::{S3, SnapshotStores, StoredSnapshot};
 use super::{KeySource, settings, token};
 use crate::context::Context;
@@ -115,8 +115,7 @@ async fn download_to_file(
     Ok(view)
 }
 
-/// Selects the snapshot `name`, or for `latest` the newest without known problems. Prefers a copy
-/// on a server to one in S3. `latest` skips the safety snapshots that a restore takes beforehand.
+/// Selects the snapshot `name` in the location `from`, or in any.
 pub(super) fn select_snapshot(
     context: &Context,
     stored: &[StoredSnapshot],
@@ -126,10 +125,7 @@ pub(super) fn select_snapshot(
 ) -> Result<StoredSnapshot, Failure> {
     let in_location =
         stored.iter().filter(|stored| from.is_none_or(|location| stored.place == location));
-    let selected = select(in_location.clone(), name).inspect(|selected| {
-        warn_of_damaged(context, name, &selected.view, in_location.map(|it| &it.view));
-    });
-    selected.cloned().ok_or_else(|| {
+    select(context, name, in_location).cloned().ok_or_else(|| {
         let summary = match from {
             Some(location) => format!("{location} has no snapshot {name}"),
             None => format!("there is no snapshot {name}"),
@@ -139,28 +135,11 @@ pub(super) fn select_snapshot(
     })
 }
 
-fn select<'a>(
-    stored: impl Iterator<Item = &'a StoredSnapshot> + Clone,
-    name: &str,
-) -> Option<&'a StoredSnapshot> {
-    let usable = stored.filter(|stored| match name {
-        "latest" => stored.view.problem.is_none() && !is_safety_snapshot(&stored.view.name),
-        name => stored.view.name == name,
-    });
-    let (others, now) = (usable.clone(), std::time::SystemTime::now());
-    let usable =
-        usable.filter(|it| !others.clone().any(|other| it.view.is_misdated(&other.view, now)));
-    usable.max_by_key(|stored| {
-        let verified = stored.view.verified_unix_s.is_some();
-        (stored.view.problem.is_none(), stored.view.created_unix_s, verified, stored.place != S3)
-    })
-}
-
 /// Returns the snapshot that `latest` selects among those of a bucket.
 pub(crate) fn latest_in_s3(snapshots: &[SnapshotView]) -> Option<SnapshotView> {
     let in_s3 = |view: &SnapshotView| StoredSnapshot { place: S3.to_owned(), view: view.clone() };
     let stored: Vec<_> = snapshots.iter().map(in_s3).collect();
-    select(stored.iter(), "latest").map(|it| it.view.clone())
+    newest("latest", stored.iter()).map(|it| it.view.clone())
 }
 
 /// Downloads `selected` to the new file `local_path`.

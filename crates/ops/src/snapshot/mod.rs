@@ -19,8 +19,8 @@ pub(crate) mod s3_checks;
 pub mod s3_probe;
 pub(crate) mod safety;
 mod save;
+pub(crate) mod selection;
 mod settings;
-pub(crate) mod skipped;
 pub(crate) mod stores;
 pub(crate) mod token;
 

@@ -58,6 +58,16 @@ pub struct StoredSnapshot {
     pub view: SnapshotView,
 }
 
+impl super::selection::Candidate for StoredSnapshot {
+    fn view(&self) -> &SnapshotView {
+        &self.view
+    }
+
+    fn is_in_s3(&self) -> bool {
+        self.place == S3
+    }
+}
+
 /// All reachable snapshot locations.
 pub(crate) struct SnapshotStores {
     pub(super) servers: Vec<SnapshotServer>,
