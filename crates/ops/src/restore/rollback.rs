@@ -31,7 +31,6 @@ pub(super) async fn undo_last(
             .map_err(|blocker| RestoreJob::blocked_error(&blocker, false))?;
         old_cluster::check_rollback(job, &mut servers, &intent, &states).await?;
     }
-    let states = servers.observe(Some(&intent)).await?;
     job.distribution.check_rollback(job, &mut servers, &states).await?;
     addresses::check(&addresses::plan(job, &mut servers).await?)?;
     let mut notes = vec![format!("rolling back {}", intent.id)];
