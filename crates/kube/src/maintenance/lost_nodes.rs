@@ -4,7 +4,8 @@ use k3sup_rs_cluster::protocol::ApiError;
 
 use super::planning::pods_on;
 use crate::client::retry;
-use crate::objects::{HostPath, Node, Pod, PodVolume, Toleration};
+use crate::objects::{HostPath, Node, Pod, PodVolume, Taint};
+use crate::workloads::placement::tolerates;
 use crate::{Client, escape};
 
 /// Deletes the stateless pods of the Nodes that have one of `names_and_addresses`, and returns their names.
@@ -42,14 +43,14 @@ fn is_movable(pod: &Pod) -> bool {
             || volume.empty_dir.is_some()
             || volume.ephemeral.is_some()
     };
-    let stays = |it: &Toleration| {
-        it.seconds.is_none()
-            && ["", "node.kubernetes.io/unreachable"].contains(&it.key.as_str())
-            && ["", "NoExecute"].contains(&it.effect.as_str())
+    let unreachable = Taint {
+        key: "node.kubernetes.io/unreachable".to_owned(),
+        effect: "NoExecute".to_owned(),
+        ..Taint::default()
     };
     pod.metadata.controller().is_some_and(|owner| owner.kind == "ReplicaSet")
         && !pod.spec.volumes.iter().any(has_files)
-        && !pod.spec.tolerations.iter().any(stays)
+        && !pod.spec.tolerations.iter().any(|it| tolerates(it, &unreachable))
 }
 
 #[cfg(test)]

@@ -88,7 +88,8 @@ fn predict(
     effects
 }
 
-fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+/// Returns whether `toleration` matches `taint`, without a time limit.
+pub(crate) fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     (toleration.effect.is_empty() || toleration.effect == taint.effect)
         && (toleration.key.is_empty() || toleration.key == taint.key)
         && (toleration.operator == "Exists" || toleration.value == taint.value)
