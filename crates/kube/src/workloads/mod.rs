@@ -112,7 +112,11 @@ fn with_pods(
     events: &[Event],
 ) -> Vec<WorkloadState> {
     let mut all: BTreeMap<_, _> = controllers.into_iter().map(|it| (it.name.clone(), it)).collect();
-    for pod in pods.iter().filter(|pod| !pod.has_finished()) {
+    let (terminating, others): (Vec<_>, Vec<_>) = pods
+        .iter()
+        .filter(|pod| !pod.has_finished())
+        .partition(|pod| pod.metadata.deletion_timestamp.is_some());
+    for pod in others.into_iter().chain(terminating) {
         let Some((name, owner)) = name_of(pod).zip(pod.metadata.controller()) else { continue };
         let state = all.entry(name.clone()).or_default();
         if state.generation == 0 {
@@ -126,7 +130,8 @@ fn with_pods(
         }
         if pod.is_ready() {
             state.ready_on.push(pod.spec.node_name.clone());
-        } else {
+        } else if state.problem.is_none() || pod.metadata.deletion_timestamp.is_none() {
+            // A terminating pod, which stays on a lost node, must not hide the state of its replacement.
             state.problem = state.problem.take().max(Some(problems::explain(pod, nodes, events)));
         }
     }
@@ -212,6 +217,20 @@ mod tests {
             all.iter().map(ToString::to_string).collect::<Vec<_>>(),
             ["Cluster shop/db has 1 of 1 pods ready", "Deployment shop/web has 2 of 3 pods ready"]
         );
+    }
+
+    #[test]
+    fn a_terminating_pod_on_a_lost_node_does_not_hide_its_replacement() {
+        let mut pods = ["lost", "a"].map(|node| pod("db-1", node, Some("Cluster")));
+        pods[0].metadata.deletion_timestamp = parse(json!("2026-01-01T00:00:00Z"));
+        for pod in &mut pods {
+            pod.status = parse(json!({ "phase": "Pending" }));
+        }
+        let mut lost = NodeState::default();
+        (lost.name, lost.problem) = ("lost".to_owned(), Some(String::new()));
+        let cause = |pods| with_pods(Vec::new(), pods, std::slice::from_ref(&lost), &[])[0].cause();
+        assert_eq!(cause(&pods), WorkloadCause::Starting);
+        assert_eq!(cause(&pods[..1]), WorkloadCause::Cluster);
     }
 
     #[test]
