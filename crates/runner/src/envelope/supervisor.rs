@@ -83,7 +83,7 @@ impl<'a> Supervision<'a> {
             identify::admit(&mut run, envelope).await?;
             review::review(&mut run, envelope, None).await?;
             let restarts = restarts::check(&mut run, envelope.spec.restarts, &[]).await;
-            let start = Start::of(&run);
+            let start = Start::of(&run, envelope.spec.goal);
             // The host of a node that leaves may be erased or exchanged, so each step locks it.
             run.hosts.retain(|host| {
                 host.is_server() && envelope.leaving_nodes().all(|it| it != host.name())
@@ -128,7 +128,7 @@ impl<'a> Supervision<'a> {
                 report_losses(&mut run, &workloads).await;
             }
             if let Some(parts) = achieved {
-                nodes::conclude(&mut run, envelope, parts).await;
+                nodes::conclude(&mut run, envelope, &self.start, parts).await;
             }
             if has_started {
                 let exit = result.as_ref().map_or_else(|failure| failure.code, |()| ExitCode::Ok);

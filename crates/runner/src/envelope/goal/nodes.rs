@@ -6,11 +6,11 @@ use std::time::Duration;
 use k3sup_rs_cluster::__private::Applications;
 use k3sup_rs_cluster::health::{WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{HttpRequest, Read, ReadResult};
+use k3sup_rs_cluster::protocol::{ApiError, HttpRequest, Read, ReadResult};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::outcome::{Outcome, mark_unready, nodes};
+use super::outcome::{Outcome, discount_absent, mark_unready, nodes};
 use super::{Expectation, Goal, conclusion, describe_applications, dns, stale_addresses};
 use crate::Run;
 use crate::envelope::Envelope;
@@ -28,7 +28,8 @@ const REQUEST_TIMEOUT_MS: u64 = 15_000;
 pub(in crate::envelope) struct Start {
     /// The node of each reachable host that the command covers.
     targets: BTreeMap<String, String>,
-    /// The nodes of the hosts that are unreachable or left out.
+    /// The nodes of the hosts that are unreachable or left out of a restore. The restored data calls
+    /// them and their pods ready until Kubernetes notices their absence.
     absent: Vec<String>,
     views: Vec<ClusterView>,
 }
@@ -39,18 +40,25 @@ fn views(run: &Run<'_>) -> Vec<ClusterView> {
 }
 
 impl Start {
-    pub(in crate::envelope) fn of(run: &Run<'_>) -> Self {
+    pub(in crate::envelope) fn of(run: &Run<'_>, goal: Goal) -> Self {
         let (mut targets, mut absent) = (BTreeMap::new(), Vec::new());
         let hosts = run.hosts.iter();
         for host in hosts.filter(|it| matches!(it.fleet.role, Some(Role::Server | Role::Agent))) {
             let node = run.cluster.node_name(host.name()).to_owned();
             if host.is_out {
-                absent.push(node);
+                absent.extend(matches!(goal, Goal::Restored(_)).then_some(node));
             } else if !host.observe_only {
                 targets.insert(host.name().to_owned(), node);
             }
         }
         Self { targets, absent, views: views(run) }
+    }
+
+    /// Reads the applications as they are now.
+    async fn applications(&self, run: &mut Run<'_>) -> Result<Applications, ApiError> {
+        let mut applications = api::applications(run).await?;
+        discount_absent(&mut applications.workloads, &self.absent);
+        Ok(applications)
     }
 }
 
@@ -103,7 +111,7 @@ pub(in crate::envelope) async fn observe(
     loop {
         run.reobserve_cluster().await;
         let applications =
-            if needs_api { api::applications(run).await } else { Ok(Applications::default()) };
+            if needs_api { start.applications(run).await } else { Ok(Applications::default()) };
         let stale = applications.iter().filter(|_| may_evict);
         let stale: Vec<_> = stale.flat_map(|it| stale_addresses::targets(run, it)).collect();
         stale_addresses::evict(run, &stale).await?;
@@ -112,10 +120,7 @@ pub(in crate::envelope) async fn observe(
         }
         evicted.extend(stale_addresses::workloads(&stale));
         let mut after = nodes(&views(run), applications.as_ref().map_or(&[], |it| &it.nodes));
-        if matches!(goal, Goal::Restored(_)) {
-            // Restored data calls an absent node ready until Kubernetes notices its absence.
-            mark_unready(&mut after, &start.absent);
-        }
+        mark_unready(&mut after, &start.absent);
         let (expectation, targets, before, after) = (&expectation, &start.targets, &before, &after);
         let outcome = Outcome { goal, expectation, targets, leaving, disrupted, before, after };
         let mut shortfalls = outcome.shortfalls();
@@ -161,9 +166,10 @@ pub(in crate::envelope) async fn observe(
 pub(in crate::envelope) async fn conclude(
     run: &mut Run<'_>,
     envelope: &Envelope,
+    start: &Start,
     parts: [Option<String>; 2],
 ) {
-    let applications = api::applications(run).await.ok();
+    let applications = start.applications(run).await.ok();
     let counts = applications.as_ref().and_then(describe_applications);
     let line = conclusion(run, parts.into_iter().chain([counts]));
     envelope.state.lock().conclusion = Some(line);

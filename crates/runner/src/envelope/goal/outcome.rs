@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k3sup_rs_cluster::health::NodeState;
+use k3sup_rs_cluster::health::{NodeState, WorkloadCause, WorkloadState};
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_cluster::split_brain::best_view;
 use k3sup_rs_cluster::view::ClusterView;
@@ -53,6 +53,16 @@ pub(super) fn mark_unready(nodes: &mut Nodes, names: &[String]) {
     for (_, node) in nodes.iter_mut().filter(|(name, _)| names.contains(name)) {
         node.is_ready = false;
         node.is_schedulable = node.is_schedulable.and(Some(false));
+    }
+}
+
+/// Counts the pods on the nodes with these `names` as not ready.
+pub(super) fn discount_absent(workloads: &mut [WorkloadState], names: &[String]) {
+    for workload in workloads {
+        if let Some(node) = workload.ready_on.extract_if(.., |it| names.contains(it)).last() {
+            let problem = (WorkloadCause::Cluster, format!("its node {node} is unreachable"));
+            workload.problem.get_or_insert(problem);
+        }
     }
 }
 
@@ -236,6 +246,20 @@ mod tests {
             node
         };
         nodes(&[], &text.split_whitespace().map(object).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn a_pod_on_an_absent_node_does_not_serve() {
+        let on = |nodes: &[&str]| {
+            let mut workload = WorkloadState::default();
+            (workload.name, workload.desired) = ("web".to_owned(), nodes.len());
+            workload.ready_on = nodes.iter().map(|it| (*it).to_owned()).collect();
+            workload
+        };
+        let mut workloads = [on(&["b", "b"]), on(&["a", "b"])];
+        discount_absent(&mut workloads, &["b".to_owned()]);
+        assert_eq!(workloads[0].to_string(), "web has no ready pod (its node b is unreachable)");
+        assert_eq!(workloads[1].ready_on, ["a"]);
     }
 
     #[test]
