@@ -91,10 +91,7 @@ impl Execution<'_> {
             let result = old_cluster::save(servers, self.intent, states, safety_snapshot).await;
             result.map_err(|failure| failure.hint("nothing was stopped"))?;
         }
-        let mut result = self.run(servers, journal).await;
-        if result.is_ok() {
-            result = finalize::run(job, self.intent, servers, journal).await;
-        }
+        let result = self.run_and_finalize(servers, journal).await;
         leftovers.iter().try_for_each(|it| job.report_notice("volume", it))?;
         result
     }
@@ -200,11 +197,29 @@ impl Execution<'_> {
         })
     }
 
-    /// Executes steps until none remain.
+    /// Executes all steps. The fences stay until the cluster is finalized, so that a later run
+    /// continues an interrupted one.
+    async fn run_and_finalize(
+        &self,
+        servers: &mut RestoreServers<'_>,
+        journal: &mut StepJournal,
+    ) -> Result<(), Failure> {
+        self.run(servers, journal, |step| matches!(step, RestoreStep::Finish(_))).await?;
+        match finalize::run(self.job, self.intent, servers, journal).await {
+            Err(failure) if failure.code == ExitCode::Interrupted => {
+                Err(self.with_recovery_hints(failure))
+            }
+            // The commands that repair such a failure refuse a fenced cluster.
+            finalized => self.run(servers, journal, |_| false).await.and(finalized),
+        }
+    }
+
+    /// Executes steps until none remain, or `stops_at` the next one.
     async fn run(
         &self,
         servers: &mut RestoreServers<'_>,
         journal: &mut StepJournal,
+        stops_at: fn(&RestoreStep) -> bool,
     ) -> Result<(), Failure> {
         let mut executed: Vec<RestoreStep> = Vec::new();
         loop {
@@ -215,7 +230,7 @@ impl Execution<'_> {
             let steps = restore::next(self.intent, &states).map_err(|blocker| {
                 self.with_recovery_hints(RestoreJob::blocked_error(&blocker, true))
             })?;
-            let Some(step) = steps.first() else { return Ok(()) };
+            let Some(step) = steps.first().filter(|it| !stops_at(it)) else { return Ok(()) };
             if executed.iter().filter(|it| *it == step).count() >= attempts_max(step) {
                 let message = format!(
                     "a restore step completed but had no effect: {}",

@@ -38,8 +38,8 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval for polling the nodes.
 const NODES_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Verifies and cleans up the cluster after the last step of `intent`, the restore, rollback or
-/// recovery in progress.
+/// Verifies and cleans up the cluster once `intent`, the restore, rollback or recovery in
+/// progress, has started all servers. It may run again.
 pub(super) async fn run(
     job: &RestoreJob<'_>,
     intent: &RestoreIntent,
@@ -63,14 +63,19 @@ pub(super) async fn run(
         journal.record_step("all", &format!("remove stale node {node}"), Ok(None));
         job.report_notice("forgotten", &text)?;
     }
-    let inventory = job.leave_out.iter().fold(job.inventory.clone(), |rest, it| rest.without(it));
+    // A run that continues another one needs no `--leave-out`.
+    let takes_part = |host: &Host| {
+        !job.is_left_out(&host.name) && servers.connected.iter().any(|it| it.name == host.name)
+    };
+    let left_out: Vec<&Host> = job.inventory.servers().filter(|it| !takes_part(it)).collect();
+    let inventory = left_out.iter().fold(job.inventory.clone(), |rest, it| rest.without(&it.name));
     let connector = job.context.connector(&inventory)?;
     let has_api = kubernetes::is_enabled(&inventory) && servers.find_serving().is_some();
     if has_api {
         let client = kubernetes::connect(&inventory, &connector).await;
         undo_cordons(job, client.as_ref()).await?;
         if let Ok(client) = &client {
-            Box::pin(super::left_out::move_pods(job, client)).await?;
+            Box::pin(super::left_out::move_pods(job, client, &left_out)).await?;
         }
     }
     let not_ready = await_agents(job, servers).await?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::settings::configured_address;
@@ -15,15 +16,19 @@ use super::job::RestoreJob;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Waits until Kubernetes has noticed their absence, because Services use their pods until then.
-pub(super) async fn move_pods(job: &RestoreJob<'_>, client: &Client) -> Result<(), Failure> {
-    if job.leave_out.is_empty() {
+/// Waits until Kubernetes has noticed the absence of `hosts`, because Services use their pods until then.
+pub(super) async fn move_pods(
+    job: &RestoreJob<'_>,
+    client: &Client,
+    hosts: &[&Host],
+) -> Result<(), Failure> {
+    if hosts.is_empty() {
         return Ok(());
     }
-    let (engine, names) = (Engine::new(), job.leave_out.join(", "));
-    let hosts = job.inventory.servers().filter(|host| job.is_left_out(&host.name));
-    let addresses = hosts.map(|host| configured_address(&engine, &host.name, &host.vars));
-    let nodes: Vec<String> = addresses.chain(job.leave_out.iter().cloned()).collect();
+    let engine = Engine::new();
+    let mut nodes: Vec<String> = hosts.iter().map(|host| host.name.clone()).collect();
+    let names = nodes.join(", ");
+    nodes.extend(hosts.iter().map(|host| configured_address(&engine, &host.name, &host.vars)));
     let mut waiter = Waiter::new("Kubernetes", TIMEOUT, INTERVAL);
     let obstacle = loop {
         let reason = match vacate_lost_nodes(client, &nodes).await {
@@ -39,5 +44,9 @@ pub(super) async fn move_pods(job: &RestoreJob<'_>, client: &Client) -> Result<(
             break reason.to_owned();
         }
     };
-    job.report_notice("unmoved", &format!("the pods of {names} were not moved: {obstacle}"))
+    let text = format!(
+        "the pods of {names} were not moved ({obstacle}); Kubernetes evicts them five minutes \
+         after their node has become not ready"
+    );
+    job.report_notice("unmoved", &text)
 }
