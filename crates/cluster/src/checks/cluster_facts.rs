@@ -56,6 +56,22 @@ impl ClusterFacts {
         self.host_of(node_of(&member.name)).or_else(|| self.servers().find(has_its_data))
     }
 
+    /// Returns the unreachable servers that are no members of a cluster that has replaced another.
+    pub(super) fn left_out_servers(&self) -> Vec<&str> {
+        let is_restored = |host: &&HostObservation| {
+            host.is_ready() && host.disk.as_ref().is_some_and(|disk| disk.restore_id.is_some())
+        };
+        let view = self.servers().find(is_restored).and_then(|host| host.view.as_ref());
+        let members = view.and_then(|view| {
+            view.members.iter().map(|it| self.host_of_member(it)).collect::<Option<Vec<_>>>()
+        });
+        let is_left_out = |host: &&HostObservation| {
+            host.lost.is_some()
+                && members.as_ref().is_some_and(|all| all.iter().all(|it| it.name != host.name))
+        };
+        self.servers().filter(is_left_out).map(|host| host.name.as_str()).collect()
+    }
+
     /// Adds the inventory, if its path is known, to each command in `advice` that takes one.
     pub(super) fn complete_commands(&self, advice: &str) -> String {
         let complete = |text: &str| match text.strip_prefix("k3sup-rs ") {

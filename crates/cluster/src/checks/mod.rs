@@ -51,6 +51,7 @@ pub use network::{NetworkTopology, RequiredPort};
 pub(crate) use remedy::{Diagnostic, Remedy};
 
 use crate::health::ClusterHealth;
+use crate::layout::Distribution;
 
 /// Returns the problems that prevent a cluster from working, now or later.
 pub fn preflight(cluster: &ClusterFacts) -> Vec<Finding> {
@@ -78,7 +79,7 @@ fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Findi
     let mut findings = Vec::new();
     for host in &cluster.hosts {
         if let Some(reason) = &host.lost {
-            findings.push(unreachable_finding(host, reason).for_host(&host.name));
+            findings.push(unreachable_finding(cluster, host, reason).for_host(&host.name));
             continue;
         }
         let inspection = inspections.get(&host.name);
@@ -114,9 +115,21 @@ fn common_checks(cluster: &ClusterFacts, inspections: &Inspections) -> Vec<Findi
     findings
 }
 
-fn unreachable_finding(host: &HostObservation, reason: &str) -> Finding {
+fn unreachable_finding(cluster: &ClusterFacts, host: &HostObservation, reason: &str) -> Finding {
+    let mut remedy = unreachable_host_action(host);
+    let left_out = cluster.left_out_servers();
+    // A single built-in server learns of the restore when it starts, and stops itself.
+    let could_serve = left_out.len() > 1 || cluster.distribution == Distribution::K3s;
+    if could_serve && left_out.contains(&host.name.as_str()) {
+        remedy = Remedy::manual("keep it switched off")
+            .because("it has the data of the old cluster")
+            .then(Remedy::manual("put a new machine in its place in the inventory"))
+            .then(Remedy::up())
+            .when("a restore or recovery has left it out")
+            .or(remedy.when("it is a new machine"));
+    }
     Finding::failure(Check::Reach, "no", format!("it cannot be reached: {reason}"))
-        .with_action(unreachable_host_action(host))
+        .with_action(remedy)
 }
 
 /// Returns the recommended action for an unreachable host.

@@ -73,9 +73,10 @@ pub(super) fn check(cluster: &ClusterFacts, inspection: &HostInspection) -> Vec<
             && !PLUGIN_INTERFACES.iter().any(|prefix| route.interface.starts_with(prefix))
             && !is_node(route.gateway.to_string())
     };
-    // Without a list of the nodes, a gateway may be the former address of one.
-    let has_unknown_nodes = views().all(|view| view.nodes.is_empty())
-        && cluster.servers().any(|server| server.disk.is_some() || server.lost.is_some());
+    // A gateway may be an unreachable host, or the former address of a node that no server lists.
+    let has_unknown_nodes = cluster.hosts.iter().any(|host| host.lost.is_some())
+        || views().all(|view| view.nodes.is_empty())
+            && cluster.servers().any(|server| server.disk.is_some());
     let finding = |route: Route<'_>| {
         let (setting, cidr) =
             inspection.cluster_networks.iter().find(|it| route.overlaps(&it.1))?;

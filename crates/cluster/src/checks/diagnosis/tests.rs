@@ -310,6 +310,31 @@ fn eviction_and_foreign_routes_are_warned_of() {
 }
 
 #[test]
+fn servers_that_a_recovery_has_left_out_must_stay_off() {
+    let mut cluster = Cluster::new();
+    for host in &mut cluster.facts.hosts[..2] {
+        let (name, lost) = (host.name.clone(), Some("timed out".to_owned()));
+        *host = HostObservation { name, role: host.role, lost, ..HostObservation::default() };
+    }
+    cluster.facts.hosts[2].disk.as_mut().unwrap().restore_id = Some("1-a".to_owned());
+    let advice = |cluster: &Cluster| {
+        let reach = cluster.problems().into_iter().find(|it| it.check == Check::Reach);
+        reach.unwrap().action.unwrap()
+    };
+    assert!(!advice(&cluster).contains("switched off"), "they are still members");
+
+    let node = NodeView { name: "s3".to_owned(), ready: true, ..NodeView::default() };
+    for view in cluster.views() {
+        view.members.drain(..2);
+        view.nodes = vec![node.clone()];
+    }
+    cluster.s3().cluster_networks = vec![("cluster-cidr", "10.42.0.0/16".to_owned())];
+    cluster.s3().route_table = "eth0 00012A0A 0100000A 0003 0 0 0 00FFFFFF".to_owned();
+    assert!(advice(&cluster).contains("keep it switched off"), "{}", advice(&cluster));
+    assert!(cluster.problems().iter().all(|it| it.check != Check::Route));
+}
+
+#[test]
 fn a_lost_address_is_not_blamed_on_a_firewall() {
     use crate::addresses::{AddressChange, AddressPlan};
     let mut cluster = Cluster::new();
