@@ -266,7 +266,7 @@
         - kubernetes_node is defined and not run.past_fence and not ansible_check_mode and workload_servers | length > 0
         - k3sup_setting('cni') != 'none' or hostvars[groups.servers | first].manifests is defined or hostvars[groups.servers | first].charts is defined
       block:
-        # `--skip-tags workloads` skips the task that normally sets this.
+        # `--skip-tags workloads` skips the same task in workloads.yml. That file keeps it for a user's own copy of site.yml.
         - name: List the nodes that run pods
           set_fact:
             workload_nodes: "{{ [k3sup_node_name] if k3sup_node.has_kubelet else [] }}"
