@@ -302,7 +302,8 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
 pub(super) fn unreachable_warning<'a>(
     unreachable: impl Iterator<Item = &'a Observation>,
 ) -> SafetyFinding {
-    let message = format!("{} cannot be reached and is left unchanged", join_names(unreachable));
+    let message =
+        format!("{} cannot be reached and will be left unchanged", join_names(unreachable));
     SafetyFinding::new(SafetyRule::LeftOut, message)
 }
 
