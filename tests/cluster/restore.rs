@@ -167,7 +167,9 @@ fn a_rollback_to_data_without_a_quorum_is_refused_or_can_be_recovered() {
         }
     };
     lose_two_servers();
-    lab.ok(lab.args("recover", &[]));
+    // The command finds the lab's hosts switched off, and starts them.
+    let output = lab.ok(lab.args("recover", &[]));
+    assert!(output.contains("3 of 3 nodes are ready"), "{output}");
     let refusal = lab.refused("restore", &["--rollback"], 6);
     assert!(refusal.contains("only server1 can") && refusal.contains("snapshot ls"), "{refusal}");
 

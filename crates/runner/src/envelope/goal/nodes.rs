@@ -14,6 +14,7 @@ use super::outcome::{Outcome, discount_absent, mark_unready, nodes};
 use super::{Expectation, Goal, conclusion, describe_applications, dns, stale_addresses};
 use crate::Run;
 use crate::envelope::Envelope;
+use crate::envelope::recording::now_unix_s;
 use crate::transaction::{api, keeps_changes, ports, workload_timeout};
 use crate::waiter::Waiter;
 
@@ -28,9 +29,9 @@ const REQUEST_TIMEOUT_MS: u64 = 15_000;
 pub(in crate::envelope) struct Start {
     /// The node of each reachable host that the command covers.
     targets: BTreeMap<String, String>,
-    /// The nodes of the hosts that are unreachable or left out of a restore. The restored data calls
-    /// them and their pods ready until Kubernetes notices their absence.
-    absent: Vec<String>,
+    /// The nodes of the hosts that are unreachable or left out of a restore.
+    unreachable: Vec<String>,
+    unix_s: u64,
     views: Vec<ClusterView>,
 }
 
@@ -41,23 +42,33 @@ fn views(run: &Run<'_>) -> Vec<ClusterView> {
 
 impl Start {
     pub(in crate::envelope) fn of(run: &Run<'_>, goal: Goal) -> Self {
-        let (mut targets, mut absent) = (BTreeMap::new(), Vec::new());
+        let (mut targets, mut unreachable) = (BTreeMap::new(), Vec::new());
         let hosts = run.hosts.iter();
         for host in hosts.filter(|it| matches!(it.fleet.role, Some(Role::Server | Role::Agent))) {
             let node = run.cluster.node_name(host.name()).to_owned();
             if host.is_out {
-                absent.extend(matches!(goal, Goal::Restored(_)).then_some(node));
+                unreachable.extend(matches!(goal, Goal::Restored(_)).then_some(node));
             } else if !host.observe_only {
                 targets.insert(host.name().to_owned(), node);
             }
         }
-        Self { targets, absent, views: views(run) }
+        Self { targets, unreachable, unix_s: now_unix_s(), views: views(run) }
+    }
+
+    /// Returns the unreachable nodes that have sent no heartbeat since. The restored data calls them
+    /// and their pods ready until Kubernetes notices their absence.
+    fn absent(&self, run: &Run<'_>) -> Vec<String> {
+        let nodes = || run.best_view().into_iter().flat_map(|view| &view.nodes);
+        let is_back = |name: &String| {
+            nodes().any(|it| it.name == *name && it.heartbeat_unix_s >= self.unix_s)
+        };
+        self.unreachable.iter().filter(|it| !is_back(it)).cloned().collect()
     }
 
     /// Reads the applications as they are now.
     async fn applications(&self, run: &mut Run<'_>) -> Result<Applications, ApiError> {
         let mut applications = api::applications(run).await?;
-        discount_absent(&mut applications.workloads, &self.absent);
+        discount_absent(&mut applications.workloads, &self.absent(run));
         Ok(applications)
     }
 }
@@ -120,7 +131,7 @@ pub(in crate::envelope) async fn observe(
         }
         evicted.extend(stale_addresses::workloads(&stale));
         let mut after = nodes(&views(run), applications.as_ref().map_or(&[], |it| &it.nodes));
-        mark_unready(&mut after, &start.absent);
+        mark_unready(&mut after, &start.absent(run));
         let (expectation, targets, before, after) = (&expectation, &start.targets, &before, &after);
         let outcome = Outcome { goal, expectation, targets, leaving, disrupted, before, after };
         let mut shortfalls = outcome.shortfalls();
