@@ -78,7 +78,7 @@ fn to_json(node: &Node, lines: &[&str]) -> Json {
 /// `switch` is set or none exists.
 ///
 /// # Errors
-/// Fails if `existing` is not a kubeconfig.
+/// Fails if `existing` is not a kubeconfig, or uses the names of `new` for another cluster.
 pub fn merge(existing: &Json, new: &Json, switch: bool) -> Result<Json, String> {
     let mut result = match existing {
         Json::Null => Map::from_iter([
@@ -91,6 +91,7 @@ pub fn merge(existing: &Json, new: &Json, switch: bool) -> Result<Json, String> 
     if result.get("kind").and_then(Json::as_str).is_some_and(|kind| kind != "Config") {
         return Err("the file's `kind` is not `Config`".to_owned());
     }
+    entries(new, "clusters").try_for_each(|cluster| check_name_is_free(existing, cluster))?;
     for (list, key, replaced) in LISTS {
         for entry in entries(new, list) {
             let known = result.entry(list).or_insert(Json::Null);
@@ -110,6 +111,30 @@ pub fn merge(existing: &Json, new: &Json, switch: bool) -> Result<Json, String> 
         result.insert(CURRENT_CONTEXT.to_owned(), context.clone());
     }
     Ok(Json::Object(result))
+}
+
+/// Refuses to redirect another cluster's context, or to replace its credentials, with the entries
+/// that are named like `cluster`. An earlier merge has left a context of that name.
+fn check_name_is_free(existing: &Json, cluster: &Json) -> Result<(), String> {
+    let name = cluster.get("name");
+    let find =
+        |list, name: Option<&Json>| entries(existing, list).find(|it| it.get("name") == name);
+    let is_of_other_cluster = |context: &&Json| {
+        let [used, user] = ["/context/cluster", "/context/user"].map(|it| context.pointer(it));
+        let differs = |other: &Json| {
+            let settings = ["/cluster/server", "/cluster/certificate-authority-data"];
+            settings.iter().all(|it| other.pointer(it) != cluster.pointer(it))
+        };
+        (used == name || user == name) && find("clusters", used).is_some_and(differs)
+    };
+    let other = entries(existing, "contexts").find(is_of_other_cluster);
+    match (other.and_then(|it| it.get("name")), name, find("contexts", name)) {
+        (Some(other), Some(name), None) => Err(format!(
+            "the context {other} uses the name {name} for another cluster or its user; rename \
+             that entry, or choose another name with the option `--context`"
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Replaces the `replaced` settings under `key` in `entry` with those of `new`.
@@ -159,4 +184,32 @@ fn entries<'a>(config: &'a Json, list: &str) -> impl Iterator<Item = &'a Json> +
 
 fn has_current_context(config: &Json) -> bool {
     config.get(CURRENT_CONTEXT).and_then(Json::as_str).is_some_and(|name| !name.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_context_of_another_cluster_is_not_redirected() {
+        let config = |context: &str, name: &str, server: &str, ca: &str| {
+            let cluster = json!({ "server": server, "certificate-authority-data": ca });
+            json!({
+                "clusters": [{ "name": name, "cluster": cluster }],
+                "contexts": [{ "name": context, "context": { "cluster": name, "user": "home" } }],
+            })
+        };
+        let new = config("home", "home", "https://a", "A");
+        for (case, existing, is_merged) in [
+            ("the same cluster name", config("work", "home", "https://b", "B"), false),
+            ("the same user name", config("work", "work", "https://b", "B"), false),
+            ("a renamed context, after a move", config("mine", "home", "https://b", "A"), true),
+            ("a renamed context, with a new CA", config("mine", "home", "https://a", "B"), true),
+            ("a cluster that was created again", config("home", "home", "https://b", "B"), true),
+        ] {
+            assert_eq!(merge(&existing, &new, false).is_ok(), is_merged, "{case}");
+        }
+    }
 }
