@@ -101,12 +101,20 @@ pub(super) fn check_unchanged(run: &dyn RunState, is_enabled: bool) -> Result<()
                 format!("{name} runs Kubernetes {current}, but the inventory has {target}");
             let upgrade =
                 Remedy::run("upgrade").which("changes the version, with a snapshot and drains");
-            let keep = format!("set `{VERSION}: {current}`, and revert any `kubernetes_bin_dir`");
-            let keep = Remedy::manual(keep).then_again();
-            return Err(Refusal::new(message, upgrade)
-                .or(keep.to("keep the version, or to apply other edits before the upgrade"))
-                .nothing_changed()
-                .into());
+            let mut refusal = Refusal::new(message, upgrade);
+            // In the middle of an upgrade, the old version would be refused too.
+            if run
+                .hosts()
+                .iter()
+                .all(|it| installed_version(run, it).is_none_or(|it| it == current))
+            {
+                let keep =
+                    format!("set `{VERSION}: {current}`, and revert any `kubernetes_bin_dir`");
+                let keep = Remedy::manual(keep).then_again();
+                refusal = refusal
+                    .or(keep.to("keep the version, or to apply other edits before the upgrade"));
+            }
+            return Err(refusal.nothing_changed().into());
         }
     }
     Ok(())
