@@ -12,6 +12,7 @@ use k3sup_rs_cluster::protocol::HostError;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::MemberView;
+use k3sup_rs_kube::__private::withdraw_pods;
 use serde_json::Value as Json;
 
 use super::{POLL_INTERVAL, all_nodes, api_get, client, fetch_view, store, view};
@@ -42,6 +43,8 @@ async fn remove_member_and_node(node: &K3sNode, member: &str) -> Result<(), Stri
     }
     let path = format!("/api/v1/nodes/{name}");
     delete_with_retry(node, &path).await?;
+    // The routes to its pods go with the Node, but the pods stay in their Services for a minute.
+    drop(withdraw_pods(&client(node), &[name.to_owned()]).await);
     // Newer K3s releases delete this secret with the node. A reinstalled node has a different
     // password.
     let secret = format!("/api/v1/namespaces/kube-system/secrets/{name}.node-password.k3s");
