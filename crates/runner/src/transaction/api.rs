@@ -19,17 +19,22 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 const NO_SERVER: &str = "no API server responds";
 
-/// Returns the indices of the servers that were ready when they were last observed. If there are none,
-/// returns all, because the run may have repaired them since.
-pub(super) fn servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
+/// Returns the indices of the reachable servers that run an API server.
+fn all_servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
     let hosts = run.hosts.iter().enumerate().filter(|(_, host)| host.lost_reason.is_none());
-    let mut servers: Vec<(usize, KubernetesApi)> = hosts
+    hosts
         .filter_map(|(index, host)| {
             let location = run.cluster.locations.get(host.name())?;
             location.api_server_read()?;
             Some((index, location.kubernetes.as_ref()?.api.clone()?))
         })
-        .collect();
+        .collect()
+}
+
+/// Returns the indices of the servers that were ready when they were last observed. If there are none,
+/// returns all, because the run may have repaired them since.
+pub(super) fn servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
+    let mut servers = all_servers(run);
     let is_ready = |(index, _): &(usize, KubernetesApi)| {
         run.hosts.get(*index).is_some_and(|host| {
             run.cluster.is_ready(host.name()) || run.cluster.view(host).is_some_and(|it| it.ready)
@@ -82,16 +87,19 @@ pub(crate) async fn perform(run: &mut Run<'_>, action: ApiAction) -> Result<ApiA
     perform_on(run, None, action).await
 }
 
-/// Like [`perform`], but tries only the server with the index `only`, if that is given.
+/// Like [`perform`], but tries only the server with the index `only`, if that is given. That server
+/// need not have been ready, because the run may have restarted it since.
 pub(super) async fn perform_on(
     run: &mut Run<'_>,
     only: Option<usize>,
     action: ApiAction,
 ) -> Result<ApiAnswer, ApiError> {
     let mut reason = NO_SERVER.to_owned();
-    for (index, api) in
-        servers(run).into_iter().filter(|(index, _)| only.is_none_or(|it| it == *index))
-    {
+    let candidates = match only {
+        Some(only) => all_servers(run).into_iter().filter(|it| it.0 == only).collect(),
+        None => servers(run),
+    };
+    for (index, api) in candidates {
         let Some(host) = run.hosts.get_mut(index) else { continue };
         let (user, changes) =
             (host.writing_user(), vec![Change::Kubernetes { api, action: action.clone() }]);

@@ -264,7 +264,7 @@ pub(super) async fn begin(
     // Other commands may replace the signing key on purpose.
     if !changes_files {
         record.token = None;
-    } else if record.token.is_none() {
+    } else if record.token.is_none() && api::servers(run).iter().any(|it| it.0 == index) {
         record.token = tokens::issue(run, index).await;
     }
     run.transactions
