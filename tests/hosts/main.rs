@@ -26,6 +26,7 @@ mod k3s_backup;
 mod k3s_faults;
 mod k3s_lifecycle;
 mod k3s_membership;
+mod k3s_repairs;
 mod k3s_shapes;
 mod k3s_upgrade;
 mod k3s_volumes;
