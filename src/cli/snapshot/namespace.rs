@@ -78,6 +78,10 @@ impl NamespaceArgs {
                 "done: the objects are back in {}{files}",
                 request.scope.target()
             )),
+            Format::Text if request.scope.overwrite => output::line(
+                "nothing to do: all objects exist, and the snapshot would not change them; to revert \
+                 an earlier edit, name an older snapshot from `k3sup-rs snapshot ls`",
+            ),
             Format::Text => output::line("nothing to do: all objects exist"),
         }
     }
