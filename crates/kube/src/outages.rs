@@ -69,8 +69,6 @@ fn analyze(
                 && pod.metadata.controller().is_none()
                 && !pod.has_finished()
                 && !pod.belongs_to_node()
-                // An interrupted `doctor` leaves these.
-                && !pod.metadata.labels.contains_key(crate::network_test::LABEL)
         };
         facts.nodes.push(NodeLoss {
             node: name.to_owned(),

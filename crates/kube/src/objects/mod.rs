@@ -496,9 +496,11 @@ impl Pod {
         ports.map(|it| it.host_port).find(|it| *it != 0)
     }
 
-    /// Returns whether the pod belongs to its node: a static pod, or that of a `DaemonSet`.
+    /// Returns whether the pod belongs to its node: a static pod, that of a `DaemonSet`, or a test
+    /// pod that an interrupted `doctor` has left.
     pub(crate) fn belongs_to_node(&self) -> bool {
         self.metadata.annotations.contains_key("kubernetes.io/config.mirror")
+            || self.metadata.labels.contains_key(crate::network_test::LABEL)
             || self.metadata.controller().is_some_and(|owner| owner.kind == "DaemonSet")
     }
 }
