@@ -1,7 +1,6 @@
-# Clears the state that would keep a node from starting with correct files.
+# Clears the states in which the service manager refuses to start or stop the node: masked, frozen, over its start limit,
+# or crashed. A command fails if its state does not apply, or if the service manager is too old to have it.
 
-# The service manager refuses to start or stop a node that is masked, frozen, over its start limit, or crashed. A command
-# fails if its state does not apply, or if the service manager is too old to have it.
 - name: Clear the state of the service
   command:
     argv:
@@ -21,12 +20,3 @@
   changed_when: false
   failed_when: false
   when: not ansible_facts.lab_root
-# K3s copies the files that `kubelet-arg` names at each start, and keeps the copies when the arguments are gone
-# (`pkg/daemons/agent/agent.go`). A rejected file would outlast the rollback of its argument.
-- name: Remove K3s's copies of the kubelet's configuration
-  file:
-    path: "{{ layout.data_dir }}/agent/etc/kubelet.conf.d/{{ item }}"
-    state: absent
-  loop: [10-cli-config.conf, 20-cli-config-dir]
-  changed_when: false
-  when: distribution == 'k3s'

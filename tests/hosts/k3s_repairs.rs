@@ -17,6 +17,7 @@ fn manual_real_k3s_servers_return_to_service() {
     cluster.ok("up", &["--yes"]);
     crate::scenarios![
         a_rejected_kubelet_file_is_rolled_back(cluster),
+        the_kubelets_files_leave_with_their_arguments(cluster),
         a_server_that_a_killed_run_has_restarted_is_verified(cluster),
         the_pods_of_a_stopped_server_leave_their_services_with_its_node(cluster),
     ];
@@ -36,7 +37,33 @@ fn a_rejected_kubelet_file_is_rolled_back(cluster: &mut Cluster) {
     let (code, output) = cluster.run("up", &["--yes"]);
     assert!(code == Some(2) && output.contains("It was rolled back"), "{output}");
     cluster.fleet.common = original;
+    let drop_in = json!({
+        "dest": "/etc/rancher/k3s/config.yaml.d/mine.yaml",
+        "content": "kubelet-arg+: [config=/etc/kubelet.yaml]",
+    });
+    let (code, output) =
+        cluster.run("up", &["--yes", "-e", &json!({ "files": [drop_in] }).to_string()]);
+    assert!(code == Some(2) && output.contains("It was rolled back"), "{output}");
     cluster.ok("up", &["--yes"]);
+}
+
+fn the_kubelets_files_leave_with_their_arguments(cluster: &mut Cluster) {
+    let file = |pods: u32| json!({ "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration", "maxPods": pods });
+    let script = format!(
+        "mkdir /etc/kubelet.d; echo '{}' >/etc/kubelet.yaml; echo '{}' >/etc/kubelet.d/pods.conf",
+        file(50),
+        file(60)
+    );
+    cluster.fleet.on("server1", &script);
+    let (original, up) = (cluster.fleet.common.clone(), ["--yes", "--limit", "server1"]);
+    let arguments = json!(["config=/etc/kubelet.yaml", "config-dir=/etc/kubelet.d"]);
+    k3s::configure(&mut cluster.fleet, "kubelet-arg", arguments);
+    cluster.ok("up", &up);
+    let pods = "get node server1 -o jsonpath={.status.capacity.pods}";
+    cluster.wait_for_output(pods, "60");
+    cluster.fleet.common = original;
+    cluster.ok("up", &up);
+    cluster.wait_for_output(pods, "110");
 }
 
 fn a_server_that_a_killed_run_has_restarted_is_verified(cluster: &mut Cluster) {

@@ -95,6 +95,29 @@ fn the_kubelet_gets_its_settings() {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
+fn a_copy_of_the_kubelets_file_leaves_with_its_argument_but_an_original_stays() {
+    let lab = k3s::lab(1, 0, "");
+    let drop_ins = lab.host_dir("server1").join("var/lib/rancher/k3s/agent/etc/kubelet.conf.d");
+    let (copy, outside) = (drop_ins.join("10-cli-config.conf"), lab.dir.path().join("kubelet"));
+    let up_with = |file: &std::path::Path| {
+        lab.up(&["-e", &format!("{{config: {{kubelet-arg: [config={}]}}}}", file.display())]);
+    };
+    std::fs::write(&outside, "maxPods: 50").unwrap();
+    up_with(&outside);
+    // K3s has made this copy at its start.
+    std::fs::create_dir_all(&drop_ins).unwrap();
+    std::fs::copy(&outside, &copy).unwrap();
+    lab.up(&[]);
+    assert!(!copy.exists());
+
+    std::fs::copy(&outside, &copy).unwrap();
+    up_with(&copy);
+    lab.up(&[]);
+    assert!(copy.exists());
+}
+
+#[test]
+#[ignore = "needs Python 3: run `cargo xtask test`"]
 fn etcd_and_control_plane_roles_can_be_split() {
     let lab = k3s::lab(3, 1, "");
     lab.replace_in_inventory("server1: {", "server1: {server_role: etcd, ");

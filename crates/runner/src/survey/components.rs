@@ -19,6 +19,12 @@ pub(crate) fn inventory_settings(
     serde_json::from_str(&eval_host_var(&context.engine, &host.fleet.vars, both)?).ok()
 }
 
+/// Returns whether the inventory variable `files` gives the host a file in a directory of this `name`.
+pub(crate) fn has_file_in(context: &RunContext<'_>, host: &HostRun, name: &str) -> bool {
+    let paths = "files | default([], true) | map(attribute='dest') | join(' ')";
+    eval_host_var(&context.engine, &host.fleet.vars, paths).is_some_and(|it| it.contains(name))
+}
+
 /// Returns the settings of the host's kubelet. It has none if they cannot be evaluated.
 pub(crate) fn kubelet_settings(context: &RunContext<'_>, host: &HostRun) -> ComponentSettings {
     // Most hosts of a large inventory have neither variable.

@@ -18,7 +18,7 @@ use super::super::forecast::{overrides_path, settings};
 use super::kubelet;
 use crate::hosts::host::HostRun;
 use crate::phases::repair::gets_release;
-use crate::survey::components::{KUBELET, inventory_settings};
+use crate::survey::components::{KUBELET, has_file_in, inventory_settings};
 use crate::{NodeLocation, Run, RunContext};
 
 const PROXY: &str = "kube-proxy-arg";
@@ -151,11 +151,10 @@ pub(super) async fn check(
             continue;
         };
         let [before, after] = node.component(KUBELET);
-        let files = "files | default([], true) | map(attribute='dest') | join(' ')";
-        let files = eval_host_var(&run.context.engine, &host.fleet.vars, files).unwrap_or_default();
+        let has_file_in = |directory| has_file_in(&run.context, host, directory);
         let defaults = kubelet::Defaults {
             is_k3s: run.fleet.distribution == Distribution::K3s,
-            are_certain: !["kubelet.conf.d", "config.yaml.d"].iter().any(|it| files.contains(it))
+            are_certain: !["kubelet.conf.d", "config.yaml.d"].into_iter().any(has_file_in)
                 && ["config", "config-dir"].iter().all(|it| after.value(it).is_none()),
         };
         let name = run.cluster.node_name(&node.name);
