@@ -78,7 +78,7 @@ fn to_json(node: &Node, lines: &[&str]) -> Json {
 /// `switch` is set or none exists.
 ///
 /// # Errors
-/// Fails if `existing` is not a kubeconfig, or uses the names of `new` for another cluster.
+/// Fails if `existing` is not a kubeconfig.
 pub fn merge(existing: &Json, new: &Json, switch: bool) -> Result<Json, String> {
     let mut result = match existing {
         Json::Null => Map::from_iter([
@@ -91,7 +91,6 @@ pub fn merge(existing: &Json, new: &Json, switch: bool) -> Result<Json, String> 
     if result.get("kind").and_then(Json::as_str).is_some_and(|kind| kind != "Config") {
         return Err("the file's `kind` is not `Config`".to_owned());
     }
-    entries(new, "clusters").try_for_each(|cluster| check_name_is_free(existing, cluster))?;
     for (list, key, replaced) in LISTS {
         for entry in entries(new, list) {
             let known = result.entry(list).or_insert(Json::Null);
@@ -113,30 +112,6 @@ pub fn merge(existing: &Json, new: &Json, switch: bool) -> Result<Json, String> 
     Ok(Json::Object(result))
 }
 
-/// Refuses to redirect another cluster's context, or to replace its credentials, with the entries
-/// that are named like `cluster`. An earlier merge has left a context of that name.
-fn check_name_is_free(existing: &Json, cluster: &Json) -> Result<(), String> {
-    let name = cluster.get("name");
-    let find =
-        |list, name: Option<&Json>| entries(existing, list).find(|it| it.get("name") == name);
-    let is_of_other_cluster = |context: &&Json| {
-        let [used, user] = ["/context/cluster", "/context/user"].map(|it| context.pointer(it));
-        let differs = |other: &Json| {
-            let settings = ["/cluster/server", "/cluster/certificate-authority-data"];
-            settings.iter().all(|it| other.pointer(it) != cluster.pointer(it))
-        };
-        (used == name || user == name) && find("clusters", used).is_some_and(differs)
-    };
-    let other = entries(existing, "contexts").find(is_of_other_cluster);
-    match (other.and_then(|it| it.get("name")), name, find("contexts", name)) {
-        (Some(other), Some(name), None) => Err(format!(
-            "the context {other} uses the name {name} for another cluster or its user; rename \
-             that entry, or choose another name with the option `--context`"
-        )),
-        _ => Ok(()),
-    }
-}
-
 /// Replaces the `replaced` settings under `key` in `entry` with those of `new`.
 fn renew(entry: &mut Json, new: &Json, key: &str, replaced: &[&str]) {
     let (Some(entry), Some(Json::Object(new))) = (entry.as_object_mut(), new.get(key)) else {
@@ -152,8 +127,10 @@ fn renew(entry: &mut Json, new: &Json, key: &str, replaced: &[&str]) {
 /// `KUBECONFIG`, with null for a missing one.
 ///
 /// kubectl uses the first definition of a name, so that one is renewed. Like kubectl, this puts new
-/// entries and the current context into the first file that exists.
+/// entries and the current context into the first file that exists. A cluster or user of `new` gets
+/// a suffix, such as `-2`, if the context of another cluster uses its name.
 pub fn split_among(files: &[Json], new: &Json, switch: bool) -> Vec<Map<String, Json>> {
+    let new = &with_free_names(files, new);
     let first = files.iter().position(|file| !file.is_null()).unwrap_or_default();
     let part = |index: usize| {
         let mut part = Map::new();
@@ -178,6 +155,46 @@ pub fn split_among(files: &[Json], new: &Json, switch: bool) -> Vec<Map<String, 
     (0..files.len()).map(part).collect()
 }
 
+/// Renames the cluster and the user of `new`, which has one context, if their names are taken.
+fn with_free_names(files: &[Json], new: &Json) -> Json {
+    let mut renamed = new.clone();
+    for (list, key) in [("clusters", "cluster"), ("users", "user")] {
+        let pointers = [format!("/{list}/0/name"), format!("/contexts/0/context/{key}")];
+        let Some(name) = new.pointer(&pointers[0]).and_then(Json::as_str) else { continue };
+        let (mut free, mut suffix) = (Json::from(name), 1);
+        while is_taken(files, new, key, &free) {
+            suffix += 1;
+            free = format!("{name}-{suffix}").into();
+        }
+        for pointer in &pointers {
+            renamed.pointer_mut(pointer).into_iter().for_each(|it| it.clone_from(&free));
+        }
+    }
+    renamed
+}
+
+/// Returns whether an entry of `new` called `name` would redirect the context of another cluster, or
+/// replace its credentials. `key` is `cluster` or `user`.
+fn is_taken(files: &[Json], new: &Json, key: &str, name: &Json) -> bool {
+    let all = |list| files.iter().flat_map(move |file| entries(file, list));
+    let find = |list, name: Option<&Json>| all(list).find(|it| it.get("name") == name);
+    let uses_name = |context: &Json| context.pointer(&format!("/context/{key}")) == Some(name);
+    // The context of an earlier merge is renewed, even if its cluster was created again.
+    let own = find("contexts", new.pointer("/contexts/0/name")).filter(|it| uses_name(it));
+    let is_of_other_cluster = |context: &Json| {
+        let used = context.pointer("/context/cluster");
+        let differs = |cluster: &Json| {
+            ["server", "certificate-authority-data"].iter().all(|setting| {
+                cluster.pointer(&format!("/cluster/{setting}"))
+                    != new.pointer(&format!("/clusters/0/cluster/{setting}"))
+            })
+        };
+        own.is_none_or(|own| own.pointer("/context/cluster") != used)
+            && find("clusters", used).is_some_and(differs)
+    };
+    all("contexts").any(|context| uses_name(context) && is_of_other_cluster(context))
+}
+
 fn entries<'a>(config: &'a Json, list: &str) -> impl Iterator<Item = &'a Json> + use<'a> {
     config.get(list).and_then(Json::as_array).into_iter().flatten()
 }
@@ -192,24 +209,45 @@ mod tests {
 
     use super::*;
 
+    fn config(context: &str, cluster: &str, server: &str, ca: &str) -> Json {
+        let settings = json!({ "server": server, "certificate-authority-data": ca });
+        json!({
+            "clusters": [{ "name": cluster, "cluster": settings }],
+            "users": [{ "name": "home", "user": { "token": ca } }],
+            "contexts": [{ "name": context, "context": { "cluster": cluster, "user": "home" } }],
+        })
+    }
+
+    fn names(config: &Json) -> String {
+        let context = &config["contexts"][0]["context"];
+        assert_eq!(context["cluster"], config["clusters"][0]["name"]);
+        assert_eq!(context["user"], config["users"][0]["name"]);
+        format!("{} {}", context["cluster"], context["user"]).replace('"', "")
+    }
+
     #[test]
-    fn the_context_of_another_cluster_is_not_redirected() {
-        let config = |context: &str, name: &str, server: &str, ca: &str| {
-            let cluster = json!({ "server": server, "certificate-authority-data": ca });
-            json!({
-                "clusters": [{ "name": name, "cluster": cluster }],
-                "contexts": [{ "name": context, "context": { "cluster": name, "user": "home" } }],
-            })
-        };
+    fn the_entries_of_another_cluster_are_not_replaced() {
         let new = config("home", "home", "https://a", "A");
-        for (case, existing, is_merged) in [
-            ("the same cluster name", config("work", "home", "https://b", "B"), false),
-            ("the same user name", config("work", "work", "https://b", "B"), false),
-            ("a renamed context, after a move", config("mine", "home", "https://b", "A"), true),
-            ("a renamed context, with a new CA", config("mine", "home", "https://a", "B"), true),
-            ("a cluster that was created again", config("home", "home", "https://b", "B"), true),
+        for (case, existing, expected) in [
+            ("the same names", config("work", "home", "https://b", "B"), "home-2 home-2"),
+            ("the same user name", config("work", "work", "https://b", "B"), "home home-2"),
+            ("a renamed context, moved", config("mine", "home", "https://b", "A"), "home home"),
+            ("a renamed context, new CA", config("mine", "home", "https://a", "B"), "home home"),
+            ("a cluster created again", config("home", "home", "https://b", "B"), "home home"),
         ] {
-            assert_eq!(merge(&existing, &new, false).is_ok(), is_merged, "{case}");
+            let first = with_free_names(&[Json::Null, existing.clone()], &new);
+            assert_eq!(names(&first), expected, "{case}");
+            let merged = merge(&existing, &first, false).unwrap();
+            assert_eq!(with_free_names(&[merged], &new), first, "{case}, merged again");
         }
+    }
+
+    #[test]
+    fn a_context_is_found_in_another_file_than_its_cluster() {
+        let mut clusters = config("work", "home", "https://b", "B");
+        let contexts = json!({ "contexts": clusters["contexts"].take() });
+        let parts = split_among(&[contexts, clusters], &config("home", "home", "a", "A"), false);
+        assert_eq!(names(&parts[0].clone().into()), "home-2 home-2");
+        assert!(parts[1].is_empty());
     }
 }
