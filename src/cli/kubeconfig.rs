@@ -53,7 +53,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     if args.print {
         return output::write_all(to_yaml(&config.document)?.as_bytes());
     }
-    let file = args.file.as_deref().map(Path::to_string_lossy);
+    let file = args.file.as_deref().or(config.inventory_file()).map(Path::to_string_lossy);
     let file =
         file.map(|it| format!(" --kubeconfig {}", shell_words::quote(&it))).unwrap_or_default();
     let path = config.merge(args.file, args.switch)?;

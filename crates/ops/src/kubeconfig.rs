@@ -3,7 +3,7 @@
 mod files;
 mod server_name;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
@@ -45,6 +45,11 @@ pub struct Kubeconfig {
 }
 
 impl Kubeconfig {
+    /// Returns the file in the inventory variable `kubeconfig`.
+    pub fn inventory_file(&self) -> Option<&Path> {
+        self.inventory_file.as_deref()
+    }
+
     /// Merges it into `file`, or else into the file that the inventory names or those that kubectl
     /// reads, and returns the file with the credentials.
     /// `switch` makes it the current context.
