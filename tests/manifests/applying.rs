@@ -358,3 +358,25 @@ pub(super) fn a_second_run_changes_nothing(lab: &Lab) {
     get(lab, "job seed");
     assert_absent(lab, "clusterrole observers");
 }
+
+pub(super) fn a_service_account_leaves_with_its_field(lab: &Lab) {
+    let mut without = workload("Deployment", "accounts");
+    without["spec"]["replicas"] = 0.into();
+    let cases =
+        [("serviceAccountName", true), ("serviceAccountName", false), ("serviceAccount", false)];
+    for (field, is_created_by_hand) in cases {
+        let mut with = without.clone();
+        with["spec"]["template"]["spec"][field] = "default".into();
+        if is_created_by_hand {
+            create(lab, &with);
+        }
+        up_with(lab, &[with], &[], 0);
+        let objects = std::slice::from_ref(&without);
+        let plan = up_with(lab, objects, &["--check", "--diff"], 7);
+        assert_contains(&plan, "serviceAccountName: default");
+        up_with(lab, objects, &[], 0);
+        let pod = get(lab, "deployment accounts")["spec"]["template"]["spec"].to_string();
+        assert!(!pod.contains("serviceAccount"), "{pod}");
+        up_with(lab, objects, &["--check"], 0);
+    }
+}

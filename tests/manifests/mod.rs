@@ -77,6 +77,7 @@ fn edits_of_manifests_and_charts_reach_the_cluster() {
         applying::an_entry_sets_the_default_namespace(fresh()),
         applying::warnings_and_missing_namespaces_are_reported(fresh()),
         applying::ordinary_edits_succeed(fresh()),
+        applying::a_service_account_leaves_with_its_field(fresh()),
         applying::an_ingress_takes_the_host_of_its_predecessor(fresh()),
         applying::the_plan_names_what_valid_objects_would_do(fresh()),
         applying::an_edit_that_pods_do_not_see_is_announced(fresh()),

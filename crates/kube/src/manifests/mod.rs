@@ -3,6 +3,7 @@
 //! A `ConfigMap` lists the objects that were applied. Of these, only objects that k3sup-rs created
 //! are ever deleted, and never one whose deletion would destroy other data.
 
+mod account;
 pub(crate) mod applying;
 mod chart_settings;
 pub(crate) mod charts;

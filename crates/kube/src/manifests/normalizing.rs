@@ -23,10 +23,6 @@ pub(super) fn normalize(object: &mut Json) {
         "ClusterRole" if object.get("aggregationRule").is_some_and(Json::is_object) => {
             remove(object, "", "rules");
         }
-        "DaemonSet" | "Deployment" | "StatefulSet" => {
-            set_account_alias(object, "/spec/template/spec");
-        }
-        "CronJob" => set_account_alias(object, "/spec/jobTemplate/spec/template/spec"),
         "APIService" => remove_empty_bundle(object, "/spec"),
         "CustomResourceDefinition" => {
             remove_empty_bundle(object, "/spec/conversion/webhook/clientConfig");
@@ -55,22 +51,6 @@ pub(super) fn items_mut<'a>(object: &'a mut Json, pointer: &str) -> &'a mut [Jso
         .unwrap_or_default()
 }
 
-/// Sets both fields that name the account of the pod at `pointer`. The API server fills each from the
-/// other, so the account would outlast the removal of the only field that k3sup-rs owns.
-fn set_account_alias(object: &mut Json, pointer: &str) {
-    const FIELDS: [&str; 2] = ["serviceAccountName", "serviceAccount"];
-    // A custom resource may have the name of a built-in kind.
-    let is_built_in = matches!(text(object, "/apiVersion"), "apps/v1" | "batch/v1");
-    if is_built_in
-        && let Some(Json::Object(pod)) = object.pointer_mut(pointer)
-        && let Some(account) = FIELDS.iter().find_map(|it| pod.get(*it)).cloned()
-    {
-        for field in FIELDS {
-            pod.entry(field).or_insert_with(|| account.clone());
-        }
-    }
-}
-
 /// Leaves a `caBundle` that is empty, or a single line break, to the controller that injects it.
 fn remove_empty_bundle(object: &mut Json, pointer: &str) {
     if matches!(text(object, &format!("{pointer}/caBundle")), "" | "Cg==") {
@@ -90,15 +70,20 @@ pub(super) fn remove_nulls(value: &mut Json) {
     }
 }
 
+/// Returns the path of the pod's specification in an object of a built-in kind.
+pub(super) fn pod_pointer(object: &Json) -> Option<&'static str> {
+    match (text(object, "/apiVersion"), text(object, "/kind")) {
+        ("v1", "Pod") => Some("/spec"),
+        ("batch/v1", "CronJob") => Some("/spec/jobTemplate/spec/template/spec"),
+        ("apps/v1" | "batch/v1", _) => Some("/spec/template/spec"),
+        _ => None,
+    }
+}
+
 /// Removes each environment variable that a later one overrides, and returns their names.
 /// Server-side apply refuses repeated names. A variable that another refers to is left alone.
 pub(super) fn remove_overridden_variables(object: &mut Json) -> Vec<String> {
-    let pod = match (text(object, "/apiVersion"), text(object, "/kind")) {
-        ("v1", "Pod") => "/spec",
-        ("batch/v1", "CronJob") => "/spec/jobTemplate/spec/template/spec",
-        ("apps/v1" | "batch/v1", _) => "/spec/template/spec",
-        _ => return Vec::new(),
-    };
+    let Some(pod) = pod_pointer(object) else { return Vec::new() };
     let mut removed = Vec::new();
     for list in ["initContainers", "containers"] {
         for container in items_mut(object, &format!("{pod}/{list}")) {
@@ -152,22 +137,6 @@ mod tests {
         let mut object = pod(&pairs);
         assert_eq!(remove_overridden_variables(&mut object), ["A"]);
         assert_eq!(object, pod(&pairs[1..]));
-    }
-
-    #[test]
-    fn a_workload_owns_both_fields_of_its_account() {
-        let workload = |kind: &str, pod: Json| {
-            let version = if kind == "Job" { "batch/v1" } else { "apps/v1" };
-            json!({ "apiVersion": version, "kind": kind, "spec": { "template": { "spec": pod } } })
-        };
-        let one = json!({ "serviceAccountName": "web" });
-        let both = json!({ "serviceAccountName": "web", "serviceAccount": "web" });
-        // Any difference would run a Job again.
-        for (kind, expected) in [("Deployment", both), ("Job", one.clone())] {
-            let mut object = workload(kind, one.clone());
-            normalize(&mut object);
-            assert_eq!(object, workload(kind, expected));
-        }
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use serde_json::{Map, Value as Json, json};
 
 use super::display::LAST_APPLIED;
-use super::{FIELD_MANAGER, items, text};
+use super::{FIELD_MANAGER, account, items, text};
 
 const CLIENT_SIDE_APPLY: &str = "kubectl-client-side-apply";
 
@@ -14,8 +14,9 @@ const CLIENT_SIDE_APPLY: &str = "kubectl-client-side-apply";
 pub(super) fn prepared(live: &Json, desired: &Json) -> Option<Json> {
     let mut edited = live.clone();
     switch_strategy(&mut edited, desired);
+    account::take_over(&mut edited, desired);
     if let Some(entries) = edited.pointer_mut("/metadata/managedFields") {
-        *entries = take_over(items(live, "/metadata/managedFields")).into();
+        *entries = take_over(items(entries, "")).into();
     }
     (edited != *live).then_some(edited)
 }

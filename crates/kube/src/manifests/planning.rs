@@ -20,8 +20,8 @@ use super::resolving::resolve;
 use super::takeover::SharedObjects;
 use super::unchanged::is_applied;
 use super::{
-    Desired, apply_path, deleted_claims, handover, is_invalid, ownership, readers, services, text,
-    uid,
+    Desired, account, apply_path, deleted_claims, handover, is_invalid, ownership, readers,
+    services, text, uid,
 };
 use crate::client::{is_transient, retry};
 use crate::discovery::Discovery;
@@ -322,6 +322,9 @@ async fn compare<'a>(
     if live.as_ref().is_some_and(|live| ownership::prepared(live, &desired.object).is_some()) {
         let error = validate_alone(client, &path, &desired.object).await;
         needs_preparation = !is_partial(error.as_ref());
+        if let (true, Some(live), Ok((applied, _))) = (needs_preparation, &live, &mut result) {
+            account::correct_dry_run(applied, live, &desired.object);
+        }
         // The dry run has merged the manifest with fields that the preparation removes.
         if error.is_none() && result.as_ref().is_err_and(|error| error.is("Invalid")) {
             result = match Box::pin(dry_run_replacement(client, &path, &desired.object)).await {
