@@ -87,6 +87,12 @@ pub fn taints_are_refused_or_undone(cluster: &mut Cluster) {
     cluster.assert_no_call_failed("taints");
 }
 
+pub fn a_kubelet_with_pods_is_not_disabled(cluster: &mut Cluster) {
+    let (code, output) = up_with(cluster, "{disable-agent: true}", &["--yes"]);
+    assert!(code == Some(6) && output.contains("without moving the pods of"), "{output}");
+    assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
+}
+
 pub fn a_setting_that_breaks_dns_is_undone(cluster: &mut Cluster) {
     for (edit, reason) in [
         (HARMFUL[2], "would allow 1"),

@@ -16,6 +16,7 @@ use super::components;
 use super::plan::{ChangePlan, SettingChange, list};
 use crate::Run;
 use crate::hosts::host::HostRun;
+use crate::survey::components::inventory_settings;
 use crate::transaction::check_domain;
 
 const DEFAULT_PORT: &str = "6443";
@@ -30,26 +31,32 @@ pub(super) async fn check(
     let (is_k3s, is_whole) =
         (run.fleet.distribution == Distribution::K3s, run.context.options.tags.is_empty());
     let (mut listed, mut disabled) = (Vec::new(), Vec::new());
+    let workloads = applications.map_or(&[][..], |it| &it.workloads);
     for change in &plan.settings {
         let Some(flag) = change.name.strip_prefix("config.").and_then(flags::find) else {
             continue;
         };
+        let is_switched_on = new_words(change).iter().any(|word| word == "true");
         match flag.hazard {
             Some(Hazard::ServerPort) if is_k3s && is_whole => check_port(run, flag.name, change)?,
             Some(Hazard::PodDomain) if plan.nodes.contains_key("restart") => {
                 check_domain(run).await?;
             }
             Some(Hazard::NodePorts) => {
-                let workloads = applications.map_or(&[][..], |it| &it.workloads);
                 if let Some(warning) = excluded_node_ports(change, workloads) {
                     run.context.warn(warning);
                 }
             }
             Some(Hazard::DisablesListed) => listed.extend(new_words(change)),
-            Some(Hazard::Disables(name)) if new_words(change).contains(&"true".to_owned()) => {
-                disabled.push(name.to_owned());
+            Some(Hazard::Disables(name)) if is_switched_on => disabled.push(name.to_owned()),
+            Some(Hazard::StopsKubelet) if is_switched_on && is_whole => {
+                let restarting = plan.nodes.get("restart").map_or(&[][..], Vec::as_slice);
+                check_no_pods(run, flag.name, restarting, workloads)?;
             }
-            Some(Hazard::ServerPort | Hazard::PodDomain | Hazard::Disables(_)) | None => {}
+            Some(
+                Hazard::ServerPort | Hazard::PodDomain | Hazard::Disables(_) | Hazard::StopsKubelet,
+            )
+            | None => {}
         }
     }
     disabled.extend(listed.iter().cloned());
@@ -62,7 +69,6 @@ pub(super) async fn check(
     }
     let restarting = plan.nodes.get("restart").filter(|_| is_whole && run.cluster.has_kubernetes());
     if let Some(restarting) = restarting {
-        let workloads = applications.map_or(&[][..], |it| &it.workloads);
         let mut ports = workloads.iter().flat_map(|it| it.ports.keys().chain(&it.local_ports));
         let has_node_ports = ports.any(|it| it.ip().is_unspecified());
         Box::pin(arguments::check(run, restarting, has_node_ports)).await?;
@@ -116,6 +122,38 @@ fn check_port(run: &Run<'_>, key: &str, change: &SettingChange) -> Result<(), Fa
     );
     let remedy = Remedy::manual(format!("set it to {port} again")).then_again();
     Err(Refusal::new(message, remedy).nothing_changed().into())
+}
+
+/// Fails if the switch `key` would stop the kubelet of a `restarting` node on which applications run.
+fn check_no_pods(
+    run: &Run<'_>,
+    key: &str,
+    restarting: &[String],
+    workloads: &[WorkloadState],
+) -> Result<(), Failure> {
+    let has_switch = |host: &&HostRun| {
+        let value = inventory_settings(&run.context, host).and_then(|mut it| it.0.remove(key));
+        value.is_some_and(|it| it == true || it == "true")
+    };
+    let hosts = run.hosts.iter().filter(has_switch).map(HostRun::name);
+    for host in hosts.filter(|host| restarting.iter().any(|it| it == host)) {
+        let node = run.cluster.node_name(host);
+        let applications: Vec<&str> = workloads
+            .iter()
+            .filter(|it| !matches!(it.kind(), "DaemonSet" | "Service"))
+            .filter(|it| it.ready_on.iter().any(|it| it == node))
+            .map(|it| it.name.as_str())
+            .collect();
+        if !applications.is_empty() {
+            let message = format!(
+                "`{key}` would stop the kubelet of {host} without moving the pods of {}",
+                list(&applications)
+            );
+            let remedy = Remedy::manual(format!("remove `{key}` from the inventory")).then_again();
+            return Err(Refusal::new(message, remedy).nothing_changed().into());
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
