@@ -61,6 +61,10 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let written = (|| {
         let mut file =
             OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+        // The umask may have narrowed the mode. Some file systems refuse any change of it.
+        if file.metadata()?.mode() & mode != mode {
+            file.set_permissions(Permissions::from_mode(mode))?;
+        }
         file.write_all(content)?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;

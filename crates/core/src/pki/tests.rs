@@ -242,6 +242,15 @@ fn pinned_self_signed_certificate_is_trusted() {
 }
 
 #[test]
+fn the_umask_does_not_narrow_the_mode_of_a_file() {
+    use std::os::unix::fs::PermissionsExt;
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("file");
+    files::write(&path, b"one", 0o666).unwrap();
+    assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o666);
+}
+
+#[test]
 fn up_to_date_file_is_not_rewritten() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
     let directory = tempfile::tempdir().unwrap();
