@@ -187,6 +187,38 @@ fn a_rollback_to_data_without_a_quorum_is_refused_or_can_be_recovered() {
     written.assert_all_in(&pairs(&lab));
 }
 
+#[test]
+#[ignore = "slow: run `cargo xtask test`"]
+fn a_restore_that_was_cut_off_in_its_last_step_is_rolled_back_like_a_finished_one() {
+    let lab = Lab::new(1, 0);
+    lab.up(&[]);
+    let file = lab.dir.path().join("snapshot");
+    std::fs::write(&file, wait_for("a snapshot", || Store::of(&lab, &[1]).snapshot().ok()))
+        .unwrap();
+    let restore_without_the_last_step = || {
+        lab.ok(lab.args("restore", &[text(&file)]));
+        let data = lab.host_dir("server1").join("var/lib/k3sup/server");
+        let record = std::fs::read(data.join("restored.json")).unwrap();
+        let mut fence: serde_json::Value = serde_json::from_slice(&record).unwrap();
+        fence["joined"] = true.into();
+        std::fs::write(data.join("fence.json"), fence.to_string()).unwrap();
+        std::fs::remove_file(data.join("restored.json")).unwrap();
+    };
+    restore_without_the_last_step();
+    let printed = lab.ok(lab.args("restore", &["--rollback"]));
+    assert!(printed.contains("a safety snapshot of the current state is on server1"), "{printed}");
+
+    Store::of(&lab, &[1]).put("/late", "data").unwrap();
+    restore_without_the_last_step();
+    delete_old_data(&lab, "server1");
+    let refusal = lab.refused("restore", &["--rollback"], 6);
+    assert!(refusal.contains("no server still has the old data"), "{refusal}");
+    for command in refusal.split('`').filter_map(|it| it.strip_prefix("k3sup-rs ")) {
+        lab.ok(command.split(' ').chain(["--yes"]));
+    }
+    assert!(Store::of(&lab, &[1]).get("/late", false).unwrap().is_some());
+}
+
 fn delete_old_data(lab: &Lab, server: &str) {
     let entries = std::fs::read_dir(lab.host_dir(server).join("var/lib/k3sup/server/db"));
     let mut paths = entries.unwrap().map(|entry| entry.unwrap().path());

@@ -82,7 +82,9 @@ impl Execution<'_> {
             leftovers = Box::pin(super::volumes::leftovers(job, snapshot)).await;
         }
         let is_rollback = self.intent.operation == FenceOperation::Rollback;
-        let safety_snapshot = if snapshot.is_some() || (is_new && is_rollback) {
+        let steps = restore::next(self.intent, states).unwrap_or_default();
+        let removes_restored_data = steps.iter().any(|it| matches!(it, RestoreStep::BringBack(_)));
+        let safety_snapshot = if snapshot.is_some() || removes_restored_data {
             super::safety_snapshot::take(job, servers, journal).await?
         } else {
             None

@@ -45,7 +45,7 @@ async fn load(
     Ok(fences.find(|it| it.restore_id == restore.id).map(OldCluster::of_fence).unwrap_or_default())
 }
 
-/// Refuses if the cluster from before the finished `restore` could not run again.
+/// Refuses if the cluster from before `restore`, which has brought up all servers, could not run again.
 pub(super) async fn check_rollback(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -64,12 +64,21 @@ pub(super) async fn check_rollback(
         Some(name) if safety_snapshot::exists(job, servers, name).await => Some(name),
         _ => None,
     };
-    let remedy = if let Some(name) = snapshot {
+    let run_restore = |argument: &str| {
         let left_out = job.leave_out.iter().flat_map(|server| ["--leave-out", server]);
-        Remedy::run(&shell_words::join(["restore", name].into_iter().chain(left_out)))
-            .which("returns all servers to the state before the restore")
-    } else {
-        Remedy::run("snapshot ls").which("lists the snapshots that you can restore instead")
+        Remedy::run(&shell_words::join(["restore", argument].into_iter().chain(left_out)))
     };
+    let mut remedy = match snapshot {
+        Some(name) => {
+            run_restore(name).which("returns all servers to the state before the restore")
+        }
+        None => {
+            Remedy::run("snapshot ls").which("lists the snapshots that you can restore instead")
+        }
+    };
+    // No other restore starts while this one has fences.
+    if states.iter().any(|host| host.fence.is_some()) {
+        remedy = run_restore("--resume").then(remedy);
+    }
     Err(Refusal::new(format!("cannot roll back: {obstacle}"), remedy).unchanged(UNTOUCHED).into())
 }
