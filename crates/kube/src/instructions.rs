@@ -131,13 +131,7 @@ pub async fn perform(client: &Client, action: ApiAction) -> Result<ApiAnswer, Ap
             Box::pin(maintenance::evict_stale_pods(client, &request)).await?;
         }
         ApiAction::WithdrawPods(nodes) => withdrawal::withdraw_running(client, &nodes).await?,
-        ApiAction::Delete(path) => {
-            delete(client, &path).await?;
-            // The pods of a deleted Node stay in their Services until they are collected.
-            if let Some(node) = path.strip_prefix("/api/v1/nodes/") {
-                drop(withdrawal::withdraw(client, &[node.to_owned()]).await);
-            }
-        }
+        ApiAction::Delete(path) => delete(client, &path).await?,
         _ => return Err(unknown_instruction()),
     }
     Ok(ApiAnswer::Done)
@@ -167,9 +161,19 @@ async fn put(client: &Client, path: &str, object: &ApiBody) -> Result<(), ApiErr
     client.send(request).await.map(drop)
 }
 
+/// Requests the deletion of the object at `path`. The routes to the pods of a Node go with it, so this
+/// takes them out of their Services, in which they would stay for a minute.
+pub async fn start_deletion(client: &Client, path: &str) -> Result<(), ApiError> {
+    client.delete(path).await?;
+    if let Some(node) = path.strip_prefix("/api/v1/nodes/") {
+        drop(withdrawal::withdraw(client, &[node.to_owned()]).await);
+    }
+    Ok(())
+}
+
 /// Waits for the deletion, because a finalizer would otherwise delete a node that has rejoined.
 pub(crate) async fn delete(client: &Client, path: &str) -> Result<(), ApiError> {
-    retry(|| client.delete(path)).await?;
+    retry(|| start_deletion(client, path)).await?;
     let deadline = Instant::now() + FAILOVER_TIME;
     loop {
         let object = retry(|| client.find::<Json>(path)).await?;

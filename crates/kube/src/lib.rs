@@ -37,9 +37,9 @@ pub use local::{DirectConnection, LocalTransport};
 #[doc(hidden)]
 pub mod __private {
     pub use crate::conditions::check_conditions;
+    pub use crate::instructions::start_deletion;
     pub use crate::json::items;
     pub use crate::maintenance::references::required_objects;
-    pub use crate::maintenance::withdrawal::withdraw as withdraw_pods;
     pub use crate::maintenance::{
         Cordons, abandon_maintenance, end_interrupted_drains, lasting_budgets, resume_applications,
         stop_applications, vacate_lost_nodes,

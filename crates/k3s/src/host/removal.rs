@@ -12,7 +12,7 @@ use k3sup_rs_cluster::protocol::HostError;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::MemberView;
-use k3sup_rs_kube::__private::withdraw_pods;
+use k3sup_rs_kube::__private::start_deletion;
 use serde_json::Value as Json;
 
 use super::{POLL_INTERVAL, all_nodes, api_get, client, fetch_view, store, view};
@@ -43,8 +43,6 @@ async fn remove_member_and_node(node: &K3sNode, member: &str) -> Result<(), Stri
     }
     let path = format!("/api/v1/nodes/{name}");
     delete_with_retry(node, &path).await?;
-    // The routes to its pods go with the Node, but the pods stay in their Services for a minute.
-    drop(withdraw_pods(&client(node), &[name.to_owned()]).await);
     // Newer K3s releases delete this secret with the node. A reinstalled node has a different
     // password.
     let secret = format!("/api/v1/namespaces/kube-system/secrets/{name}.node-password.k3s");
@@ -94,7 +92,7 @@ async fn remove_from_store(
 /// unavailable until a new leader is elected.
 async fn delete_with_retry(node: &K3sNode, path: &str) -> Result<(), String> {
     let delete = || async {
-        client(node).delete(path).await.map(|()| true).map_err(|error| error.to_string())
+        start_deletion(&client(node), path).await.map(|()| true).map_err(|error| error.to_string())
     };
     poll_until(delete).await.map(drop)
 }

@@ -51,7 +51,7 @@ async fn mark(client: &Client, paths: &[String]) -> Result<(), ApiError> {
 }
 
 /// Withdraws the pods of `nodes` whose kubelets have stopped. Returns the paths of their status.
-pub async fn withdraw(client: &Client, nodes: &[String]) -> Result<Vec<String>, ApiError> {
+pub(crate) async fn withdraw(client: &Client, nodes: &[String]) -> Result<Vec<String>, ApiError> {
     let (pods, services) = futures::try_join!(client.list(PODS), client.list("/api/v1/services"))?;
     let paths: Vec<String> = dispensable(nodes, &pods, &services).into_iter().map(path).collect();
     mark(client, &paths).await?;
