@@ -175,7 +175,7 @@ fn objects_older_than_a_policy_come_back(lab: &Lab) {
     wait_for_images(lab, "team", &["app:1", "bare:1", "new:1"]);
     let pod = &lab.get("-n team pods -l app=new")["items"][0];
     assert_eq!(pod["spec"]["containers"][0]["resources"]["limits"]["cpu"], "1");
-    assert_has(&restore(lab, "team --overwrite"), &["nothing to do"]);
+    assert_has(&restore(lab, "team --overwrite"), &["nothing to do", "name an older snapshot"]);
 }
 
 fn unfinished_rollouts_keep_their_pods(lab: &Lab) {

@@ -255,7 +255,12 @@ fn the_verification_of_a_drain_deletes_the_test_objects_of_killed_runs(cluster: 
     cluster.kubectl(&format!("create deployment {name} --image=none --replicas=0"));
     cluster.kubectl(&format!("label service,deployment k3sup-rs-probe-0 {label}"));
     cluster.kubectl("run k3sup-rs-probe-1 --image=none --restart=Never -l app.kubernetes.io/managed-by=k3sup-rs '--overrides={\"spec\":{\"nodeSelector\":{\"no\":\"node\"}}}'");
+    // An interrupted `doctor` leaves such a pod, which has no controller.
+    let on_agent =
+        r#"'--overrides={"spec":{"nodeName":"agent1","terminationGracePeriodSeconds":1}}'"#;
+    cluster.kubectl(&format!("run network --image={IMAGE} -l k3sup-rs/network-test=server {on_agent} --command -- httpd -f"));
     expect(cluster, &format!("{REBOOT} --yes"), 0, "");
+    cluster.kubectl("delete pod network --wait=false");
     assert!(
         !cluster.kubectl("get pods,services,deployments -A -o name").contains("k3sup-rs-probe")
     );

@@ -89,7 +89,7 @@ fn a_manifest_provides_the_network_with_cni_none() {
     settings::an_image_comes_from_a_mirror_with_a_password(&cluster);
     health::doctor_finds_stale_dns_and_dead_extensions(&cluster);
     harm::doctor_names_a_workload_without_a_node(&mut cluster);
-    assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
+    harm::a_kubelet_with_pods_is_not_disabled(&mut cluster);
     harm::a_setting_that_breaks_dns_is_undone(&mut cluster);
     exhaustive(&mut cluster, rotation::pods_and_dns_outlive_a_ca_rotation);
     if std::env::var_os("K3SUP_TEST_EXHAUSTIVE").is_some() {
@@ -248,7 +248,12 @@ fn reboots(cluster: &mut Cluster) {
 
 fn upgrades(cluster: &mut Cluster) {
     let programs = kubernetes::programs(VERSION);
-    cluster.ok("upgrade", &["--to", programs.to_str().unwrap(), "--yes"]);
+    let upgrade = ["--to", programs.to_str().unwrap(), "--yes"];
+    let edit = format!("kubernetes_version={VERSION} kubernetes_bin_dir={}", programs.display());
+    let (_, before) = cluster.run("up", &["-e", &edit, "--check"]);
+    cluster.ok("upgrade", &[&upgrade[..], &["--limit", "server1"]].concat());
+    let (_, between) = cluster.run("up", &["-e", &edit, "--check"]);
+    cluster.ok("upgrade", &upgrade);
     let (code, output) = cluster.run("up", &["--yes"]);
     // Later scenarios need the new version in the inventory, even if an assertion fails.
     let common = &mut cluster.fleet.common;
@@ -258,6 +263,8 @@ fn upgrades(cluster: &mut Cluster) {
     assert_eq!(cluster.kubectl(KUBELET_VERSIONS), [VERSION; 4].join(" "));
     assert!(cluster.ok("snapshot", &["list"]).contains("pre-upgrade"));
     assert!(code != Some(0) && output.contains("downgrades are not supported"), "{output}");
+    assert!(before.contains("keep the version"), "{before}");
+    assert!(between.contains("`k3sup-rs upgrade") && !between.contains("keep the"), "{between}");
 }
 
 fn doctor_predicts_what_a_power_cut_does(cluster: &Cluster) {
