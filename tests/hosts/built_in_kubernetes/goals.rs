@@ -59,6 +59,7 @@ pub fn run_deployment_scenarios(cluster: &mut Cluster) {
         a_wrong_probe_fails_every_run_until_it_is_accepted(cluster),
         a_corrected_image_replaces_the_pod_of_a_stateful_set(cluster),
         a_failure_ends_with_its_exemption_or_its_manifest(cluster),
+        a_removed_field_that_no_dry_run_shows_starts_a_rollout(cluster),
         a_port_that_no_longer_matches_its_service_fails(cluster),
         a_workload_keeps_its_namespace_until_it_serves_in_the_next(cluster),
         a_worker_that_shares_a_service_fails_until_the_selector_is_narrowed(cluster),
@@ -291,6 +292,30 @@ fn a_failure_ends_with_its_exemption_or_its_manifest(cluster: &mut Cluster) {
     let objects = [db, workload("Deployment", "later", lose_image)];
     let output = up(cluster, &objects, &["-e", "manifests_no_wait=default/later"], 0);
     assert_has(&output, "(not Deployment default/later).");
+}
+
+fn a_removed_field_that_no_dry_run_shows_starts_a_rollout(cluster: &mut Cluster) {
+    // The pod serves only with the account `reader`, or with a host name of its own.
+    let with = |name: &str, field: Option<&str>| {
+        workload("Deployment", name, |it| {
+            let script =
+                "[ $ACCOUNT = reader -o $HOSTNAME = reader ] && httpd -f -p 8080 -h / || sleep 999";
+            let account = json!({ "fieldRef": { "fieldPath": "spec.serviceAccountName" } });
+            container(it)["command"][2] = json!(script);
+            container(it)["env"] = json!([{ "name": "ACCOUNT", "valueFrom": account }]);
+            if let Some(field) = field {
+                it["template"]["spec"][field] = json!("reader");
+            }
+        })
+    };
+    let reader =
+        json!({ "apiVersion": "v1", "kind": "ServiceAccount", "metadata": { "name": "reader" } });
+    up(cluster, &[reader.clone(), with("account", Some("serviceAccountName"))], &[], 0);
+    apply(cluster, &[with("by-hand", Some("hostname"))]);
+    let objects = [reader, with("account", None), with("by-hand", None)];
+    let output = up(cluster, &objects, &IMPATIENT, 2);
+    assert_has(&output, "`manifests_no_wait: [default/account, default/by-hand]`");
+    cluster.kubectl("delete deployment by-hand");
 }
 
 fn a_port_that_no_longer_matches_its_service_fails(cluster: &mut Cluster) {

@@ -174,8 +174,11 @@ async fn changes_specification(
     desired: &Desired<'_>,
 ) -> bool {
     let is_same = |(next, _): (Json, _)| next.get("spec") == live.get("spec");
-    !is_applied(&desired.object, live)
-        && !dry_run(client, path, &desired.object).await.is_ok_and(is_same)
+    let object = &desired.object;
+    if ownership::hides_edit(live, object) && needs_preparation(client, path, live, object).await {
+        return true;
+    }
+    !is_applied(object, live) && !dry_run(client, path, object).await.is_ok_and(is_same)
 }
 
 /// Returns the objects and releases of `set` that can have a rollout, as `Kind namespace/name`.
@@ -323,6 +326,12 @@ impl Applier<'_> {
     }
 }
 
+/// Returns whether the edits of [`ownership::prepared`] are due.
+async fn needs_preparation(client: &Client, path: &str, live: &Json, desired: &Json) -> bool {
+    ownership::prepared(live, desired).is_some()
+        && !is_partial(validate_alone(client, path, desired).await.as_ref())
+}
+
 /// Stores the edits of [`ownership::prepared`].
 async fn prepare(
     client: &Client,
@@ -330,9 +339,7 @@ async fn prepare(
     live: &Json,
     desired: &Desired<'_>,
 ) -> Result<(), ApiError> {
-    if ownership::prepared(live, &desired.object).is_none()
-        || is_partial(validate_alone(client, path, &desired.object).await.as_ref())
-    {
+    if !needs_preparation(client, path, live, &desired.object).await {
         return Ok(());
     }
     let update_path = format!("{path}?fieldManager={FIELD_MANAGER}");
