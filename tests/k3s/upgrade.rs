@@ -173,6 +173,10 @@ fn air_gap_images_reach_all_nodes_before_the_first_restart() {
     lab.add_vars(&format!("    k3s_airgap_images: {}\n", archive.display()));
     lab.up(&[]);
     let new_images = write_image_archive(&archive, b"new images");
+    let given = format!("k3s_airgap_images={}", archive.display());
+    let next = release(&lab, NEXT, false);
+    let printed = lab.refused("upgrade", &["--to", &next, "-e", &given, "--check"], 7);
+    assert!(!printed.contains("-e k3s_airgap_images=FILE"), "{printed}");
     // The run ends at the first server.
     let broken = release(&lab, NEXT, true);
     let printed = lab.refused("upgrade", &["--to", &broken, "-e", "k3s_start_timeout=3"], 2);

@@ -50,6 +50,13 @@ impl Inventory {
         Ok(self)
     }
 
+    /// Returns whether `name` is an extra variable. `extra` lacks those that have been normalized.
+    #[doc(hidden)]
+    pub fn has_extra(&self, name: &str) -> bool {
+        let is_given = self.origin.as_ref().is_some_and(|it| it.sources.extra.contains_key(name));
+        is_given || self.extra.contains_key(name)
+    }
+
     /// Sets an extra variable, as if it had been given on the command line.
     pub fn set_extra(&mut self, name: &str, value: impl Into<serde_json::Value>) {
         let mut extra = self.extra.as_ref().clone();

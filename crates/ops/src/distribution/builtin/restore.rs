@@ -143,7 +143,7 @@ impl RestoreSteps for Builtin {
         has_snapshot: bool,
     ) -> Result<(), Failure> {
         // Only then does a restore change the version of Kubernetes.
-        if execution.job.inventory.extra.contains_key("kubernetes_version") {
+        if execution.job.inventory.has_extra("kubernetes_version") {
             execution.validate_installation(None).await?;
         }
         if has_snapshot {

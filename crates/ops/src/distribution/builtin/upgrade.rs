@@ -64,7 +64,7 @@ impl Upgrade for Builtin {
         installed: Option<&str>,
     ) -> Option<String> {
         // The inventory may lag behind an upgrade.
-        let kept = installed.filter(|_| !inventory.extra.contains_key("kubernetes_version"));
+        let kept = installed.filter(|_| !inventory.has_extra("kubernetes_version"));
         kept.map(str::to_owned).or_else(|| kubernetes::version(inventory))
     }
 

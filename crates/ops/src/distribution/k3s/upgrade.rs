@@ -95,8 +95,7 @@ impl Upgrade for K3s {
 
 /// Returns whether the inventory has air-gap images that the command line does not replace.
 fn has_stale_airgap_images(inventory: &Inventory) -> bool {
-    let is_given = |name: &&str| inventory.extra.contains_key(*name);
-    if ["k3s_airgap_images", "k3s_bin_dir"].iter().any(is_given) {
+    if ["k3s_airgap_images", "k3s_bin_dir"].iter().any(|name| inventory.has_extra(name)) {
         return false;
     }
     let has_archive = |directory: &str| {
