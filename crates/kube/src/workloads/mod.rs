@@ -30,13 +30,18 @@ pub(crate) const WARNINGS: &str = "/api/v1/events?fieldSelector=type%3DWarning";
 /// The age up to which a rejected pod shows that the next one would be rejected too.
 const REJECTION_MEMORY: Duration = Duration::from_secs(20);
 
-/// Returns the workload of `pod` as `Kind namespace/name`, if a controller keeps it running.
+/// Returns the workload of `pod` as `Kind namespace/name`, if a controller keeps it running. A static
+/// pod, whose controller is its Node, is a workload of its own.
 pub(crate) fn name_of(pod: &Pod) -> Option<String> {
     let runs_to_completion = matches!(pod.spec.restart_policy.as_str(), "Never" | "OnFailure");
     let owner = pod.metadata.controller().filter(|_| !runs_to_completion)?;
     let hash = pod.metadata.labels.get("pod-template-hash").filter(|_| owner.kind == "ReplicaSet");
     let deployment = hash.and_then(|hash| owner.name.strip_suffix(&format!("-{hash}")));
-    let (kind, name) = deployment.map_or((&*owner.kind, &*owner.name), |it| ("Deployment", it));
+    let (kind, name) = match (&*owner.kind, deployment) {
+        (_, Some(name)) => ("Deployment", name),
+        ("Node", None) => ("Pod", &*pod.metadata.name),
+        (kind, None) => (kind, &*owner.name),
+    };
     Some(format!("{kind} {}/{name}", pod.metadata.namespace))
 }
 
@@ -217,6 +222,11 @@ mod tests {
             all.iter().map(ToString::to_string).collect::<Vec<_>>(),
             ["Cluster shop/db has 1 of 1 pods ready", "Deployment shop/web has 2 of 3 pods ready"]
         );
+    }
+
+    #[test]
+    fn a_static_pod_is_not_named_after_its_node() {
+        assert_eq!(name_of(&pod("edge-a", "a", Some("Node"))).unwrap(), "Pod shop/edge-a");
     }
 
     #[test]
