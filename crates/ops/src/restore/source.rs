@@ -323,9 +323,9 @@ fn not_found<'a>(
     on_servers: impl Iterator<Item = &'a SnapshotView>,
 ) -> Failure {
     let searched_locations = if has_bucket {
-        "it is not a local file, on any server, or in S3"
+        "it is not a local file, in the snapshot directory of any server, or in S3"
     } else {
-        "it is not a local file or on any server"
+        "it is not a local file or in the snapshot directory of any server"
     };
     let failure =
         bad_input(format!("there is no snapshot {requested_name}: {searched_locations}{s3_note}"));
