@@ -22,9 +22,9 @@ Examples:
   k3sup-rs kubeconfig -i inventory.yaml --switch   merge and switch to the new context
   k3sup-rs kubeconfig -i inventory.yaml --print    print without merging
 
-An existing context gets the new address, CA and credentials. The file keeps its other entries, its
-mode, owner and links, but not its comments. The previous contents are backed up next to it, readable
-only by you.")]
+An existing context gets the new address, CA and credentials. The file keeps its other entries,
+its mode, owner and links, but not its comments. The previous contents are backed up next to it,
+readable only by you.")]
 pub struct Args {
     /// Cluster options
     #[command(flatten)]
