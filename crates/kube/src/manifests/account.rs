@@ -13,7 +13,7 @@ const ALIAS: &str = "serviceAccount";
 
 /// Returns the path of the pod's specification if `live` would keep an account that k3sup-rs has set, and
 /// that `desired` no longer has.
-pub(super) fn outdated(live: &Json, desired: &Json) -> Option<&'static str> {
+fn outdated(live: &Json, desired: &Json) -> Option<&'static str> {
     // The account of these kinds is immutable.
     let pod = pod_pointer(desired).filter(|_| !matches!(text(desired, "/kind"), "Job" | "Pod"))?;
     let [name, alias] = [NAME, ALIAS].map(|field| text(desired, &format!("{pod}/{field}")));

@@ -9,7 +9,8 @@ use serde_json::Value as Json;
 use super::charts::{self, Installation};
 use super::consequences::has_ready_daemon;
 use super::ledger::{Entry, Ledger};
-use super::planning::{dry_run, is_partial, unknown_kind, validate_alone};
+use super::planning::unknown_kind;
+use super::prediction::{Preparation, changes_specification};
 use super::pruning::{StaleObject, stale_objects};
 use super::readers::Readings;
 use super::rejections::predecessor_remedy;
@@ -152,7 +153,7 @@ async fn record<'a>(
         let has_daemons = found.as_ref().is_some_and(|(_, live)| has_ready_daemon(live));
         let is_edited = match found {
             Some((_, live)) if object.has_detached_release(&live) => true,
-            Some((path, live)) => changes_specification(client, &path, &live, object).await,
+            Some((path, live)) => changes_specification(client, &path, &live, &object.object).await,
             None => !ledger.has_started(object),
         };
         if is_edited {
@@ -164,21 +165,6 @@ async fn record<'a>(
     }
     rollouts::begin(client, pending).await?;
     Ok((desired, ledger))
-}
-
-/// Returns whether applying `desired` may change more than the metadata of `live`.
-async fn changes_specification(
-    client: &Client,
-    path: &str,
-    live: &Json,
-    desired: &Desired<'_>,
-) -> bool {
-    let is_same = |(next, _): (Json, _)| next.get("spec") == live.get("spec");
-    let object = &desired.object;
-    if ownership::hides_edit(live, object) && needs_preparation(client, path, live, object).await {
-        return true;
-    }
-    !is_applied(object, live) && !dry_run(client, path, object).await.is_ok_and(is_same)
 }
 
 /// Returns the objects and releases of `set` that can have a rollout, as `Kind namespace/name`.
@@ -326,12 +312,6 @@ impl Applier<'_> {
     }
 }
 
-/// Returns whether the edits of [`ownership::prepared`] are due.
-async fn needs_preparation(client: &Client, path: &str, live: &Json, desired: &Json) -> bool {
-    ownership::prepared(live, desired).is_some()
-        && !is_partial(validate_alone(client, path, desired).await.as_ref())
-}
-
 /// Stores the edits of [`ownership::prepared`].
 async fn prepare(
     client: &Client,
@@ -339,7 +319,7 @@ async fn prepare(
     live: &Json,
     desired: &Desired<'_>,
 ) -> Result<(), ApiError> {
-    if !needs_preparation(client, path, live, &desired.object).await {
+    if Preparation::find(client, path, live, &desired.object).await.is_none() {
         return Ok(());
     }
     let update_path = format!("{path}?fieldManager={FIELD_MANAGER}");

@@ -21,6 +21,7 @@ mod normalizing;
 mod ownership;
 mod parsing;
 mod planning;
+mod prediction;
 pub(crate) mod pruning;
 mod quotas;
 mod readers;

@@ -70,12 +70,12 @@ pub(super) fn remove_nulls(value: &mut Json) {
     }
 }
 
-/// Returns the path of the pod's specification in an object of a built-in kind.
+/// Returns the path of the pod's specification in an object of a built-in kind. Only there is it
+/// certain what the fields mean, and so safe to edit them.
 pub(super) fn pod_pointer(object: &Json) -> Option<&'static str> {
     match (text(object, "/apiVersion"), text(object, "/kind")) {
         ("v1", "Pod") => Some("/spec"),
-        ("batch/v1", "CronJob") => Some("/spec/jobTemplate/spec/template/spec"),
-        ("apps/v1" | "batch/v1", _) => Some("/spec/template/spec"),
+        ("apps/v1" | "batch/v1", _) => Some(super::references::template_pointer(object)),
         _ => None,
     }
 }

@@ -110,17 +110,8 @@ pub(super) fn replaced_manifest(live: &Json, desired: &Json) -> Option<Json> {
     (!is_subset(&manifest, desired)).then_some(manifest)
 }
 
-/// Returns whether the specification of `live` loses a field once it is [`prepared`], which a dry run
-/// cannot show.
-pub(super) fn hides_edit(live: &Json, desired: &Json) -> bool {
-    let loses_field = |old: Json| {
-        old.get("spec").zip(desired.get("spec")).is_some_and(|(old, new)| !is_subset(old, new))
-    };
-    account::outdated(live, desired).is_some()
-        || replaced_manifest(live, desired).is_some_and(loses_field)
-}
-
-fn is_subset(part: &Json, whole: &Json) -> bool {
+/// Returns whether `whole` has all the fields of `part`, with the same values.
+pub(super) fn is_subset(part: &Json, whole: &Json) -> bool {
     match part {
         Json::Null => true,
         Json::Object(fields) => fields

@@ -13,16 +13,13 @@ use super::consequences::{self, Changes, Edit};
 use super::display::{comparable, sides};
 use super::ledger::{self, Ledger};
 use super::listing::prefetch;
+use super::prediction::{DryRun, Preparation, dry_run, predict};
 use super::pruning::{StaleObject, stale_objects};
 use super::rejections::{Rejection, predecessor_remedy};
 use super::releases::Releases;
 use super::resolving::resolve;
 use super::takeover::SharedObjects;
-use super::unchanged::is_applied;
-use super::{
-    Desired, account, apply_path, deleted_claims, handover, is_invalid, ownership, readers,
-    services, text, uid,
-};
+use super::{Desired, deleted_claims, handover, is_invalid, readers, services, text, uid};
 use crate::client::{is_transient, retry};
 use crate::discovery::Discovery;
 use crate::{Client, escape};
@@ -45,11 +42,10 @@ struct Comparison<'a> {
     path: String,
     live: Option<Json>,
     /// The object and the warnings that the dry run returned.
-    result: Result<(Json, Vec<String>), ApiError>,
+    result: DryRun,
     /// The reason why the dry run has failed, if that lies in the live object.
     rejection: Option<Rejection>,
-    /// Whether the edits of [`ownership::prepared`] are due.
-    needs_preparation: bool,
+    preparation: Option<Preparation>,
     lacks_namespace: bool,
 }
 
@@ -223,9 +219,7 @@ impl Comparison<'_> {
         is_checked: bool,
     ) -> Option<ObjectChange> {
         let (desired, live) = (self.desired, self.live.as_ref());
-        let replaced = live
-            .filter(|_| self.needs_preparation)
-            .and_then(|live| ownership::replaced_manifest(live, &desired.object));
+        let replaced = self.preparation.as_ref().and_then(|it| it.replaced.as_ref());
         let kind = match (live, &self.result) {
             (_, Err(error)) if is_checked && (is_invalid(error) || self.rejection.is_some()) => {
                 let remedy = match &self.rejection {
@@ -241,7 +235,7 @@ impl Comparison<'_> {
                     && !desired.has_detached_release(live)
                     && (live == applied || comparable(live) == comparable(applied)) =>
             {
-                if ledger.has(desired) && !self.needs_preparation {
+                if ledger.has(desired) && self.preparation.is_none() {
                     return None;
                 }
                 ObjectChangeKind::Record
@@ -254,8 +248,7 @@ impl Comparison<'_> {
             Ok((applied, _)) if live.is_some() && replaced.is_none() => applied,
             _ => &desired.object,
         };
-        let (before, after) =
-            sides(replaced.as_ref().or(live), Some(after), ledger.is_secret(desired));
+        let (before, after) = sides(replaced.or(live), Some(after), ledger.is_secret(desired));
         Some(ObjectChange { object: desired.name.to_string(), kind, before, after })
     }
 
@@ -294,7 +287,7 @@ async fn compare<'a>(
     path: Option<String>,
     listed: Option<Json>,
 ) -> Result<Comparison<'a>, ApiError> {
-    let (mut needs_preparation, mut lacks_namespace) = (false, false);
+    let mut lacks_namespace = false;
     let Some(path) = path else {
         let (path, result) = (String::new(), Err(unknown_kind(desired)));
         return Ok(Comparison {
@@ -303,15 +296,12 @@ async fn compare<'a>(
             live: None,
             result,
             rejection: None,
-            needs_preparation,
+            preparation: None,
             lacks_namespace,
         });
     };
     let live = if listed.is_some() { listed } else { client.find(&path).await? };
-    let mut result = match &live {
-        Some(live) if is_applied(&desired.object, live) => Ok((live.clone(), Vec::new())),
-        _ => dry_run(client, &path, &desired.object).await,
-    };
+    let (mut result, preparation) = predict(client, &path, live.as_ref(), &desired.object).await;
     if result.as_ref().is_err_and(|error| error.is("NotFound"))
         && !desired.name.namespace.is_empty()
     {
@@ -319,21 +309,16 @@ async fn compare<'a>(
         lacks_namespace = client.find::<Json>(&namespace).await?.is_none();
         result = error_in_other_namespace(client, desired, &path).await.map_or(result, Err);
     }
-    if live.as_ref().is_some_and(|live| ownership::prepared(live, &desired.object).is_some()) {
-        let error = validate_alone(client, &path, &desired.object).await;
-        needs_preparation = !is_partial(error.as_ref());
-        if let (true, Some(live), Ok((applied, _))) = (needs_preparation, &live, &mut result) {
-            account::correct_dry_run(applied, live, &desired.object);
-        }
-        // The dry run has merged the manifest with fields that the preparation removes.
-        if error.is_none() && result.as_ref().is_err_and(|error| error.is("Invalid")) {
-            result = match Box::pin(dry_run_replacement(client, &path, &desired.object)).await {
-                Ok(()) => Ok((desired.object.clone(), Vec::new())),
-                Err(error) if error.is("Invalid") => result,
-                Err(error) if is_transient(&error) => return Err(error),
-                Err(denial) => Err(denial),
-            };
-        }
+    // The dry run has merged the manifest with fields that the preparation removes.
+    if preparation.as_ref().is_some_and(|it| it.is_valid_alone)
+        && result.as_ref().is_err_and(|error| error.is("Invalid"))
+    {
+        result = match Box::pin(dry_run_replacement(client, &path, &desired.object)).await {
+            Ok(()) => Ok((desired.object.clone(), Vec::new())),
+            Err(error) if error.is("Invalid") => result,
+            Err(error) if is_transient(&error) => return Err(error),
+            Err(denial) => Err(denial),
+        };
     }
     let rejection = match (&live, &result) {
         (Some(live), Err(error)) => {
@@ -341,7 +326,7 @@ async fn compare<'a>(
         }
         _ => None,
     };
-    Ok(Comparison { desired, path, live, result, rejection, needs_preparation, lacks_namespace })
+    Ok(Comparison { desired, path, live, result, rejection, preparation, lacks_namespace })
 }
 
 /// Tries `object` in the place of the live one, without any of that one's fields. If this is invalid too, the edit
@@ -359,28 +344,6 @@ async fn dry_run_replacement(client: &Client, path: &str, object: &Json) -> Resu
         client.write(ApiVerb::Update, &format!("{path}?dryRun=All"), &object).await.map(drop)
     })
     .await
-}
-
-pub(super) async fn dry_run(
-    client: &Client,
-    path: &str,
-    object: &Json,
-) -> Result<(Json, Vec<String>), ApiError> {
-    client.apply(&format!("{}&dryRun=All", apply_path(path)), object).await
-}
-
-/// Returns the reason why `object` would be invalid if nothing existed at `path`. The API server
-/// validates a new object before it finds that the name is taken.
-pub(super) async fn validate_alone(client: &Client, path: &str, object: &Json) -> Option<ApiError> {
-    let (collection, _) = path.rsplit_once('/')?;
-    let result = client.write(ApiVerb::Create, &format!("{collection}?dryRun=All"), object).await;
-    result.err().filter(is_invalid)
-}
-
-/// Returns whether the result of [`validate_alone`] shows a manifest that only adds fields to an
-/// object. It must not take over the other fields.
-pub(super) fn is_partial(error: Option<&ApiError>) -> bool {
-    error.is_some_and(|error| error.message.contains("Required value"))
 }
 
 /// Validates an object whose namespace does not exist yet, by trying it in one that always does.

@@ -11,7 +11,7 @@ use serde::Deserialize as _;
 use serde_json::Value as Json;
 
 use super::consequences::Edit;
-use super::planning::dry_run;
+use super::prediction::dry_run;
 use super::unchanged::is_applied;
 use super::{Desired, charts, items, text};
 use crate::discovery::{ObjectName, object_path};

@@ -69,8 +69,15 @@ pub(super) fn backends(ingress: &Json) -> impl Iterator<Item = &Json> {
 
 /// Returns the specification of the pods that `workload` creates.
 pub fn pod_spec(workload: &Json) -> Option<&Json> {
-    let spec = workload.pointer("/spec/jobTemplate").unwrap_or(workload);
-    spec.pointer("/spec/template/spec")
+    workload.pointer(template_pointer(workload))
+}
+
+/// Returns the path of [`pod_spec`].
+pub(super) fn template_pointer(workload: &Json) -> &'static str {
+    match workload.pointer("/spec/jobTemplate") {
+        Some(_) => "/spec/jobTemplate/spec/template/spec",
+        None => "/spec/template/spec",
+    }
 }
 
 /// Returns a pod that refers to `object`, unless it has ended or its UID is among the `leaving`.

@@ -5,7 +5,7 @@ use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::__private::Remedy;
 use serde_json::Value as Json;
 
-use super::planning::{dry_run, validate_alone};
+use super::prediction::{dry_run, validate_alone};
 use super::pruning::StaleObject;
 use super::{Desired, items, text};
 use crate::Client;
