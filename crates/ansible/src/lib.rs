@@ -18,6 +18,7 @@ pub mod template;
 /// Items for the other crates of k3sup-rs. They may change in any release.
 #[doc(hidden)]
 pub mod __private {
+    pub use crate::inventory::edit::has_extra;
     pub use crate::inventory::k3s_ansible::{
         GIVEN_NODE_NAME, can_name_node, has_two_names, is_named_by_hostname,
     };

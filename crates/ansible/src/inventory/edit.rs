@@ -6,6 +6,12 @@ use super::connection::Connection;
 use super::model::Inventory;
 use crate::template::Var;
 
+/// Returns whether `name` is an extra variable. [`Inventory::extra`] lacks those that have been normalized.
+pub fn has_extra(inventory: &Inventory, name: &str) -> bool {
+    let is_given = inventory.origin.as_ref().is_some_and(|it| it.sources.extra.contains_key(name));
+    is_given || inventory.extra.contains_key(name)
+}
+
 impl Inventory {
     /// Returns the inventory without the host `name`.
     #[must_use]
@@ -48,13 +54,6 @@ impl Inventory {
             host.vars.set("ansible_ssh_host", Var::Plain(address.into()));
         }
         Ok(self)
-    }
-
-    /// Returns whether `name` is an extra variable. `extra` lacks those that have been normalized.
-    #[doc(hidden)]
-    pub fn has_extra(&self, name: &str) -> bool {
-        let is_given = self.origin.as_ref().is_some_and(|it| it.sources.extra.contains_key(name));
-        is_given || self.extra.contains_key(name)
     }
 
     /// Sets an extra variable, as if it had been given on the command line.

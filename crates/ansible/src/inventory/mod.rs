@@ -11,7 +11,7 @@
 
 mod check;
 mod connection;
-mod edit;
+pub(crate) mod edit;
 mod extra;
 mod ini;
 pub(crate) mod k3s_ansible;

@@ -5,6 +5,7 @@
 //! has moved to such a directory.
 
 use async_trait::async_trait;
+use k3sup_rs_ansible::__private::has_extra;
 use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::{ApiAction, Change, CommandSpec, Read};
@@ -143,7 +144,7 @@ impl RestoreSteps for Builtin {
         has_snapshot: bool,
     ) -> Result<(), Failure> {
         // Only then does a restore change the version of Kubernetes.
-        if execution.job.inventory.has_extra("kubernetes_version") {
+        if has_extra(&execution.job.inventory, "kubernetes_version") {
             execution.validate_installation(None).await?;
         }
         if has_snapshot {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use async_trait::async_trait;
+use k3sup_rs_ansible::__private::has_extra;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_builtin::__private::current_release_path;
@@ -64,7 +65,7 @@ impl Upgrade for Builtin {
         installed: Option<&str>,
     ) -> Option<String> {
         // The inventory may lag behind an upgrade.
-        let kept = installed.filter(|_| !inventory.has_extra("kubernetes_version"));
+        let kept = installed.filter(|_| !has_extra(inventory, "kubernetes_version"));
         kept.map(str::to_owned).or_else(|| kubernetes::version(inventory))
     }
 
@@ -142,4 +143,27 @@ fn select_binary(inventory: &mut Inventory, to: &str) -> Result<String, Failure>
     let path = path.to_str().ok_or_else(|| bad_input(format!("{to}: the path is not UTF-8")))?;
     inventory.set_extra("upgrade_to", path);
     Ok(version)
+}
+
+#[cfg(test)]
+mod tests {
+    use k3sup_rs_ansible::inventory::InventoryRequest;
+
+    use super::*;
+
+    #[test]
+    fn only_the_command_line_changes_the_version_in_a_restore() {
+        let name = "inventory.yaml".to_owned();
+        let text = "servers: {hosts: {server1: }, vars: {kubernetes_version: v1.33.4}}";
+        // The loader adds the missing `v`.
+        for (arguments, expected) in
+            [(&[][..], "v1.34.3"), (&["kubernetes_version=1.33.5"], "v1.33.5")]
+        {
+            let (sources, texts) = (vec![name.clone()], [(name.clone(), text.to_owned())].into());
+            let request = InventoryRequest { sources, texts, ..InventoryRequest::default() };
+            let inventory = Inventory::read_with_arguments(request, arguments).unwrap();
+            let release = Builtin.release_after_restore(&inventory, Some("v1.34.3"));
+            assert_eq!(release.as_deref(), Some(expected));
+        }
+    }
 }

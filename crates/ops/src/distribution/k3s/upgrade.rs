@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use async_trait::async_trait;
+use k3sup_rs_ansible::__private::has_extra;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::{Engine, TemplateError, Var};
 use k3sup_rs_cluster::layout::Layout;
@@ -95,7 +96,7 @@ impl Upgrade for K3s {
 
 /// Returns whether the inventory has air-gap images that the command line does not replace.
 fn has_stale_airgap_images(inventory: &Inventory) -> bool {
-    if ["k3s_airgap_images", "k3s_bin_dir"].iter().any(|name| inventory.has_extra(name)) {
+    if ["k3s_airgap_images", "k3s_bin_dir"].iter().any(|name| has_extra(inventory, name)) {
         return false;
     }
     let has_archive = |directory: &str| {
