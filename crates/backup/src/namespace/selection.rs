@@ -315,6 +315,12 @@ fn reason_to_leave_out(
         "Pod" => POD_CONTROLLERS.contains(&controller.kind.as_str()),
         "ControllerRevision" => !controller.kind.is_empty(),
         "ReplicaSet" => controller.group() == "apps",
+        // The API server's own Service.
+        "Service" | "Endpoints" | "EndpointSlice"
+            if source.namespace == "default" && source.name == "kubernetes" =>
+        {
+            true
+        }
         "Job" if controller.group() == "batch" && controller.kind == "CronJob" => {
             return Some("an earlier run of a CronJob");
         }

@@ -155,6 +155,15 @@ fn a_removed_version_moves_to_its_successor_with_the_same_meaning() {
 }
 
 #[test]
+fn the_service_of_the_api_server_is_left_out() {
+    let mut service = object("v1", "Service", "kubernetes", json!({}));
+    service["metadata"]["namespace"] = json!("default");
+    let stored = contents(&[object("v1", "Namespace", "default", json!({})), service]);
+    let scope = Scope { namespace: "default".to_owned(), ..Scope::default() };
+    assert_eq!(select(&stored, &scope).shortfall(), Some("has nothing to restore in default"));
+}
+
+#[test]
 fn a_namespace_that_is_empty_or_in_transition_is_recognised() {
     let selected = |objects: &[Json]| select(&contents(objects), &scope());
     let generated = object("v1", "ConfigMap", "kube-root-ca.crt", json!({}));
