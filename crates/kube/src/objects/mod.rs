@@ -384,6 +384,13 @@ pub(crate) struct ContainerStatus {
     pub(crate) last_state: ContainerState,
 }
 
+impl ContainerStatus {
+    fn failure(&self) -> Option<&StateReason> {
+        let ordinary = ["ContainerCreating", "PodInitializing", "Completed", "Unknown"];
+        self.state.stopped().filter(|it| !ordinary.contains(&it.reason.as_str()))
+    }
+}
+
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ContainerState {
@@ -445,9 +452,13 @@ impl Pod {
 
     /// Returns the state of a container that has crashed or cannot start.
     pub(crate) fn failure(&self) -> Option<&StateReason> {
-        let ordinary = ["ContainerCreating", "PodInitializing", "Completed", "Unknown"];
-        let mut states = self.containers().filter_map(|container| container.state.stopped());
-        states.find(|it| !ordinary.contains(&it.reason.as_str()))
+        self.containers().find_map(ContainerStatus::failure)
+    }
+
+    /// Returns the name of the container of [`Self::failure`], if the pod has others too.
+    pub(crate) fn failed_container(&self) -> Option<&str> {
+        self.containers().nth(1)?;
+        self.containers().find(|it| it.failure().is_some()).map(|it| it.name.as_str())
     }
 
     /// Returns whether Services send traffic to the pod.

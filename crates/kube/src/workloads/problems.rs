@@ -59,7 +59,9 @@ pub(crate) fn explain(pod: &Pod, nodes: &[NodeState], events: &[Event]) -> (Work
         return (Starting, "a pod is terminating".to_owned());
     }
     if let Some(state) = pod.failure() {
-        return (Application, describe(&state.reason, &state.message));
+        let place = pod.failed_container().map(|it| format!(" in the container {it}"));
+        let reason = format!("{}{}", state.reason, place.unwrap_or_default());
+        return (Application, describe(&reason, &state.message));
     }
     if let Some(gates) = pod.unmet_gates() {
         return (Starting, describe("a pod has not passed its readiness gates", gates));
@@ -113,6 +115,16 @@ mod tests {
         let conditions = json!([{ "type": "Initialized", "status": "False" }]);
         let status = json!({ "phase": "Pending", "conditions": conditions, "initContainerStatuses": containers });
         assert!(explain(&parse(json!({ "status": status })), &[], &[]).1.ends_with("wait-db"));
+    }
+
+    #[test]
+    fn the_failed_one_of_several_containers_is_named() {
+        let status = json!({
+            "initContainerStatuses": [{ "name": "migrate", "state": { "terminated": { "reason": "Error" } } }],
+            "containerStatuses": [{ "name": "web", "state": { "waiting": { "reason": "PodInitializing" } } }],
+        });
+        let (_, text) = explain(&parse(json!({ "status": status })), &[], &[]);
+        assert_eq!(text, "Error in the container migrate");
     }
 
     #[test]
