@@ -70,6 +70,13 @@ pub async fn answer(client: &Client, query: ApiQuery) -> Result<ReadResult, ApiE
             let names = Box::pin(heartbeats::serving_silent(client, nodes)).await?;
             return Ok(ReadResult::Names(Some(names)));
         }
+        ApiQuery::ReadyMovablePods(node) => {
+            let pods = maintenance::planning::movable_pods(client, &node, "").await?;
+            let ready = pods.iter().filter(|pod| pod.is_ready());
+            return Ok(ReadResult::Names(Some(
+                ready.map(|it| it.metadata.qualified_name()).collect(),
+            )));
+        }
         ApiQuery::SandboxFailures => {
             return Ok(ReadResult::Names(pod_probe::sandbox_failures(client).await));
         }

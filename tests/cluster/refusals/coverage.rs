@@ -85,10 +85,7 @@ const OTHERS: &[(&str, &[Reason])] = &[
     ("ops/src/volume/restore.rs", &[FollowedIn("one_claim_is_restored")]),
     ("runner/src/envelope/agent_settings.rs", &[NeedsPods]),
     ("runner/src/envelope/components.rs", &[NeedsPods; 2]),
-    (
-        "runner/src/envelope/hazards.rs",
-        &[NeedsK3s, FollowedIn("a_kubelet_with_pods_is_not_disabled")],
-    ),
+    ("runner/src/envelope/hazards.rs", &[NeedsK3s]),
     (
         "runner/src/envelope/hazards/addons.rs",
         &[FollowedIn("the_advice_for_a_disabled_manifest_keeps_its_objects"); 2],
@@ -103,7 +100,10 @@ const OTHERS: &[(&str, &[Reason])] = &[
             NeedsPods,
         ],
     ),
-    ("runner/src/envelope/hazards/kubelet.rs", &[NeedsPods]),
+    (
+        "runner/src/envelope/hazards/kubelet.rs",
+        &[NeedsPods, FollowedIn("a_kubelet_with_pods_is_not_disabled")],
+    ),
     ("runner/src/envelope/identify.rs", &[NeedsAnotherCluster; 3]),
     ("runner/src/envelope/lost_data.rs", &[NeedsK3s]),
     ("runner/src/phases/bootstrap.rs", &[FollowedIn("run_all_advice")]),

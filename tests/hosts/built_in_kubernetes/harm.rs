@@ -89,7 +89,7 @@ pub fn taints_are_refused_or_undone(cluster: &mut Cluster) {
 
 pub fn a_kubelet_with_pods_is_not_disabled(cluster: &mut Cluster) {
     let (code, output) = up_with(cluster, "{disable-agent: true}", &["--yes"]);
-    assert!(code == Some(6) && output.contains("without moving the pods of"), "{output}");
+    assert!(code == Some(6) && output.contains("without moving the pods "), "{output}");
     assert!(cluster.ok("up", &["--yes"]).contains("nothing to change"));
 }
 

@@ -144,6 +144,9 @@ pub enum ApiQuery {
     /// accept connections: [`super::ReadResult::Names`].
     #[doc(hidden)]
     ServingSilentNodes(Vec<String>),
+    /// The ready pods on this Node that a drain would move: [`super::ReadResult::Names`].
+    #[doc(hidden)]
+    ReadyMovablePods(String),
 }
 
 /// A change to the cluster's objects.

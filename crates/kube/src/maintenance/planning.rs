@@ -49,7 +49,7 @@ pub(super) async fn pods_on(
 }
 
 /// Returns those of [`pods_on`] that can run elsewhere.
-pub(super) async fn movable_pods(
+pub(crate) async fn movable_pods(
     client: &Client,
     node: &str,
     selector: &str,

@@ -16,7 +16,6 @@ use super::components;
 use super::plan::{ChangePlan, SettingChange, list};
 use crate::Run;
 use crate::hosts::host::HostRun;
-use crate::survey::components::inventory_settings;
 use crate::transaction::check_domain;
 
 const DEFAULT_PORT: &str = "6443";
@@ -49,14 +48,7 @@ pub(super) async fn check(
             }
             Some(Hazard::DisablesListed) => listed.extend(new_words(change)),
             Some(Hazard::Disables(name)) if is_switched_on => disabled.push(name.to_owned()),
-            Some(Hazard::StopsKubelet) if is_switched_on && is_whole => {
-                let restarting = plan.nodes.get("restart").map_or(&[][..], Vec::as_slice);
-                check_no_pods(run, flag.name, restarting, workloads)?;
-            }
-            Some(
-                Hazard::ServerPort | Hazard::PodDomain | Hazard::Disables(_) | Hazard::StopsKubelet,
-            )
-            | None => {}
+            Some(Hazard::ServerPort | Hazard::PodDomain | Hazard::Disables(_)) | None => {}
         }
     }
     disabled.extend(listed.iter().cloned());
@@ -122,38 +114,6 @@ fn check_port(run: &Run<'_>, key: &str, change: &SettingChange) -> Result<(), Fa
     );
     let remedy = Remedy::manual(format!("set it to {port} again")).then_again();
     Err(Refusal::new(message, remedy).nothing_changed().into())
-}
-
-/// Fails if the switch `key` would stop the kubelet of a `restarting` node on which applications run.
-fn check_no_pods(
-    run: &Run<'_>,
-    key: &str,
-    restarting: &[String],
-    workloads: &[WorkloadState],
-) -> Result<(), Failure> {
-    let has_switch = |host: &&HostRun| {
-        let value = inventory_settings(&run.context, host).and_then(|mut it| it.0.remove(key));
-        value.is_some_and(|it| it == true || it == "true")
-    };
-    let hosts = run.hosts.iter().filter(has_switch).map(HostRun::name);
-    for host in hosts.filter(|host| restarting.iter().any(|it| it == host)) {
-        let node = run.cluster.node_name(host);
-        let applications: Vec<&str> = workloads
-            .iter()
-            .filter(|it| !matches!(it.kind(), "DaemonSet" | "Service"))
-            .filter(|it| it.ready_on.iter().any(|it| it == node))
-            .map(|it| it.name.as_str())
-            .collect();
-        if !applications.is_empty() {
-            let message = format!(
-                "`{key}` would stop the kubelet of {host} without moving the pods of {}",
-                list(&applications)
-            );
-            let remedy = Remedy::manual(format!("remove `{key}` from the inventory")).then_again();
-            return Err(Refusal::new(message, remedy).nothing_changed().into());
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

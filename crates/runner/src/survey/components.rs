@@ -19,10 +19,10 @@ pub(crate) fn inventory_settings(
     serde_json::from_str(&eval_host_var(&context.engine, &host.fleet.vars, both)?).ok()
 }
 
-/// Returns whether the inventory variable `files` gives the host a file in a directory of this `name`.
-pub(crate) fn has_file_in(context: &RunContext<'_>, host: &HostRun, name: &str) -> bool {
+/// Returns the paths that the inventory variable `files` writes on the host, separated by spaces.
+pub(crate) fn file_destinations(context: &RunContext<'_>, host: &HostRun) -> String {
     let paths = "files | default([], true) | map(attribute='dest') | join(' ')";
-    eval_host_var(&context.engine, &host.fleet.vars, paths).is_some_and(|it| it.contains(name))
+    eval_host_var(&context.engine, &host.fleet.vars, paths).unwrap_or_default()
 }
 
 /// Returns the settings of the host's kubelet. It has none if they cannot be evaluated.

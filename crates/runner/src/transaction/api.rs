@@ -46,7 +46,7 @@ pub(super) fn servers(run: &Run<'_>) -> Vec<(usize, KubernetesApi)> {
     servers
 }
 
-async fn read(run: &mut Run<'_>, query: ApiQuery) -> Result<ReadResult, ApiError> {
+pub(crate) async fn read(run: &mut Run<'_>, query: ApiQuery) -> Result<ReadResult, ApiError> {
     let mut reason = NO_SERVER.to_owned();
     for (index, api) in servers(run) {
         let Some(host) = run.hosts.get_mut(index) else { continue };

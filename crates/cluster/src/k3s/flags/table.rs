@@ -105,8 +105,6 @@ pub enum Hazard {
     DisablesListed,
     /// The switch removes the packaged component of this name.
     Disables(&'static str),
-    /// The node's pods are left without a kubelet, and are not moved.
-    StopsKubelet,
 }
 
 /// A flag of K3s, which is also a key of its configuration file.
@@ -313,7 +311,7 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     server("disable-apiserver", Switch).per_node(),
     server("disable-controller-manager", Switch).per_node(),
     server("disable-etcd", Switch).per_node(),
-    server("disable-agent", Switch).hazard(Hazard::StopsKubelet),
+    server("disable-agent", Switch),
     server("embedded-registry", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
     server("supervisor-metrics", Switch).cluster_wide().for_agents(SWITCH_OF_K3S),
     server("secrets-encryption", Switch).cluster_wide(),

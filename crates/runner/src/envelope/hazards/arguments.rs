@@ -18,7 +18,7 @@ use super::super::forecast::{overrides_path, settings};
 use super::kubelet;
 use crate::hosts::host::HostRun;
 use crate::phases::repair::gets_release;
-use crate::survey::components::{KUBELET, has_file_in, inventory_settings};
+use crate::survey::components::{KUBELET, file_destinations, inventory_settings};
 use crate::{NodeLocation, Run, RunContext};
 
 const PROXY: &str = "kube-proxy-arg";
@@ -127,6 +127,7 @@ pub(super) async fn check(
     restarting: &[String],
     has_node_ports: bool,
 ) -> Result<(), Failure> {
+    kubelet::refuse_stranded_pods(run, restarting).await?;
     let nodes = node_changes(run, restarting).await;
     for (key, setting, hazard) in HAZARDS {
         let is_changed = |node: &&NodeChange| {
@@ -151,10 +152,10 @@ pub(super) async fn check(
             continue;
         };
         let [before, after] = node.component(KUBELET);
-        let has_file_in = |directory| has_file_in(&run.context, host, directory);
+        let files = file_destinations(&run.context, host);
         let defaults = kubelet::Defaults {
             is_k3s: run.fleet.distribution == Distribution::K3s,
-            are_certain: !["kubelet.conf.d", "config.yaml.d"].into_iter().any(has_file_in)
+            are_certain: !["kubelet.conf.d", "config.yaml.d"].iter().any(|it| files.contains(it))
                 && ["config", "config-dir"].iter().all(|it| after.value(it).is_none()),
         };
         let name = run.cluster.node_name(&node.name);

@@ -1,13 +1,15 @@
-//! Refuses the restart of a kubelet that would end its running pods, for its new limits or its Node's labels.
+//! Refuses the restart of a kubelet that would end its running pods, for its new limits or its Node's labels,
+//! and the restart of a node that would lose its kubelet.
 
 use std::collections::BTreeSet;
 
 use k3sup_rs_cluster::__private::{ComponentSettings, KubeletRestart, PodRejection};
-use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery};
+use k3sup_rs_cluster::protocol::{ApiAnswer, ApiQuery, ReadResult};
 use k3sup_rs_core::__private::{Refusal, Remedy};
 use k3sup_rs_core::error::Failure;
 
 use crate::Run;
+use crate::envelope::plan::list;
 use crate::transaction::api;
 
 const MAX_PODS: &str = "max-pods";
@@ -126,6 +128,30 @@ pub(in crate::envelope) async fn refuse_rejections(
         .or(Remedy::again_with("--keep-changes").to("end those pods"))
         .nothing_changed()
         .into())
+}
+
+/// Fails if one of the `restarting` nodes loses its kubelet while pods run on it, because nothing would move them.
+/// A node that has lost it earlier has no ready pods.
+pub(super) async fn refuse_stranded_pods(
+    run: &mut Run<'_>,
+    restarting: &[String],
+) -> Result<(), Failure> {
+    for host in restarting {
+        if run.cluster.has_kubelet(host) {
+            continue;
+        }
+        let query = ApiQuery::ReadyMovablePods(run.cluster.node_name(host).to_owned());
+        let Ok(ReadResult::Names(Some(pods))) = api::read(run, query).await else { continue };
+        if !pods.is_empty() {
+            let message = format!(
+                "`disable-agent` would stop the kubelet of {host} without moving the pods {}",
+                list(&pods)
+            );
+            let remedy = Remedy::manual("remove `disable-agent` from the inventory").then_again();
+            return Err(Refusal::new(message, remedy).nothing_changed().into());
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
