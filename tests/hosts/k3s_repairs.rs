@@ -5,6 +5,7 @@ use std::process::Stdio;
 use serde_json::json;
 
 use crate::built_in_kubernetes::cluster::{Cluster, HOSTS, WEB, application};
+use crate::built_in_kubernetes::harm::a_kubelet_with_pods_is_not_disabled;
 use crate::k3s;
 use crate::support::wait_for;
 
@@ -18,6 +19,7 @@ fn manual_real_k3s_servers_return_to_service() {
     crate::scenarios![
         a_rejected_kubelet_file_is_rolled_back(cluster),
         the_kubelets_files_leave_with_their_arguments(cluster),
+        a_kubelet_with_pods_is_not_disabled(cluster),
         a_server_that_a_killed_run_has_restarted_is_verified(cluster),
         the_pods_of_a_stopped_server_leave_their_services_with_its_node(cluster),
     ];
@@ -44,6 +46,14 @@ fn a_rejected_kubelet_file_is_rolled_back(cluster: &mut Cluster) {
     let (code, output) =
         cluster.run("up", &["--yes", "-e", &json!({ "files": [drop_in] }).to_string()]);
     assert!(code == Some(2) && output.contains("It was rolled back"), "{output}");
+    assert!(!output.contains("20-cli-config-dir"), "{output}");
+    cluster.ok("up", &["--yes"]);
+
+    let edit = "cd /etc/rancher/k3s; mkdir -p config.yaml.d; \
+                echo 'kubelet-arg+: [config=/etc/kubelet.yaml]' >config.yaml.d/mine.yaml";
+    cluster.fleet.on("server2", edit);
+    let (code, output) = cluster.run("restart", &["server2", "--yes"]);
+    assert!(code == Some(2) && output.contains("It is ready again"), "{output}");
     cluster.ok("up", &["--yes"]);
 }
 
@@ -61,6 +71,9 @@ fn the_kubelets_files_leave_with_their_arguments(cluster: &mut Cluster) {
     cluster.ok("up", &up);
     let pods = "get node server1 -o jsonpath={.status.capacity.pods}";
     cluster.wait_for_output(pods, "60");
+    cluster.fleet.on("server1", "rm /etc/kubelet.d/pods.conf");
+    cluster.ok("restart", &["server1", "--yes"]);
+    cluster.wait_for_output(pods, "50");
     cluster.fleet.common = original;
     cluster.ok("up", &up);
     cluster.wait_for_output(pods, "110");

@@ -107,10 +107,15 @@ fn a_copy_of_the_kubelets_file_leaves_with_its_argument_but_an_original_stays() 
     // K3s has made this copy at its start.
     std::fs::create_dir_all(&drop_ins).unwrap();
     std::fs::copy(&outside, &copy).unwrap();
+    lab.operate_ok(&["restart"]);
+    assert!(!copy.exists() && drop_ins.with_file_name("10-cli-config.conf.previous").exists());
+    std::fs::copy(&outside, &copy).unwrap();
     lab.up(&[]);
     assert!(!copy.exists());
 
     std::fs::copy(&outside, &copy).unwrap();
+    let output = shown(&lab.operate(&["restart"]));
+    assert!(copy.exists() && output.contains("has no `config`"), "{output}");
     up_with(&copy);
     lab.up(&[]);
     assert!(copy.exists());

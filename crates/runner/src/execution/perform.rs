@@ -1,6 +1,7 @@
 //! Plans a job on its target host and executes the plan.
 
 mod attempts;
+mod kubelet_copies;
 mod outcome;
 mod prediction;
 mod time_limits;
@@ -15,6 +16,7 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_ssh::RemoteError;
 
+pub(crate) use self::kubelet_copies::KubeletCopies;
 use self::outcome::outcome_from_results;
 pub(crate) use self::together::send_together;
 use super::job::{ItemConditions, ItemOutcome, ItemStage, Job, JobItem};
@@ -181,8 +183,8 @@ impl ItemRunner<'_, '_> {
         }
     }
 
-    /// Sends `changes` after those that record their notifications and the files that they replace.
-    /// Also returns the number of these preceding changes.
+    /// Sends `changes` after those that record their notifications, save the files that they replace, and
+    /// prepare a start of K3s. Also returns the number of these preceding changes.
     async fn send(
         &mut self,
         changes: Vec<Change>,
@@ -193,6 +195,10 @@ impl ItemRunner<'_, '_> {
         let mut request = pending::mark_pending(context, host, user, notify, was_in_flight).await?;
         let saving = Box::pin(previous_files::save_before(context, host, user, notify, &changes));
         request.extend(saving.await?);
+        let precedes_start = self.step.task.module.name == "reboot"
+            || notify.iter().any(|it| it == previous_files::RESTART);
+        let moving = kubelet_copies::move_aside(context, host, user, &changes, precedes_start);
+        request.extend(Box::pin(moving).await?);
         let offset = request.len();
         request.extend(changes);
         let outcome = Box::pin(change_with_progress(context, host, user, request)).await?;

@@ -24,6 +24,7 @@ use super::run_files::HostRunFiles;
 use crate::context::RunContext;
 use crate::event::HostRecap;
 use crate::execution::job::Job;
+use crate::execution::perform::KubeletCopies;
 use crate::execution::play_setup::LOCALHOST;
 use crate::phases::repair::previous_files::PreviousFiles;
 use crate::variables::host_facts::GatheredFacts;
@@ -87,6 +88,8 @@ pub(crate) struct HostRun {
     pub(crate) run_files: HostRunFiles,
     /// The files that a rollback would restore, if the run may roll the node back.
     pub(crate) previous_files: Option<PreviousFiles>,
+    /// K3s's copies of the kubelet's configuration.
+    pub(crate) kubelet_copies: KubeletCopies,
     /// The name and the message of the last task that has failed.
     pub(crate) last_failure: Option<(String, String)>,
     /// The read that tells why the host's node is not ready.
@@ -177,6 +180,7 @@ impl HostRun {
             lock_login: None,
             run_files: HostRunFiles::default(),
             previous_files: None,
+            kubelet_copies: KubeletCopies::default(),
             last_failure: None,
             ready_read: None,
             gathered: GatheredFacts::default(),

@@ -144,14 +144,6 @@ pub(super) fn undo_drop_ins() -> Json {
     ])
 }
 
-pub(super) fn remove_kubelet_copies() -> Json {
-    json!([{
-        "name": "Remove K3s's copies of the kubelet's configuration",
-        "file": { "path": "{{ item }}", "state": "absent" },
-        "loop": "{{ k3sup_kubelet_copies }}",
-    }])
-}
-
 pub(super) fn discard_previous_files() -> Json {
     json!([{
         "name": "Delete the previous files",

@@ -13,7 +13,6 @@ use super::stage::StepFailure;
 use super::{adapter, judge, keep_remedy, rollout, steps};
 use crate::execution::job::ItemOutcome;
 use crate::hosts::host::HostRun;
-use crate::phases::repair::kubelet_copies;
 
 /// The result of the steps of one host.
 type Steps = Result<(), StepFailure>;
@@ -126,7 +125,6 @@ impl Driver<'_, '_, '_> {
 
     /// Restarts a node whose drop-ins are undone, returns it to service, and describes the result.
     async fn resume_without_edits(&mut self, node: &Node) -> Result<String, Failure> {
-        self.remove_kubelet_copies(node.index).await?;
         if let Err(failure) = self.restart_with_previous_files(node.index).await? {
             return Ok(format!(
                 "The rollback failed too, at the step \"{}\"; run `k3sup-rs doctor`",
@@ -257,28 +255,8 @@ impl Driver<'_, '_, '_> {
         self.perform_file(index, "rollback-files.yml", json!({})).await
     }
 
-    /// Deletes the disposable [`kubelet_copies`], and returns whether the node has copies of any kind.
-    /// It stops such a node first, because a K3s that is starting with the rejected settings would
-    /// write them again. The restart that follows shows whether this has worked.
-    async fn remove_kubelet_copies(&mut self, index: usize) -> Result<bool, Failure> {
-        let run = &mut *self.stage.run;
-        let Some(host) = run.hosts.get_mut(index) else { return Ok(false) };
-        let Some(location) = run.cluster.locations.get(host.name()) else { return Ok(false) };
-        let copies = kubelet_copies::of(&run.context, host, &location.layout);
-        if copies.is_empty() {
-            return Ok(false);
-        }
-        let paths = copies.into_iter().filter(|it| it.is_disposable).map(|it| it.path);
-        host.set_var("k3sup_kubelet_copies", Var::Plain(paths.collect()));
-        drop(self.perform(index, [steps::stop(), steps::remove_kubelet_copies()]).await?);
-        Ok(true)
-    }
-
     /// Restarts a node whose files are restored, returns it to service, and discards the copies.
     async fn resume_with_previous_files(&mut self, index: usize) -> Result<Steps, Failure> {
-        if self.remove_kubelet_copies(index).await? {
-            drop(self.restore_files(index).await?);
-        }
         if let Err(failure) = self.restart_with_previous_files(index).await? {
             return Ok(Err(failure));
         }

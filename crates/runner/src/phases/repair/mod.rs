@@ -3,7 +3,6 @@
 //! This happens when that play starts, because the plays before it may take long or stop nodes.
 
 mod decision;
-pub(crate) mod kubelet_copies;
 pub(crate) mod previous_files;
 pub(crate) mod process;
 

@@ -10,7 +10,6 @@ use k3sup_rs_ssh::RemoteError;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::kubelet_copies::{self, KubeletCopy};
 use crate::context::RunContext;
 use crate::execution::pending;
 use crate::hosts::host::HostRun;
@@ -252,50 +251,15 @@ pub(crate) async fn save_before(
             host.pending_handlers.insert(RESTART.to_owned());
             pending::clear_markers(context, host).await?;
         } else if requests_restart && previous.lacks(path) {
-            saving.extend(save_file(context, host, user, &mut previous, path).await?);
+            let read = Read::Path { path: path.clone(), follow: false, hash: true };
+            if !host.host_state.has(&read) {
+                host.read(context, user, vec![read.clone()]).await?;
+            }
+            let observed = host.host_state.peek(&read);
+            saving.extend(observed.and_then(|it| previous.save(path, it)).unwrap_or_default());
         }
-    }
-    if requests_restart && !previous.is_empty() {
-        saving.extend(save_kubelet_copies(context, host, user, &mut previous).await?);
     }
     previous.attach_to(host);
-    Ok(saving)
-}
-
-async fn save_file(
-    context: &RunContext<'_>,
-    host: &mut HostRun,
-    user: Option<&str>,
-    previous: &mut PreviousFiles,
-    path: &str,
-) -> Result<Vec<Change>, RemoteError> {
-    let read = Read::Path { path: path.to_owned(), follow: false, hash: true };
-    if !host.host_state.has(&read) {
-        host.read(context, user, vec![read.clone()]).await?;
-    }
-    let observed = host.host_state.peek(&read);
-    Ok(observed.and_then(|it| previous.save(path, it)).unwrap_or_default())
-}
-
-/// Adds the [`kubelet_copies`], which the coming restart writes. It deletes the disposable ones, so
-/// that the node has only those that its new or its restored settings name.
-async fn save_kubelet_copies(
-    context: &RunContext<'_>,
-    host: &mut HostRun,
-    user: Option<&str>,
-    previous: &mut PreviousFiles,
-) -> Result<Vec<Change>, RemoteError> {
-    let mut copies = kubelet_copies::of(context, host, &previous.layout);
-    copies.retain(|copy| previous.lacks(&copy.path));
-    let mut saving = Vec::new();
-    for KubeletCopy { path, is_disposable } in copies {
-        if is_disposable {
-            saving.push(Change::Remove { path: path.clone() });
-            saving.extend(previous.save(&path, &ReadResult::Path(None)).unwrap_or_default());
-        } else {
-            saving.extend(save_file(context, host, user, previous, &path).await?);
-        }
-    }
     Ok(saving)
 }
 
