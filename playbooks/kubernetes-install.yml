@@ -1,4 +1,5 @@
 # Puts the programs of `kubernetes_source` and the packages that pods need on the host. This disturbs no running node.
+# `k3sup_keeps_settings` says that the run writes no settings, so the node starts with those that it has.
 
 - name: Create the binary directory
   import_tasks: bin-directory.yml
@@ -105,25 +106,31 @@
 # With `--version`, a program parses its flags and exits. The release of an upgrade may have dropped a flag.
 - name: Check the arguments of the programs
   k3sup_query:
-    argv: "{{ ['/bin/sh', '-c', k3sup_probe, k3sup_program] + k3sup_flags + ['--version'] }}"
+    argv: "{{ ['/bin/sh', '-c', k3sup_probe, k3sup_program, k3sup_advice] + k3sup_flags + ['--version'] }}"
   vars:
     k3sup_program: "{{ kubernetes_node.releases_dir }}/{{ kubernetes_source.version }}/{{ item }}"
+    k3sup_wanted: "{{ [(config | default({}, true))[item ~ '-arg'] | default([])] | flatten | map('string') | list }}"
+    # The record is searched as text, because it may be damaged. An earlier release has none.
+    k3sup_installed: >-
+      {{ k3sup_started_with.content | default('') | b64decode(encoding='latin-1')
+      | regex_findall('"--' ~ item ~ '-arg",("(?:[^"\\\x00-\x1f]|\\["\\nrt])*")') | map('from_json') | list }}
+    k3sup_arguments: "{{ k3sup_installed if k3sup_keeps_settings is defined and k3sup_started_with.content is defined else k3sup_wanted }}"
     # The node also accepts `name`, `name+=value` and `name-=value`.
     k3sup_flags: >-
-      {{ [config[item ~ '-arg']] | flatten | map('regex_replace', '^([^=]*)$', '\1=true')
-      | map('regex_replace', '^-*([^=]*?)[+-]*=', '--\1=') | list }}
-    # The record is searched as text, so that a damaged one only causes this check.
-    k3sup_new_arguments: >-
-      {{ [config[item ~ '-arg']] | flatten | map('string') | map('to_json') | map('regex_replace', '^', '"--' ~ item ~ '-arg",')
-      | reject('in', k3sup_started_with.content | default('') | b64decode(encoding='latin-1')) | list }}
+      {{ k3sup_arguments | map('regex_replace', '^([^=]*)$', '\1=true') | map('regex_replace', '^-*([^=]*?)[+-]*=', '--\1=') | list }}
+    k3sup_advice: >-
+      {{ '`upgrade` writes no settings, so correct it and run `k3sup-rs up --limit ' ~ inventory_hostname ~ '` while that host has `kubernetes_version: '
+      ~ kubernetes_source.current ~ '` and any `kubernetes_bin_dir` of that release; then upgrade again'
+      if k3sup_keeps_settings is defined else 'correct it' }}
     # With --check, the release may not be on the host yet.
     k3sup_probe: |
       [ -x "$0" ] || exit 0
+      advice=$1; shift
       output=$("$0" "$@" 2>&1) && exit
       printf '%s\n' "$output" | grep -E '^(Error|E[0-9])' >&2
-      echo "correct ${0##*/}-arg in the variable config; no node was reconfigured or restarted" >&2
+      echo "${0##*/}-arg in the variable config is not valid for this release; $advice; no node was reconfigured or restarted" >&2
       exit 1
   loop: "{{ kubernetes_source.programs | map(attribute='name') | list }}"
   when:
-    - config is defined and item ~ '-arg' in config
-    - kubernetes_source.version != kubernetes_source.current or k3sup_new_arguments | length > 0
+    - k3sup_arguments | length > 0
+    - kubernetes_source.version != kubernetes_source.current or k3sup_arguments | difference(k3sup_installed) | length > 0

@@ -18,6 +18,7 @@
             fail_msg: "{{ inventory_hostname }} does not run Kubernetes yet: `k3sup-rs up` installs it"
         - name: Install the programs
           import_tasks: kubernetes-install.yml
+          vars: {k3sup_keeps_settings: true}
         - name: Copy the images
           import_tasks: kubernetes-images.yml
   handlers:

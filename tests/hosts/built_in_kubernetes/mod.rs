@@ -251,9 +251,11 @@ fn upgrades(cluster: &mut Cluster) {
     let upgrade = ["--to", programs.to_str().unwrap(), "--yes"];
     let edit = format!("kubernetes_version={VERSION} kubernetes_bin_dir={}", programs.display());
     let (_, before) = cluster.run("up", &["-e", &edit, "--check"]);
+    a_dropped_flag_is_removed_before_the_upgrade(cluster, &upgrade);
     cluster.ok("upgrade", &[&upgrade[..], &["--limit", "server1"]].concat());
     let (_, between) = cluster.run("up", &["-e", &edit, "--check"]);
-    cluster.ok("upgrade", &upgrade);
+    let (_, outdated) = cluster.run("up", &["--check"]);
+    cluster.ok("upgrade", &["-e", &edit, "--yes"]);
     let (code, output) = cluster.run("up", &["--yes"]);
     // Later scenarios need the new version in the inventory, even if an assertion fails.
     let common = &mut cluster.fleet.common;
@@ -263,8 +265,22 @@ fn upgrades(cluster: &mut Cluster) {
     assert_eq!(cluster.kubectl(KUBELET_VERSIONS), [VERSION; 4].join(" "));
     assert!(cluster.ok("snapshot", &["list"]).contains("pre-upgrade"));
     assert!(code != Some(0) && output.contains("downgrades are not supported"), "{output}");
+    assert!(outdated.contains("upgrades the remaining nodes"), "{outdated}");
+    assert!(!output.contains("upgrades the remaining nodes"), "{output}");
     assert!(before.contains("keep the version"), "{before}");
     assert!(between.contains("`k3sup-rs upgrade") && !between.contains("keep the"), "{between}");
+}
+
+/// The inventory has lost the flag already, but the node would start with it.
+fn a_dropped_flag_is_removed_before_the_upgrade(cluster: &mut Cluster, upgrade: &[&str]) {
+    let (flag, up) = ("{kubelet-arg: [register-schedulable=true]}", ["--yes", "--limit", "agent1"]);
+    let (code, output) = harm::up_with(cluster, flag, &up);
+    assert_eq!(code, Some(0), "{output}");
+    let (code, output) = cluster.run("upgrade", upgrade);
+    let advice = format!("` while that host has `kubernetes_version: {OLDER_VERSION}`");
+    assert!(code == Some(2) && output.contains(&advice), "{output}");
+    assert!(output.contains("run `k3sup-rs up --limit agent1"), "{output}");
+    cluster.ok("up", &up);
 }
 
 fn doctor_predicts_what_a_power_cut_does(cluster: &Cluster) {

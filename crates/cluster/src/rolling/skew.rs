@@ -170,7 +170,11 @@ impl SkewChecker<'_> {
         let newest = self.steps.iter().max_by_key(|step| step.current);
         let newest = newest.and_then(|step| step.source.now.as_deref());
         let Some((distribution, newest)) = self.distribution.zip(newest) else { return undo };
-        select_version(distribution, newest).to(&format!("keep {newest}")).or(undo)
+        let mut keep = select_version(distribution, newest);
+        if self.steps.iter().filter_map(|step| step.source.now.as_deref()).any(|it| it != newest) {
+            keep = keep.then(Remedy::run("upgrade").which("upgrades the remaining nodes"));
+        }
+        keep.to(&format!("keep {newest}")).or(undo)
     }
 
     /// Checks that API servers stay within one minor version of each other, even during the rolling
