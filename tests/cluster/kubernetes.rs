@@ -107,12 +107,17 @@ fn a_running_store_becomes_a_control_plane_that_the_inventory_owns() {
     manifests_follow_the_inventory(&lab);
     a_wrong_argument_is_refused_or_rolled_back(&lab);
     a_damaged_copy_of_the_running_release_replaces_nothing(&lab);
+    the_advice_for_a_deleted_binding_restores_it(&lab);
     lab.operate_ok(&["certificate", "rotate"]);
     assert_eq!(kubectl(&lab, "get secret login -o jsonpath={.data.password}"), "aHVudGVyMg==");
     let refusal = lab.refused("up", &["-e", "kubernetes_version="], 5);
     let hint = format!("only `k3sup-rs reset -i {}` removes Kubernetes", lab.inventory_path());
     assert!(refusal.contains(&hint), "{refusal}");
     upgrade_refuses_an_api_in_use(&lab);
+    let restore = ["latest", "-e", "kubernetes_version=1.34.99"];
+    let output = lab.refused("restore", &restore, 5);
+    assert!(output.contains(&format!("has the programs of {OLDER_VERSION}")), "{output}");
+    assert!(kubectl(&lab, "get --raw /version").contains(VERSION), "no node was stopped");
 }
 
 fn manifests_follow_the_inventory(lab: &Lab) {
@@ -162,6 +167,18 @@ fn a_wrong_argument_is_refused_or_rolled_back(lab: &Lab) {
     }
     assert!(!std::path::Path::new(&policy).exists());
     assert!(lab.up(&[]).contains("nothing to change"));
+}
+
+/// The scheduler keeps renewing its Lease without this binding.
+fn the_advice_for_a_deleted_binding_restores_it(lab: &Lab) {
+    kubectl(lab, "delete clusterrolebinding system:kube-scheduler");
+    let status = wait_for("the fault", || {
+        let status = crate::support::shown(&lab.run(["status", "-i", lab.inventory_path()]));
+        status.contains("may not do their work: kube-scheduler").then_some(status)
+    });
+    let advice = status.split("k3sup-rs ").find(|it| it.starts_with("restart")).expect(&status);
+    lab.ok(advice.split(['`', '\n']).next().unwrap().split(' ').chain(["--yes"]));
+    lab.ok(["status", "-i", lab.inventory_path()]);
 }
 
 fn a_damaged_copy_of_the_running_release_replaces_nothing(lab: &Lab) {

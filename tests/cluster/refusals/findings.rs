@@ -16,8 +16,6 @@ enum Coverage {
     NeedsBalancers,
     /// It needs a firewall or a route of the user's, which the table of faults does not set up.
     NeedsNetwork,
-    /// It needs a K3s whose API server or controllers fail alone. The built-in node reports those itself.
-    NeedsK3s,
     /// It needs months, or a long history of the cluster.
     NeedsTime,
     /// It needs a Secret that was written past the encryption, or a snapshot or backup that fails.
@@ -29,8 +27,8 @@ enum Coverage {
 }
 
 use Coverage::{
-    Faults, FollowedIn, NeedsBalancers, NeedsDamage, NeedsDecision, NeedsK3s, NeedsMachine,
-    NeedsNetwork, NeedsTime, Repeats,
+    Faults, FollowedIn, NeedsBalancers, NeedsDamage, NeedsDecision, NeedsMachine, NeedsNetwork,
+    NeedsTime, Repeats,
 };
 
 /// The files below `crates`. The tests of a file need not reach each of its findings.
@@ -73,7 +71,10 @@ const FILES: &[(&str, Coverage)] = &[
     ("cluster/src/checks/store.rs", Faults(&["nospace-alarm"])),
     ("cluster/src/checks/virtual_ip.rs", NeedsBalancers),
     ("cluster/src/checks/workloads.rs", NeedsDecision),
-    ("cluster/src/health/control_plane.rs", NeedsK3s),
+    (
+        "cluster/src/health/control_plane.rs",
+        FollowedIn("the_advice_for_a_deleted_binding_restores_it"),
+    ),
     ("cluster/src/health/dns.rs", Faults(&["dns-scaled-to-zero", "dns-service-deleted"])),
     (
         "cluster/src/health/network.rs",

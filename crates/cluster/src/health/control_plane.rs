@@ -88,6 +88,16 @@ fn controllers(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment
     {
         return None;
     }
+    if !objects.denied_controllers.is_empty() {
+        // An API server creates the default roles and bindings again when it starts.
+        let message = format!(
+            "a default ClusterRole or ClusterRoleBinding is missing, so these may not do their work: {}",
+            objects.denied_controllers.join(", ")
+        );
+        let first = facts.hosts.iter().find(|it| it.serves_api() && !it.is_down())?;
+        return (first.name == host.name)
+            .then(|| Assessment::bad(Aspect::Controllers, message).then_restart(&host.name));
+    }
     if objects.idle_controllers.is_empty() {
         return Some(Assessment::good(Aspect::Controllers));
     }

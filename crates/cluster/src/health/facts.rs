@@ -163,6 +163,10 @@ pub struct ClusterObjects {
     pub nodes: Vec<NodeState>,
     /// The components whose leader Lease is no longer renewed.
     pub idle_controllers: Vec<String>,
+    /// The components that lack the permissions for their work.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub denied_controllers: Vec<String>,
     /// The address of the Service `default/kubernetes`.
     pub api_service: Option<SocketAddr>,
     /// The endpoints of that Service.

@@ -49,7 +49,10 @@ pub(super) fn assess(facts: &HealthFacts, objects: &ClusterObjects) -> Vec<Asses
             ObjectFault::PodStart { .. } => {}
         }
     }
-    if !outdated.is_empty() && objects.idle_controllers.is_empty() {
+    if !outdated.is_empty()
+        && objects.idle_controllers.is_empty()
+        && objects.denied_controllers.is_empty()
+    {
         all.push(outdated_endpoints(&outdated));
     }
     let mut warn = |aspect, problem: &str, objects: &[String], step: &str| {

@@ -57,6 +57,9 @@ pub struct Rollout {
     pub has_crashed: bool,
     /// Whether it has failed, or one of its containers has crashed or cannot start.
     pub has_failure: bool,
+    /// Whether its controller has not seen its latest edit.
+    #[serde(default)]
+    pub is_unobserved: bool,
     /// Whether a run waits for it, but succeeds without it.
     pub is_optional: bool,
     /// A pod of an outdated revision that Kubernetes would never replace.

@@ -23,11 +23,16 @@ use crate::workloads::stale_addresses::{self, has_stale_address};
 
 /// Reads the Nodes, and whether the controllers are active.
 pub(crate) async fn read_nodes(client: &Client) -> Result<ClusterObjects, ApiError> {
-    let (nodes, idle) =
-        futures::join!(client.list::<Node>("/api/v1/nodes"), controllers::idle(client));
+    let (nodes, idle, denied) = futures::join!(
+        client.list::<Node>("/api/v1/nodes"),
+        controllers::idle(client),
+        controllers::denied(client)
+    );
     let mut objects = ClusterObjects::default();
     objects.nodes = nodes?.iter().map(Node::state).collect();
     objects.idle_controllers = record(&mut objects, Aspect::Controllers, idle).unwrap_or_default();
+    // A review that fails must not hide the state of the Leases.
+    objects.denied_controllers = denied.unwrap_or_default();
     Ok(objects)
 }
 

@@ -220,6 +220,7 @@ impl Situation<'_> {
             text.extend(manual_update_advice(controller, &pods));
         }
         let mut rollout = self.rollout(object, &pods, state);
+        rollout.is_unobserved = !controller.is_observed();
         rollout.progress += controller.status.updated_replicas;
         rollout.has_crashed &= !controller.spec.paused;
         rollout.stuck_pod =

@@ -15,6 +15,10 @@ fn split(object: &str) -> (&str, &str, &str) {
 
 /// Returns the hints of a run in which the rollouts `failed` do not serve.
 pub(super) fn hints(failed: &[&Rollout]) -> Vec<String> {
+    if failed.iter().any(|it| it.is_unobserved) {
+        let doctor = Remedy::run("doctor").which("checks the controllers, and follow its advice");
+        return vec![doctor.to("get the control plane working").then_again().to_string()];
+    }
     let objects: BTreeSet<_> = failed.iter().map(|it| split(&it.object)).collect();
     let details: BTreeSet<String> = objects
         .iter()
@@ -87,6 +91,14 @@ mod tests {
         (rollout.entry, rollout.object) = (entry.to_owned(), entry.replace("Packaged ", ""));
         (rollout.has_failure, rollout.has_crashed) = (has_failure, has_crashed);
         hints(&[&rollout]).join("\n")
+    }
+
+    #[test]
+    fn a_manifest_is_not_blamed_for_an_idle_controller() {
+        let mut rollout = Rollout::default();
+        rollout.is_unobserved = true;
+        let text = hints(&[&rollout]).join("\n");
+        assert!(text.contains("run `k3sup-rs doctor`") && !text.contains("manifest"), "{text}");
     }
 
     #[test]
