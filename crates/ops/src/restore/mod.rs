@@ -61,7 +61,8 @@ async fn restore_snapshot(
 ) -> Result<RestoreOutcome, Failure> {
     let mut servers = RestoreServers::connect(job).await?;
     let mut states = servers.observe(None).await?;
-    let now = recovery::abandon_failed(&mut states, now_unix_s()).to_string();
+    let now = recovery::next_stamp(&states, now_unix_s());
+    let now = recovery::abandon_failed(&mut states, now).to_string();
     if let Some(intent) = find_unfinished_intent(&states, &now) {
         return resume_if_same_snapshot(job, servers, intent, &request.snapshot).await;
     }
@@ -148,7 +149,7 @@ async fn recover_quorum(
     let mut states = servers.observe(None).await?;
     let from = request.from.as_deref();
     let is_other_source = |first: &str| from.is_some_and(|from| from != first);
-    let mut now = now_unix_s();
+    let mut now = recovery::next_stamp(&states, now_unix_s());
     let is_other_operation = |fence: &Fence| {
         fence.operation == FenceOperation::Rollback || is_other_source(&fence.first)
     };

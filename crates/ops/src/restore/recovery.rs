@@ -1,5 +1,6 @@
 //! Decides whether a cluster needs a recovery, and from which server.
 
+use k3sup_rs_cluster::__private::restore_stamp;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation};
 use k3sup_rs_cluster::protocol::HostErrorKind;
 use k3sup_rs_cluster::restore::{LogEnd, RestoreServerState};
@@ -34,6 +35,14 @@ pub(super) fn is_replaceable(fence: &Fence) -> bool {
         FenceOperation::Rollback => fence.is_open(),
         FenceOperation::Restore | FenceOperation::Superseded => false,
     }
+}
+
+/// Returns `now_unix_s`, or a timestamp after that of the last restore if that is not earlier. The
+/// timestamp names the directories with the old data, so two restores cannot share one.
+pub(super) fn next_stamp(states: &[RestoreServerState], now_unix_s: u64) -> u64 {
+    let ids = states.iter().filter_map(|host| host.disk.as_ref()?.restore_id.as_deref());
+    let stamps = ids.filter_map(|id| restore_stamp(id).parse::<u64>().ok());
+    stamps.map(|stamp| stamp.saturating_add(1)).fold(now_unix_s, u64::max)
 }
 
 /// Removes the fences from `states` if all are replaceable and no server has the data of their
@@ -145,5 +154,21 @@ impl ServerLogs {
     fn recover_from_newest(&self) -> Option<Remedy> {
         let (_, name) = self.ends.last()?;
         Some(Remedy::run(&format!("recover --from {name}")).which("uses the most recent log"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k3sup_rs_cluster::view::DiskView;
+
+    use super::*;
+
+    #[test]
+    fn two_restores_in_one_second_get_different_stamps() {
+        let disk =
+            DiskView { restore_id: Some("1800000000-0a1b2c3d".to_owned()), ..DiskView::default() };
+        let states = [RestoreServerState { disk: Some(disk), ..RestoreServerState::default() }];
+        assert_eq!(next_stamp(&states, 1_800_000_000), 1_800_000_001);
+        assert_eq!(next_stamp(&states, 1_800_000_060), 1_800_000_060);
     }
 }
