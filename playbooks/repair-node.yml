@@ -24,6 +24,12 @@
       notify: restart the node
     - name: Unblock the service
       import_tasks: unblock-service.yml
+    # A power cut can leave these empty. A node requests a missing one again, but K3s keeps trying to read an empty key.
+    - name: Delete the agent's empty keys and certificates
+      shell: find {{ (layout.data_dir ~ '/agent') | quote }} -maxdepth 1 -type f -size 0 \( -name '*.key' -o -name '*.crt' \) -print -delete
+      register: k3sup_empty_keys
+      changed_when: k3sup_empty_keys.stdout | length > 0
+      failed_when: false
     # The service manager would start the node with a part of its files.
     - name: Stop the service
       service:

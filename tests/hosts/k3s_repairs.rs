@@ -20,6 +20,7 @@ fn manual_real_k3s_servers_return_to_service() {
         a_rejected_kubelet_file_is_rolled_back(cluster),
         the_kubelets_files_leave_with_their_arguments(cluster),
         a_kubelet_with_pods_is_not_disabled(cluster),
+        empty_keys_are_requested_again(cluster),
         a_server_that_a_killed_run_has_restarted_is_verified(cluster),
         the_pods_of_a_stopped_server_leave_their_services_with_its_node(cluster),
     ];
@@ -77,6 +78,13 @@ fn the_kubelets_files_leave_with_their_arguments(cluster: &mut Cluster) {
     cluster.fleet.common = original;
     cluster.ok("up", &up);
     cluster.wait_for_output(pods, "110");
+}
+
+fn empty_keys_are_requested_again(cluster: &mut Cluster) {
+    let script = "systemctl stop k3s; truncate -s 0 /var/lib/rancher/k3s/agent/*-kubelet.*; \
+                  systemctl start --no-block k3s";
+    cluster.fleet.on("server3", script);
+    cluster.ok("up", &["--yes"]);
 }
 
 fn a_server_that_a_killed_run_has_restarted_is_verified(cluster: &mut Cluster) {
