@@ -171,14 +171,15 @@ fn a_wrong_argument_is_refused_or_rolled_back(lab: &Lab) {
 
 /// The scheduler keeps renewing its Lease without this binding.
 fn the_advice_for_a_deleted_binding_restores_it(lab: &Lab) {
+    const FAULT: &str = "may not do their work: kube-scheduler";
+    let shown = |command| crate::support::shown(&lab.run([command, "-i", lab.inventory_path()]));
     kubectl(lab, "delete clusterrolebinding system:kube-scheduler");
-    let status = wait_for("the fault", || {
-        let status = crate::support::shown(&lab.run(["status", "-i", lab.inventory_path()]));
-        status.contains("may not do their work: kube-scheduler").then_some(status)
-    });
-    let advice = status.split("k3sup-rs ").find(|it| it.starts_with("restart")).expect(&status);
-    lab.ok(advice.split(['`', '\n']).next().unwrap().split(' ').chain(["--yes"]));
-    lab.ok(["status", "-i", lab.inventory_path()]);
+    wait_for("the fault", || shown("status").contains(FAULT).then_some(()));
+    let report = shown("doctor");
+    let advice =
+        report.split('`').find_map(|it| it.strip_prefix("k3sup-rs restart")).expect(&report);
+    lab.ok(format!("restart{advice} --yes").split(' '));
+    assert!(!shown("status").contains(FAULT));
 }
 
 fn a_damaged_copy_of_the_running_release_replaces_nothing(lab: &Lab) {
