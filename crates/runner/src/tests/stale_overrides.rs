@@ -126,8 +126,13 @@ fn any_released_file_fits_between_the_current_ones() {
     let is_root = |path: &&String| !current.values().any(|file| file.includes.contains(*path));
     let mut missing = Vec::new();
     // The runner sets the last one, which `rollback.yml` also passes for other hosts.
-    let optional =
-        ["passwd_will_change", "k3sup_keeps_release", "k3sup_previous_files"].map(str::to_owned);
+    let optional = [
+        "passwd_will_change",
+        "k3sup_keeps_release",
+        "k3sup_keeps_settings",
+        "k3sup_previous_files",
+    ]
+    .map(str::to_owned);
     for root in current.keys().filter(is_root) {
         // These come from the inventory, or are optional.
         let mut external = undefined(root, &|path| &current[path]);
