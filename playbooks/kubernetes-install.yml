@@ -119,16 +119,16 @@
     k3sup_flags: >-
       {{ k3sup_arguments | map('regex_replace', '^([^=]*)$', '\1=true') | map('regex_replace', '^-*([^=]*?)[+-]*=', '--\1=') | list }}
     k3sup_advice: >-
-      {{ '`upgrade` writes no settings, so correct it and run `k3sup-rs up --limit ' ~ inventory_hostname ~ '` while that host has `kubernetes_version: '
-      ~ kubernetes_source.current ~ '` and any `kubernetes_bin_dir` of that release; then upgrade again'
-      if k3sup_keeps_settings is defined else 'correct it' }}
+      correct it in the variable config{% if k3sup_keeps_settings is defined %}, run `k3sup-rs up --limit {{ inventory_hostname }}` while that
+      host has `kubernetes_version: {{ kubernetes_source.current }}` and any `kubernetes_bin_dir` of that release, and upgrade again. If it is in a
+      drop-in on the host, correct it there and run `k3sup-rs restart {{ inventory_hostname }}` instead of `up`{% endif %}
     # With --check, the release may not be on the host yet.
     k3sup_probe: |
       [ -x "$0" ] || exit 0
       advice=$1; shift
       output=$("$0" "$@" 2>&1) && exit
       printf '%s\n' "$output" | grep -E '^(Error|E[0-9])' >&2
-      echo "${0##*/}-arg in the variable config is not valid for this release; $advice; no node was reconfigured or restarted" >&2
+      echo "${0##*/}-arg is not valid for this release: $advice. No node was reconfigured or restarted" >&2
       exit 1
   loop: "{{ kubernetes_source.programs | map(attribute='name') | list }}"
   when:
