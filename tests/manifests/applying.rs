@@ -232,6 +232,10 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
     added[3] = claim("photos");
     let limits = json!({ "limits": [{ "type": "Container", "default": { "memory": "9Mi" } }] });
     let range = object("v1", "LimitRange", "defaults", json!({ "spec": limits }));
+    let mut without_unit = range.clone();
+    without_unit["spec"]["limits"][0]["default"]["memory"] = 9.into();
+    let output = up_with(lab, &[&objects[..3], &[without_unit]].concat(), &[], 5);
+    assert_contains(&output, "its default memory limit `9` is in bytes");
     let output = up_with(lab, &[&objects[..3], &added, &[range]].concat(), &["--check"], 7);
     assert!(!warnings.iter().any(|warning| output.contains(warning)), "{output}");
 

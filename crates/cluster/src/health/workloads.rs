@@ -142,7 +142,8 @@ fn outage(workload: &WorkloadState, nodes: &[NodeState]) -> Assessment {
             Assessment::bad(Aspect::Workloads, message).then(super::nodes::uncordon(&stopped))
         }
         WorkloadCause::Cluster => Assessment::bad(Aspect::Workloads, message).advise(format!(
-            "remove what keeps its pods from being created or placed; see {events}. Kubernetes may take some minutes to try again"
+            "remove what keeps its pods from being created or placed; see {events}. Kubernetes may take some minutes to try again. \
+             If a pod stays Pending, delete it, because it keeps the settings with which it was created"
         )),
         WorkloadCause::Application => Assessment::warning(Aspect::Workloads, message)
             .advise(format!("correct the application; see its logs and {events}")),

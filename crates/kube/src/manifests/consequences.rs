@@ -151,6 +151,12 @@ async fn examine(
         ("", "ResourceQuota") if edit.changes("/spec") => {
             warnings.extend(quotas::rejected_workload(client, edit, changes).await?);
         }
+        ("", "LimitRange") if edit.changes("/spec") => {
+            match quotas::unusable_default(client, edit, changes).await? {
+                Some((finding, true)) => *certain_breakage = Some(finding),
+                other => warnings.extend(other.map(|(finding, _)| finding)),
+            }
+        }
         ("", "Service") if edit.changes("/spec/ports") && !edit.live.is_null() => {
             *breakage = ingresses::lost_port(client, edit, changes).await?;
         }
