@@ -84,6 +84,9 @@ pub mod __private {
         skew::check(SkewDatastore::Own, Some(crate::layout::Distribution::Embedded), nodes)
     }
 
+    /// The start of a [`crate::checks::workloads::NetworkResult::problem`] if the node gave the pod no sandbox.
+    pub const NO_SANDBOX: &str = "the test pod got no sandbox: ";
+
     /// Returns the timestamp that starts the ID of a restore, and ends the names of its backup directories.
     pub fn restore_stamp(restore_id: &str) -> &str {
         restore_id.split('-').next().unwrap_or_default()

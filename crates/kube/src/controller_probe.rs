@@ -27,6 +27,11 @@ pub(crate) fn is_probe(workload: &str) -> bool {
     workload.contains(" kube-system/k3sup-rs-probe")
 }
 
+/// Returns whether `pod` belongs to a probe or to the network test.
+pub(crate) fn is_test_pod(pod: &Pod) -> bool {
+    [LABEL, "k3sup-rs-network-"].iter().any(|prefix| pod.metadata.name.starts_with(prefix))
+}
+
 /// The objects of one probe, which all have the same name.
 struct Probe<'a> {
     client: &'a Client,
@@ -70,7 +75,7 @@ pub(crate) async fn delete_leftovers(client: &Client) -> Result<(), ApiError> {
         let id = metadata.labels.remove(LABEL).unwrap_or_default();
         Probe { client, name: metadata.name, id }.delete().await?;
     }
-    for Pod { metadata, .. } in pods.iter().filter(|it| it.metadata.name.starts_with(LABEL)) {
+    for Pod { metadata, .. } in pods.iter().filter(|it| is_test_pod(it)) {
         let (namespace, name) = (&metadata.namespace, &metadata.name);
         client.delete(&format!("/api/v1/namespaces/{namespace}/pods/{name}")).await?;
     }

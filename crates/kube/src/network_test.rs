@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use k3sup_rs_cluster::__private::NO_SANDBOX;
 use k3sup_rs_cluster::checks::workloads::NetworkResult;
 use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use k3sup_rs_core::address::bracketed;
@@ -146,7 +147,7 @@ fn record_sandbox_failure(pod: &mut Json, events: &[Json]) {
     if let Some(event) = own.last()
         && count > 1
     {
-        give_up(pod, text(event, "/message"));
+        give_up(pod, &format!("{NO_SANDBOX}{}", text(event, "/message")));
     }
 }
 
@@ -231,6 +232,6 @@ mod tests {
         assert_eq!(text(&pod, "/status/phase"), "Pending");
         record_sandbox_failure(&mut pod, &[event("1"), event("1")]);
         assert_eq!(text(&pod, "/status/phase"), "Failed");
-        assert_eq!(read_result("a", &pod).problem.as_deref(), Some("no address"));
+        assert_eq!(read_result("a", &pod).problem, Some(format!("{NO_SANDBOX}no address")));
     }
 }

@@ -6,6 +6,7 @@ use k3sup_rs_cluster::checks::workloads::{NodeLoss, WorkloadFacts};
 use k3sup_rs_cluster::protocol::ApiError;
 
 use crate::Client;
+use crate::controller_probe::is_test_pod;
 use crate::objects::{Node, PersistentVolume, Pod, Service, has_labels};
 
 /// The Service of the cluster's DNS, as K3s, kubeadm and the built-in node name it.
@@ -69,6 +70,7 @@ fn analyze(
                 && pod.metadata.controller().is_none()
                 && !pod.has_finished()
                 && !pod.belongs_to_node()
+                && !is_test_pod(pod)
         };
         facts.nodes.push(NodeLoss {
             node: name.to_owned(),
@@ -134,6 +136,7 @@ mod tests {
             replica("api-1", "a"),
             replica("api-2", "a"),
             pod("debug", "b", None),
+            pod("k3sup-rs-probe-b", "b", None),
         ];
         let services = [service("web"), service("api"), service("idle"), service("db")];
         let volumes = [volume("local", &["b"]), volume("shared", &["a", "b"])];

@@ -2,6 +2,7 @@
 
 use super::finding::{Check, Finding};
 use super::remedy::Remedy;
+use crate::__private::NO_SANDBOX;
 use crate::protocol::kubernetes::DrainObstacle;
 use crate::protocol::maintenance::ConditionState;
 
@@ -248,6 +249,18 @@ fn check_dns(dns_nodes: &[String], node_count: usize) -> Finding {
 }
 
 fn check_network(result: &NetworkResult, has_dns: bool) -> Finding {
+    if let Some(reason) = result.problem.as_ref().and_then(|it| it.strip_prefix(NO_SANDBOX)) {
+        let step = format!(
+            "repair the container runtime or the network plugin on {}, as the message says",
+            result.node
+        );
+        return Finding::failure(
+            Check::PodNetwork,
+            "no pods",
+            format!("no new pod starts on it: {reason}"),
+        )
+        .with_action(Remedy::manual(step));
+    }
     if let Some(problem) = &result.problem {
         return Finding::warning(
             Check::PodNetwork,
@@ -305,6 +318,16 @@ mod tests {
         let findings =
             check(facts).into_iter().filter(|finding| finding.severity >= Severity::Warning);
         findings.map(|finding| (finding.check, finding.host)).collect()
+    }
+
+    #[test]
+    fn a_test_pod_without_a_sandbox_is_a_fault_and_one_without_its_image_is_not() {
+        let severity = |problem: String| {
+            let result = NetworkResult { problem: Some(problem), ..NetworkResult::default() };
+            check_network(&result, true).severity
+        };
+        assert_eq!(severity(format!("{NO_SANDBOX}runc create failed")), Severity::Bad);
+        assert_eq!(severity("ErrImagePull".to_owned()), Severity::Warning);
     }
 
     #[test]
