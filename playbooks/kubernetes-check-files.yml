@@ -11,9 +11,9 @@
     # The kubelet creates its lock file and kubeconfig, and the ID files are lists of alternatives.
     k3sup_paths: >-
       {{ ([config[item]] | flatten if item is search('-arg$') else ['config=' ~ config[item]])
-      | select('match', '-*[a-z-]*(-file|config)=/')
+      | select('match', '-*[a-z-]*(-file|config|config-dir)=/')
       | reject('match', '-*(lock-file|log-file|kubeconfig|[a-z]+-id-file)=') | map('regex_replace', '^[^=]*=', '')
-      | difference(k3sup_files | default([]) | map(attribute='dest') | list) }}
+      | map('regex_replace', '(.)/+$', '\1') | reject('in', k3sup_files | default([]) | map(attribute='dest') | join(' ')) | list }}
     # A path with which K3s runs already is no reason to refuse other changes.
     k3sup_running: "{{ layout.config_file if distribution == 'k3s' else '/dev/null' }}"
     k3sup_k3s_keys: >-

@@ -107,6 +107,10 @@ fn a_copy_of_the_kubelets_file_leaves_with_its_argument_but_an_original_stays() 
     // K3s has made this copy at its start.
     std::fs::create_dir_all(&drop_ins).unwrap();
     std::fs::copy(&outside, &copy).unwrap();
+    std::fs::remove_file(&outside).unwrap();
+    let refusal = lab.refused("restart", &[], 6);
+    assert!(refusal.contains(&format!("repair {}", outside.display())), "{refusal}");
+    std::fs::copy(&copy, &outside).unwrap();
     lab.operate_ok(&["restart"]);
     assert!(!copy.exists() && drop_ins.with_file_name("10-cli-config.conf.previous").exists());
     std::fs::copy(&outside, &copy).unwrap();

@@ -43,7 +43,7 @@ pub(super) fn check(
     }
     findings.extend(check_restarts(host, inspection));
     if inspection.pending_handlers > 0 {
-        let message = "a run changed files, and was interrupted before it restarted their service";
+        let message = "a run changed files, and was interrupted before it had restarted and checked their service";
         let remedy = Remedy::up().or_if("it was another command, run that again instead");
         findings.push(Finding::warning(Check::Node, "interrupted", message).with_remedy(remedy));
     }
@@ -99,9 +99,14 @@ fn file_finding(
         FileKind::Runtime => {
             Remedy::manual(format!("reinstall the package that provides {path} on {name}"))
         }
-        _ if inspection.foreign_drop_ins.contains(path) => Remedy::manual(format!(
-            "correct or delete {path} on {name}, which is not from the inventory"
-        )),
+        _ if inspection.foreign_drop_ins.contains(path) => {
+            let step = if matches!(fault, FileFault::Missing(..)) {
+                "restore"
+            } else {
+                "correct or delete"
+            };
+            Remedy::manual(format!("{step} {path} on {name}, which is not from the inventory"))
+        }
         FileKind::Unit | FileKind::Configuration if inspection.is_adopted => {
             Remedy::manual(format!("repair {path} on {name}, which another tool installed"))
         }

@@ -175,6 +175,7 @@ causes! {
     ComponentSetting [
         "to parse kubelet flag",
         "to validate kubelet ",
+        "to load kubelet dropin file",
         "Error: unknown flag: --",
         "Error: invalid argument \"",
     ]

@@ -2,7 +2,7 @@
 
 use k3sup_rs_cluster::__private::ComponentSettings;
 use k3sup_rs_distribution::settings::eval_host_var;
-use serde_json::{Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
 
 use crate::context::RunContext;
 use crate::hosts::host::HostRun;
@@ -23,6 +23,19 @@ pub(crate) fn inventory_settings(
 pub(crate) fn file_destinations(context: &RunContext<'_>, host: &HostRun) -> String {
     let paths = "files | default([], true) | map(attribute='dest') | join(' ')";
     eval_host_var(&context.engine, &host.fleet.vars, paths).unwrap_or_default()
+}
+
+/// Returns the file and the directory that the host's K3s copies for its kubelet, and without which it does not start.
+pub(crate) fn kubelet_sources(host: &HostRun) -> Vec<String> {
+    let installations = host.facts().into_iter().flat_map(|facts| &facts.k3s);
+    let kubelets = installations.map(|k3s| ComponentSettings::new(&json!(k3s.settings), KUBELET));
+    let sources = kubelets.flat_map(|it| ["config", "config-dir"].map(|name| it.value(name)));
+    sources.flatten().filter(|source| is_copied(source)).collect()
+}
+
+/// Returns whether K3s certainly copies `source`. Another path may lead into the kubelet's own directory.
+pub(crate) fn is_copied(source: &str) -> bool {
+    source.starts_with('/') && !source.contains("/agent/etc/kubelet.conf.d")
 }
 
 /// Returns the settings of the host's kubelet. It has none if they cannot be evaluated.

@@ -18,6 +18,7 @@ use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings::eval_host_var;
 
 use super::balancer::inspect_balancer;
+use super::components::{file_destinations, kubelet_sources};
 use super::reader::Reader;
 use super::system::{inspect_firewall, inspect_kubelet, unmet_prerequisites};
 use super::{SurveyDepth, boot_disks, drop_ins, location_of, survey_all, used_mounts};
@@ -346,8 +347,7 @@ fn inspect_files(
     let drop_ins = drop_ins::of_configuration(run, layout, reader);
     let unit_drop_ins = reader.files_in(&format!("{}.d", layout.unit_file), &[".conf"]);
     let all = drop_ins.iter().chain(&unit_drop_ins);
-    let written = "files | default([], true) | map(attribute='dest') | join(' ')";
-    let written = eval_host_var(&run.context.engine, &host.fleet.vars, written).unwrap_or_default();
+    let written = file_destinations(&run.context, host);
     let is_foreign =
         |path: &&String| drop_ins::is_foreign(path) && !written.split(' ').any(|it| it == *path);
     inspection.foreign_drop_ins = all.filter(is_foreign).cloned().collect();
@@ -382,6 +382,14 @@ fn inspect_files(
         faults.push(fault);
         let is_own = host.fleet.vars.get("k3s_registries").is_some() || !is_foreign(&&registries);
         inspection.foreign_drop_ins.extend((!is_own).then_some(registries));
+    }
+    for path in kubelet_sources(host) {
+        let read = Read::Path { path: path.clone(), follow: true, hash: false };
+        if let Some(ReadResult::Path(None)) = reader.get(read) {
+            let is_own = written.split(' ').any(|it| it.starts_with(&path));
+            inspection.foreign_drop_ins.extend((!is_own).then(|| path.clone()));
+            faults.push(FileFault::Missing(path, FileKind::Configuration));
+        }
     }
     if location.k3s.is_some() && role == Role::Server {
         faults.extend(passwd_fault(layout, &unit_drop_ins, reader));

@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::context::RunContext;
 use crate::hosts::host::HostRun;
 use crate::phases::repair::was_broken;
-use crate::survey::components::{KUBELET, kubelet_settings};
+use crate::survey::components::{KUBELET, is_copied, kubelet_settings};
 
 const DIRECTORY: &str = "kubelet.conf.d";
 
@@ -45,12 +45,10 @@ enum Origin {
 impl Origin {
     /// `sources` are the installed and the wanted value of the argument.
     fn of(sources: &[Option<String>; 2], exists: bool) -> Self {
-        // Another path may lead into the same directory, and any other value may be an original.
-        let is_outside = |source: &String| source.starts_with('/') && !source.contains(DIRECTORY);
         match sources {
             [None, None] if exists => Self::Unnamed,
             [None, None] => Self::Absent,
-            _ if sources.iter().flatten().all(is_outside) => Self::Copied,
+            _ if sources.iter().flatten().all(|it| is_copied(it)) => Self::Copied,
             _ => Self::Original,
         }
     }
