@@ -96,6 +96,7 @@ const OTHERS: &[(&str, &[Reason])] = &[
             NeedsPods,
             NeedsPods,
             NeedsPods,
+            NeedsPods,
             FollowedIn("the_kubelet_gets_another_directory"),
             NeedsPods,
         ],

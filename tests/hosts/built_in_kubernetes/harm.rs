@@ -97,6 +97,7 @@ pub fn a_setting_that_breaks_dns_is_undone(cluster: &mut Cluster) {
     for (edit, reason) in [
         (HARMFUL[2], "would allow 1"),
         ("{kubelet-arg: [eviction-hard=nodefs.available<99.9%]}", "it would evict pods"),
+        ("{kubelet-arg: [address=127.0.0.1]}", "would listen only on 127.0.0.1"),
     ] {
         let (code, output) = up_with(cluster, edit, &["--check"]);
         assert!(code == Some(6) && output.contains(reason), "{output}");

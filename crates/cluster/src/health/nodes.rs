@@ -168,7 +168,11 @@ fn kubelet(facts: &HealthFacts, host: &HostHealthFacts) -> Option<Assessment> {
     );
     let route = if servers == *name { "on".to_owned() } else { format!("from {servers} to") };
     let step = format!("in any firewall, open TCP port {KUBELET_PORT} {route} {name}{tunnel_port}");
-    Some(Assessment::bad(Aspect::Kubelet, message).advise(step).then_restart(name))
+    let listen = Remedy::manual("remove it")
+        .then(Remedy::up())
+        .when("the inventory gives the kubelet an `address`");
+    let remedy = Remedy::manual(step).then(Remedy::restart(name)).or(listen);
+    Some(Assessment::bad(Aspect::Kubelet, message).then(remedy))
 }
 
 /// Returns a command that deletes the reservations of the `host-local` plugin, except for those that start with the ID

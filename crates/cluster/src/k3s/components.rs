@@ -5,6 +5,17 @@ use serde_json::Value as Json;
 
 use super::flags;
 
+/// The kubelet's flags whose fields have other names.
+const FIELD_NAMES: [(&str, &str); 7] = [
+    ("event-qps", "eventRecordQPS"),
+    ("image-gc-high-threshold", "imageGCHighThresholdPercent"),
+    ("image-gc-low-threshold", "imageGCLowThresholdPercent"),
+    ("minimum-image-ttl-duration", "imageMinimumGCAge"),
+    ("pod-max-pids", "podPidsLimit"),
+    ("registry-qps", "registryPullQPS"),
+    ("reserved-cpus", "reservedSystemCPUs"),
+];
+
 /// The arguments of one component, and the fields of its configuration file.
 ///
 /// A setting is named like its flag, such as `max-pods`, which also finds the field `maxPods`. A flag
@@ -65,6 +76,16 @@ impl ComponentSettings {
         self.pairs().any(|(flag, _)| flag.strip_suffix(['+', '-']) == Some(name))
     }
 
+    /// Returns the flags that override a field with another value. Feature gates are merged instead.
+    pub fn overriding_flags(&self) -> Vec<&str> {
+        let differs = |name: &&str| {
+            let field =
+                self.field(name).filter(|it| it.is_object() || self.items(name) != Some(texts(it)));
+            field.is_some() && *name != "feature-gates"
+        };
+        self.pairs().map(|(flag, _)| flag).filter(differs).collect()
+    }
+
     fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
         let arguments = self.arguments.iter().map(|it| it.trim_start_matches('-'));
         arguments.map(|it| it.split_once('=').unwrap_or((it, "true")))
@@ -76,6 +97,8 @@ impl ComponentSettings {
     }
 
     fn field(&self, name: &str) -> Option<&Json> {
+        let name =
+            FIELD_NAMES.iter().find(|(flag, _)| *flag == name).map_or(name, |(_, field)| field);
         let (name, mut fields) = (name.replace('-', ""), self.file.as_object()?.iter());
         let (_, value) = fields.find(|(field, _)| field.eq_ignore_ascii_case(&name))?;
         (!value.is_null()).then_some(value)
@@ -100,6 +123,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_flag_overrides_its_field_unless_they_agree() {
+        let config = json!({ "kubelet-arg": ["registry-qps=20", "max-pods=50", "feature-gates=A=true", "v=2"] });
+        let file = json!({ "registryPullQPS": 9, "maxPods": 50, "featureGates": { "B": true } });
+        let kubelet = ComponentSettings::new(&config, "kubelet-arg").with_file(file);
+        assert_eq!(kubelet.overriding_flags(), ["registry-qps"]);
+    }
 
     #[test]
     fn a_setting_is_found_in_every_form_and_a_flag_precedes_its_field() {

@@ -48,7 +48,20 @@ pub(super) async fn check(
             }
             Some(Hazard::DisablesListed) => listed.extend(new_words(change)),
             Some(Hazard::Disables(name)) if is_switched_on => disabled.push(name.to_owned()),
-            Some(Hazard::ServerPort | Hazard::PodDomain | Hazard::Disables(_)) | None => {}
+            Some(Hazard::Annotation(key)) if is_k3s && change.after.is_none() => {
+                let hosts =
+                    Some(&change.hosts).filter(|it| !it.is_empty()).or(plan.nodes.get("restart"));
+                if let Some(hosts) = hosts {
+                    warn_of_annotation(run, flag.name, key, hosts);
+                }
+            }
+            Some(
+                Hazard::ServerPort
+                | Hazard::PodDomain
+                | Hazard::Disables(_)
+                | Hazard::Annotation(_),
+            )
+            | None => {}
         }
     }
     disabled.extend(listed.iter().cloned());
@@ -114,6 +127,15 @@ fn check_port(run: &Run<'_>, key: &str, change: &SettingChange) -> Result<(), Fa
     );
     let remedy = Remedy::manual(format!("set it to {port} again")).then_again();
     Err(Refusal::new(message, remedy).nothing_changed().into())
+}
+
+fn warn_of_annotation(run: &Run<'_>, setting: &str, key: &str, hosts: &[String]) {
+    let nodes: Vec<&str> = hosts.iter().map(|it| run.cluster.node_name(it)).collect();
+    let nodes = nodes.join(" ");
+    run.context.warn(format!(
+        "K3s keeps a removed `{setting}` on the Node. After this run, remove it with `kubectl annotate node {nodes} {key}-`; \
+         the Node's status follows within five minutes"
+    ));
 }
 
 #[cfg(test)]

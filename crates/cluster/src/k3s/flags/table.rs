@@ -105,6 +105,8 @@ pub enum Hazard {
     DisablesListed,
     /// The switch removes the packaged component of this name.
     Disables(&'static str),
+    /// K3s keeps the value in this annotation of the Node after the setting is removed (`pkg/agent/run.go`).
+    Annotation(&'static str),
 }
 
 /// A flag of K3s, which is also a key of its configuration file.
@@ -210,7 +212,7 @@ pub(crate) static FLAGS: &[K3sFlag] = &[
     node("node-label", List).per_node(),
     node("node-taint", List).per_node(),
     node("node-ip", Addresses).alias("i").per_node(),
-    node("node-external-ip", Addresses).per_node(),
+    node("node-external-ip", Addresses).per_node().hazard(Hazard::Annotation("k3s.io/external-ip")),
     node("node-internal-dns", List).per_node(),
     node("node-external-dns", List).per_node(),
     node("resolv-conf", Text).env("K3S_RESOLV_CONF"),

@@ -25,6 +25,7 @@ const PROXY: &str = "kube-proxy-arg";
 const CONTROLLERS: &str = "kube-controller-manager-arg";
 
 const ROOT_DIR: &str = "root-dir";
+const ADDRESS: &str = "address";
 const PROXY_MODE: &str = "proxy-mode";
 const NODE_PORT_ADDRESSES: &str = "nodeport-addresses";
 const GRACE_PERIOD: &str = "node-monitor-grace-period";
@@ -45,6 +46,8 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 enum Hazard {
     /// Running pods keep their volumes in the kubelet's former directory, which it no longer updates.
     KubeletDirectory,
+    /// The API server of the built-in node cannot reach a kubelet on a loopback address. K3s has a tunnel.
+    KubeletAddress,
     /// kube-proxy deletes the rules of its former mode before it finds that it cannot run in the new one.
     ProxyMode,
     /// A node whose heartbeat comes after the grace period keeps leaving all Services.
@@ -57,8 +60,9 @@ enum Hazard {
 
 /// The key of each component's arguments in `config`, one of its settings, and the hazard of that. The
 /// limits with which a kubelet would end its pods are in [`kubelet`].
-const HAZARDS: [(&str, &str, Hazard); 9] = [
+const HAZARDS: [(&str, &str, Hazard); 10] = [
     (KUBELET, ROOT_DIR, Hazard::KubeletDirectory),
+    (KUBELET, ADDRESS, Hazard::KubeletAddress),
     (KUBELET, "cpu-manager-policy", Hazard::StateFile("cpu_manager_state")),
     (KUBELET, "memory-manager-policy", Hazard::StateFile("memory_manager_state")),
     (PROXY, PROXY_MODE, Hazard::ProxyMode),
@@ -142,7 +146,10 @@ pub(super) async fn check(
             Hazard::ProxyMode => check_proxy_mode(run, &changed).await?,
             Hazard::LateHeartbeats => check_heartbeats(&nodes)?,
             Hazard::NodePortAddresses if has_node_ports => check_node_ports(run, &changed)?,
-            Hazard::NodePortAddresses => {}
+            Hazard::KubeletAddress if run.fleet.distribution != Distribution::K3s => {
+                check_address(&changed)?;
+            }
+            Hazard::NodePortAddresses | Hazard::KubeletAddress => {}
         }
     }
     let mut restarts = Vec::new();
@@ -152,6 +159,12 @@ pub(super) async fn check(
             continue;
         };
         let [before, after] = node.component(KUBELET);
+        for flag in after.overriding_flags() {
+            run.context.warn(format!(
+                "{}: `{flag}` in `{KUBELET}` overrides the same setting in `kubelet_config`; remove one of them",
+                node.name
+            ));
+        }
         let files = file_destinations(&run.context, host);
         let defaults = kubelet::Defaults {
             is_k3s: run.fleet.distribution == Distribution::K3s,
@@ -249,6 +262,26 @@ fn check_heartbeats(nodes: &[NodeChange]) -> Result<(), Failure> {
         .or(faster.to("fail over sooner"))
         .nothing_changed()
         .into())
+}
+
+/// Fails if the kubelet of one of `nodes` would listen only on a loopback address.
+fn check_address(nodes: &[&NodeChange]) -> Result<(), Failure> {
+    for node in nodes {
+        let [_, after] = node.values(KUBELET, ADDRESS);
+        let Some(address) = after.and_then(|it| it.parse().ok()).filter(IpAddr::is_loopback) else {
+            continue;
+        };
+        let message = format!(
+            "the kubelet of {} would listen only on {address}, where the API server cannot reach it for logs and exec",
+            node.name
+        );
+        let step = format!("remove the kubelet's `{ADDRESS}`, or set it to the node's address");
+        return Err(Refusal::new(message, Remedy::manual(step).then_again())
+            .or(Remedy::again_with("--keep-changes").to("do without those"))
+            .nothing_changed()
+            .into());
+    }
+    Ok(())
 }
 
 /// Fails if one of `nodes` would serve its node ports at none of its addresses.
