@@ -234,7 +234,7 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
     let range = object("v1", "LimitRange", "defaults", json!({ "spec": limits }));
     let mut without_unit = range.clone();
     without_unit["spec"]["limits"][0]["default"]["memory"] = 9.into();
-    let output = up_with(lab, &[&objects[..3], &[without_unit]].concat(), &[], 5);
+    let output = up_with(lab, &[&objects[..3], &[without_unit]].concat(), &[], 2);
     assert_contains(&output, "its default memory limit `9` is in bytes");
     let output = up_with(lab, &[&objects[..3], &added, &[range]].concat(), &["--check"], 7);
     assert!(!warnings.iter().any(|warning| output.contains(warning)), "{output}");
@@ -314,6 +314,17 @@ pub(super) fn an_edit_that_pods_do_not_see_is_announced(lab: &Lab) {
     let output = up_with(lab, &renamed, &[], 2);
     assert_contains(&output, "without the key level, no new pod of Deployment reader");
     assert_eq!(get(lab, "configmap level")["data"]["level"], "info");
+    for (key, refusal) in
+        [("levle", "is no key of the ConfigMap"), ("unread", "without the key unread")]
+    {
+        let mut mounting = objects("info", "b", 1);
+        mounting[0]["data"] = json!({ "level": "info" });
+        let pod = &mut mounting[1]["spec"]["template"]["spec"];
+        pod["volumes"] = json!([{ "name": "files", "configMap": { "name": "level" } }]);
+        pod["containers"][0]["volumeMounts"] =
+            json!([{ "name": "files", "mountPath": "/file", "subPath": key }]);
+        assert_contains(&up_with(lab, &mounting, &[], 2), refusal);
+    }
     let edited = objects("debug", "b", 2);
     for (options, code) in [(&["--check"][..], 7), (&[], 0), (&["--check"], 0)] {
         let output = up_with(lab, &edited, options, code);

@@ -11,7 +11,9 @@ use super::next_pod::Replacement;
 use super::planning::without_diff;
 use super::pruning::StaleObject;
 use super::references::{Kinds, NextObject, WORKLOADS, backends, next_objects, pod_spec};
-use super::{Desired, ingresses, items, mounts, quotas, readers, sharing, ssh_port, text, uid};
+use super::{
+    Desired, ingresses, items, mounts, quotas, readers, sharing, ssh_port, sub_paths, text, uid,
+};
 use crate::discovery::{ObjectName, object_path};
 use crate::health::list;
 use crate::maintenance::references::{required_keys, required_objects};
@@ -129,6 +131,13 @@ async fn examine(
             let replacement = Replacement::read(client, edit).await?;
             *certain_breakage = replacement.cordons();
             *breakage = replacement.pod_security(client, changes).await;
+            let unknown_key = sub_paths::unknown_key(client, edit, changes).await?;
+            // A new workload replaces no working pod.
+            if edit.live.is_null() || breakage.is_some() {
+                warnings.extend(unknown_key);
+            } else {
+                *breakage = unknown_key;
+            }
             warnings.extend(held_by_pause(name, &edit.desired.object, edit.live, edit.next));
             warnings.extend(stranding(client, edit).await?);
             warnings.extend(mounts::other_source(edit.live, edit.next));
@@ -360,13 +369,13 @@ async fn lost_key(
     Ok(workloads.iter().find_map(|workload| {
         let key = needed_key(&workload.object, name, &lost)?;
         Some(Consequence {
-            effect: format!("without the key {key}, no new pod of {} would start", workload.name),
+            effect: format!("without the key {key}, no new pod of {} would work", workload.name),
             remedy: Remedy::manual("keep the key until that workload no longer requires it"),
         })
     }))
 }
 
-fn keys(object: &Json) -> Vec<&str> {
+pub(super) fn keys(object: &Json) -> Vec<&str> {
     let maps = ["data", "binaryData", "stringData"].into_iter().filter_map(|it| object.get(it));
     maps.filter_map(Json::as_object).flat_map(|it| it.keys().map(String::as_str)).collect()
 }
@@ -376,7 +385,12 @@ fn needed_key<'a>(workload: &'a Json, name: &ObjectName, lost: &[&str]) -> Optio
     let has_pods = workload.pointer("/spec/replicas") != Some(&json!(0))
         && workload.pointer("/spec/suspend") != Some(&json!(true));
     let spec = pod_spec(workload).filter(|_| has_pods)?;
-    required_keys(spec, &name.kind, &name.name).into_iter().find(|key| lost.contains(key))
+    let mounted = sub_paths::mounted_keys(workload).into_iter();
+    let mounted = mounted.filter(|it| it.0 == name.kind && it.1 == name.name).map(|(.., key)| key);
+    required_keys(spec, &name.kind, &name.name)
+        .into_iter()
+        .chain(mounted)
+        .find(|key| lost.contains(key))
 }
 
 #[cfg(test)]

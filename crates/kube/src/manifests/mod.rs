@@ -32,6 +32,7 @@ mod resolving;
 mod services;
 mod sharing;
 mod ssh_port;
+mod sub_paths;
 mod successors;
 mod takeover;
 mod unchanged;
