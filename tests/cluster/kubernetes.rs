@@ -116,7 +116,7 @@ fn a_running_store_becomes_a_control_plane_that_the_inventory_owns() {
     upgrade_refuses_an_api_in_use(&lab);
     let restore = ["latest", "-e", "kubernetes_version=1.34.99"];
     let output = lab.refused("restore", &restore, 5);
-    assert!(output.contains(&format!("has the programs of {OLDER_VERSION}")), "{output}");
+    assert!(output.contains("kube-apiserver (`kubernetes_bin_dir`)"), "{output}");
     assert!(kubectl(&lab, "get --raw /version").contains(VERSION), "no node was stopped");
 }
 

@@ -4,6 +4,7 @@
 //! The intent identifies the restore, its servers, and the server that is restored `first`. A fence
 //! is a marker file on a server that, while closed, keeps its node from starting with old data.
 
+use k3sup_rs_ansible::__private::has_extra;
 use k3sup_rs_cluster::__private::OLD_CLUSTER_PATH;
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, FenceStage, LAST_RESTORE_PATH};
 use k3sup_rs_cluster::protocol::Change;
@@ -153,7 +154,12 @@ impl Execution<'_> {
         variables: Option<String>,
     ) -> Context {
         let mut context = self.job.context.for_internal_step(limit);
-        context.options.extra_vars.extend(variables);
+        // Only an extra variable changes the release, and the loader drops one that it has to normalize.
+        let inventory = &self.job.inventory;
+        let version = crate::kubernetes::version(inventory)
+            .filter(|_| has_extra(inventory, "kubernetes_version"));
+        let version = version.map(|it| serde_json::json!({ "kubernetes_version": it }).to_string());
+        context.options.extra_vars.extend(version.into_iter().chain(variables));
         if !self.kept_names.is_empty() {
             let names = serde_json::json!({ "k3sup_restored_nodes": self.kept_names });
             context.options.extra_vars.push(names.to_string());
