@@ -125,7 +125,10 @@ pub(super) fn select_snapshot(
 ) -> Result<StoredSnapshot, Failure> {
     let in_location =
         stored.iter().filter(|stored| from.is_none_or(|location| stored.place == location));
-    select(context, name, in_location).cloned().ok_or_else(|| {
+    // The newest snapshot may be in one of those locations.
+    let selected =
+        select(context, name, in_location).inspect(|_| warn_of_unlisted(context, problems));
+    selected.cloned().ok_or_else(|| {
         let summary = match from {
             Some(location) => format!("{location} has no snapshot {name}"),
             None => format!("there is no snapshot {name}"),
@@ -133,6 +136,13 @@ pub(super) fn select_snapshot(
         failures::combined(ExitCode::Error, &summary, problems)
             .hint("list the snapshots with `k3sup-rs snapshot ls`")
     })
+}
+
+/// Warns of the locations that could not be listed.
+pub(super) fn warn_of_unlisted(context: &Context, problems: &[Failure]) {
+    for problem in problems {
+        context.warning(&format!("warning: cannot list all snapshots: {}", problem.message));
+    }
 }
 
 /// Returns the snapshot that `latest` selects among those of a bucket.

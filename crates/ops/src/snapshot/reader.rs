@@ -238,9 +238,7 @@ impl<'a> SnapshotReader<'a> {
         let stores = self.stores().await?;
         let mut stored = stores.candidates(name).await;
         stored.retain(|it| from.as_ref().is_none_or(|from| *from == it.place));
-        for problem in stores.problems.drain(..) {
-            context.warning(&format!("warning: cannot list all snapshots: {}", problem.message));
-        }
+        fetch::warn_of_unlisted(context, &std::mem::take(&mut stores.problems));
         Ok(stored)
     }
 
