@@ -16,6 +16,7 @@ pub(crate) struct ControllerSpec {
     pub(crate) replicas: Option<usize>,
     pub(crate) template: Object<PodSpec, Unread>,
     pub(crate) paused: bool,
+    pub(crate) min_ready_seconds: u64,
     pub(crate) update_strategy: UpdateStrategy,
     pub(crate) ordinals: Ordinals,
     pod_management_policy: String,

@@ -218,6 +218,10 @@ impl Situation<'_> {
                 surge_advice(&pods).filter(|_| kind == "Deployment" && controller.outdated() > 0),
             );
             text.extend(manual_update_advice(controller, &pods));
+            let seconds = controller.spec.min_ready_seconds;
+            text.extend((seconds > 0 && problem.is_none()).then(|| {
+                format!("; each new pod must first be ready for {seconds} s (`minReadySeconds`)")
+            }));
         }
         let mut rollout = self.rollout(object, &pods, state);
         rollout.is_unobserved = !controller.is_observed();
