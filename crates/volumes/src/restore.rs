@@ -340,7 +340,9 @@ impl Job<'_> {
             Some(owner) => format!("run `kubectl -n {namespace} scale --replicas=0 {owner}`"),
             None => "stop its workload".to_owned(),
         };
-        Err(format!("the pod {namespace}/{name} uses it; {stop}, and wait until the pod is gone"))
+        Err(format!(
+            "the pod {namespace}/{name} uses it; {stop}, and wait until the pod is gone. After the restore, start the workload again with its former number of replicas"
+        ))
     }
 
     /// Returns the volumes in `directory` whose own backups are better than what `outer` has of them.

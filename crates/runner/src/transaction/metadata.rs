@@ -72,7 +72,18 @@ pub(super) async fn require_places(
     .then(Remedy::up())
     .then(Remedy::manual("remove the old label"))
     .then_again();
-    let correct = Remedy::manual("correct them").then_again();
+    let mut correct = Remedy::manual("correct them").then_again();
+    if desired
+        .iter()
+        .any(|it| it.taints.iter().any(|taint| taint == "CriticalAddonsOnly=true:NoExecute"))
+    {
+        let agent = Remedy::manual(
+            "remove that variable until the cluster has an agent for these workloads",
+        );
+        let cause =
+            "`dedicated_control_plane` has added the taint CriticalAddonsOnly=true:NoExecute";
+        correct = correct.or(agent.then_again().when(cause));
+    }
     Err(Refusal::new(run.context.masker.mask(&message), correct)
         .or(tolerate.to("add a taint"))
         .or(reselect.to("replace a label"))
