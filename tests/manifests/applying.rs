@@ -395,3 +395,18 @@ pub(super) fn a_service_account_leaves_with_its_field(lab: &Lab) {
         up_with(lab, objects, &["--check"], 0);
     }
 }
+
+pub(super) fn a_hotfix_that_conflicts_is_edited_and_not_deleted(lab: &Lab) {
+    let mut deployment = workload("Deployment", "hotfixed");
+    up_with(lab, std::slice::from_ref(&deployment), &[], 0);
+    kubectl(lab, "set env deployment/hotfixed MODE=debug");
+    let env =
+        json!([{ "name": "MODE", "valueFrom": { "fieldRef": { "fieldPath": "metadata.name" } } }]);
+    deployment["spec"]["template"]["spec"]["containers"][0]["env"] = env.clone();
+    let output = up_with(lab, std::slice::from_ref(&deployment), &[], 2);
+    assert_contains(&output, "`kubectl -n default edit deployment hotfixed`");
+    let edit =
+        json!([{ "op": "replace", "path": "/spec/template/spec/containers/0/env", "value": env }]);
+    kubectl(lab, &format!("patch deployment hotfixed --type json -p '{edit}'"));
+    up_with(lab, &[deployment], &[], 0);
+}

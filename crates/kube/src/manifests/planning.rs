@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use k3sup_rs_cluster::protocol::{
-    ApiError, ApiVerb, ManifestReport, ManifestSet, ObjectChange, ObjectChangeKind,
+    ApiError, ManifestReport, ManifestSet, ObjectChange, ObjectChangeKind,
 };
 use serde_json::Value as Json;
 
@@ -13,14 +13,14 @@ use super::consequences::{self, Changes, Edit};
 use super::display::{comparable, sides};
 use super::ledger::{self, Ledger};
 use super::listing::prefetch;
-use super::prediction::{DryRun, Preparation, dry_run, predict};
+use super::prediction::{DryRun, Preparation, dry_run, dry_run_replacement, predict};
 use super::pruning::{StaleObject, stale_objects};
 use super::rejections::{Rejection, predecessor_remedy};
 use super::releases::Releases;
 use super::resolving::resolve;
 use super::takeover::SharedObjects;
 use super::{Desired, deleted_claims, handover, is_invalid, readers, services, text, uid};
-use crate::client::{is_transient, retry};
+use crate::client::is_transient;
 use crate::discovery::Discovery;
 use crate::{Client, escape};
 
@@ -327,23 +327,6 @@ async fn compare<'a>(
         _ => None,
     };
     Ok(Comparison { desired, path, live, result, rejection, preparation, lacks_namespace })
-}
-
-/// Tries `object` in the place of the live one, without any of that one's fields. If this is invalid too, the edit
-/// concerns an immutable field, and no preparation would help.
-///
-/// The replacement of a Job or a bound claim is always invalid, because it lacks the generated fields. That result
-/// holds all the same: the preparation cannot remove anything from their immutable specifications either.
-async fn dry_run_replacement(client: &Client, path: &str, object: &Json) -> Result<(), ApiError> {
-    retry(|| async {
-        let (live, mut object): (Json, _) = (client.get(path).await?, object.clone());
-        if let Some(metadata) = object.get_mut("metadata").and_then(Json::as_object_mut) {
-            let version = text(&live, "/metadata/resourceVersion");
-            metadata.insert("resourceVersion".to_owned(), version.into());
-        }
-        client.write(ApiVerb::Update, &format!("{path}?dryRun=All"), &object).await.map(drop)
-    })
-    .await
 }
 
 /// Validates an object whose namespace does not exist yet, by trying it in one that always does.

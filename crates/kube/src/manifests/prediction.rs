@@ -4,8 +4,9 @@ use k3sup_rs_cluster::protocol::{ApiError, ApiVerb};
 use serde_json::Value as Json;
 
 use super::unchanged::is_applied;
-use super::{account, apply_path, is_invalid, ownership};
+use super::{account, apply_path, is_invalid, ownership, text};
 use crate::Client;
+use crate::client::retry;
 
 /// The next object and the API server's warnings, or the reason why the manifest is rejected.
 pub(super) type DryRun = Result<(Json, Vec<String>), ApiError>;
@@ -77,4 +78,25 @@ pub(super) async fn validate_alone(client: &Client, path: &str, object: &Json) -
     let (collection, _) = path.rsplit_once('/')?;
     let result = client.write(ApiVerb::Create, &format!("{collection}?dryRun=All"), object).await;
     result.err().filter(is_invalid)
+}
+
+/// Tries `object` in the place of the live one, without any of that one's fields. If this is invalid too, the edit
+/// concerns an immutable field, and no preparation would help.
+///
+/// The replacement of a Job or a bound claim is always invalid, because it lacks the generated fields. That result
+/// holds all the same: the preparation cannot remove anything from their immutable specifications either.
+pub(super) async fn dry_run_replacement(
+    client: &Client,
+    path: &str,
+    object: &Json,
+) -> Result<(), ApiError> {
+    retry(|| async {
+        let (live, mut object): (Json, _) = (client.get(path).await?, object.clone());
+        if let Some(metadata) = object.get_mut("metadata").and_then(Json::as_object_mut) {
+            let version = text(&live, "/metadata/resourceVersion");
+            metadata.insert("resourceVersion".to_owned(), version.into());
+        }
+        client.write(ApiVerb::Update, &format!("{path}?dryRun=All"), &object).await.map(drop)
+    })
+    .await
 }

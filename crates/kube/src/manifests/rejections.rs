@@ -5,7 +5,7 @@ use k3sup_rs_cluster::protocol::ApiError;
 use k3sup_rs_core::__private::Remedy;
 use serde_json::Value as Json;
 
-use super::prediction::{dry_run, validate_alone};
+use super::prediction::{dry_run, dry_run_replacement, validate_alone};
 use super::pruning::StaleObject;
 use super::{Desired, items, text};
 use crate::Client;
@@ -35,6 +35,8 @@ pub(super) enum Rejection {
     FixedSize(String),
     /// The edit concerns a field that only a new object can choose.
     Immutable,
+    /// The edit conflicts with a field that somebody else has set, and that applying therefore keeps.
+    ForeignField,
 }
 
 impl Rejection {
@@ -56,8 +58,11 @@ impl Rejection {
                 return Some(Self::FixedSize(text(live, SIZE).to_owned()));
             }
         }
-        let is_valid = error.is("Invalid") && validate_alone(client, path, object).await.is_none();
-        is_valid.then_some(Self::Immutable)
+        if !error.is("Invalid") || validate_alone(client, path, object).await.is_some() {
+            return None;
+        }
+        let is_editable = dry_run_replacement(client, path, object).await.is_ok();
+        Some(if is_editable { Self::ForeignField } else { Self::Immutable })
     }
 
     pub(super) fn remedy(&self, desired: &Desired<'_>) -> Remedy {
@@ -70,6 +75,15 @@ impl Rejection {
         match self {
             Self::FixedSize(size) => {
                 Remedy::manual(format!("set its size back to {size} in the manifest"))
+            }
+            Self::ForeignField => {
+                let edit = format!("edit {} {}", name.kind.to_lowercase(), name.name);
+                Remedy::kubectl(name.effective_namespace(), &edit)
+                    .then(Remedy::manual(
+                        "replace the conflicting field with what the manifest has",
+                    ))
+                    .because("that field was set outside the manifest")
+                    .then(Remedy::up())
             }
             Self::Immutable if !is_replaceable => {
                 Remedy::manual("undo the edit of that field in the manifest")
