@@ -12,7 +12,8 @@ use super::planning::without_diff;
 use super::pruning::StaleObject;
 use super::references::{Kinds, NextObject, WORKLOADS, backends, next_objects, pod_spec};
 use super::{
-    Desired, ingresses, items, mounts, quotas, readers, sharing, ssh_port, sub_paths, text, uid,
+    Desired, ingresses, items, mounts, quotas, readers, sharing, ssh_port, sub_paths, target_ports,
+    text, uid,
 };
 use crate::discovery::{ObjectName, object_path};
 use crate::health::list;
@@ -168,6 +169,10 @@ async fn examine(
         }
         ("", "Service") if edit.changes("/spec/ports") && !edit.live.is_null() => {
             *breakage = ingresses::lost_port(client, edit, changes).await?;
+            match target_ports::mismatch(client, edit).await? {
+                Some((finding, true)) if breakage.is_none() => *breakage = Some(finding),
+                other => warnings.extend(other.map(|(finding, _)| finding)),
+            }
         }
         ("", "ConfigMap") if name.qualified() == CUSTOM_DNS && edit.changes("/data") => {
             warnings.extend(dns_probe::ignores(client, &name.name).await.then(|| Consequence {

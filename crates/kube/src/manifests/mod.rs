@@ -35,6 +35,7 @@ mod ssh_port;
 mod sub_paths;
 mod successors;
 mod takeover;
+mod target_ports;
 mod unchanged;
 
 use base64::Engine as _;
