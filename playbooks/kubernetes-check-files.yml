@@ -12,8 +12,11 @@
     k3sup_paths: >-
       {{ ([config[item]] | flatten if item is search('-arg$') else ['config=' ~ config[item]])
       | select('match', '-*[a-z-]*(-file|config|config-dir)=/')
-      | reject('match', '-*(lock-file|log-file|kubeconfig|[a-z]+-id-file)=') | map('regex_replace', '^[^=]*=', '')
-      | map('regex_replace', '(.)/+$', '\1') | reject('in', k3sup_files | default([]) | map(attribute='dest') | join(' ')) | list }}
+      | reject('match', '-*(lock-file|log-file|kubeconfig|[a-z]+-id-file)=') | map('regex_replace', '^[^=]*=(.+?)/*$', ' \1/')
+      | reject('in', k3sup_written) | map('regex_replace', '^ (.*)/$', '\1') | list }}
+    # Between a space and a slash, a path matches only itself and the files below it.
+    k3sup_written: >-
+      {{ k3sup_files | default([]) | map(attribute='dest') | map('regex_replace', '^(.+)$', ' \1/') | join }}
     # A path with which K3s runs already is no reason to refuse other changes.
     k3sup_running: "{{ layout.config_file if distribution == 'k3s' else '/dev/null' }}"
     k3sup_k3s_keys: >-

@@ -71,6 +71,12 @@ fn no_server_is_stopped_for_a_setting_whose_file_is_missing() {
         let with_file = format!("{{{config}, files: [{{dest: /etc/mine, content: text}}]}}");
         lab.refused("up", &["--check", "-e", &with_file], 7);
     }
+    // A file creates its directory, but no path with which its name only starts.
+    let config = format!("config: {{kubelet-arg: ['config-dir={path}/']}}");
+    for (file, code) in [("mine/10-own.conf", 7), ("mine.d/10-own.conf", 2)] {
+        let with_file = format!("{{{config}, files: [{{dest: /etc/{file}, content: text}}]}}");
+        lab.refused("up", &["--check", "-e", &with_file], code);
+    }
     assert!(lab.up(&[]).contains("nothing to change"));
 }
 

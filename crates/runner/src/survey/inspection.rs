@@ -386,7 +386,7 @@ fn inspect_files(
     for path in kubelet_sources(host) {
         let read = Read::Path { path: path.clone(), follow: true, hash: false };
         if let Some(ReadResult::Path(None)) = reader.get(read) {
-            let is_own = written.split(' ').any(|it| it.starts_with(&path));
+            let is_own = written.split(' ').any(|it| Path::new(it).starts_with(&path));
             inspection.foreign_drop_ins.extend((!is_own).then(|| path.clone()));
             faults.push(FileFault::Missing(path, FileKind::Configuration));
         }
