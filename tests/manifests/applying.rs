@@ -236,6 +236,10 @@ pub(super) fn the_plan_names_what_valid_objects_would_do(lab: &Lab) {
     without_unit["spec"]["limits"][0]["default"]["memory"] = 9.into();
     let output = up_with(lab, &[&objects[..3], &[without_unit]].concat(), &[], 2);
     assert_contains(&output, "its default memory limit `9` is in bytes");
+    let mut evicted = objects.clone();
+    evicted[1]["spec"]["template"]["spec"]["containers"][0]["resources"] =
+        json!({ "limits": { "ephemeral-storage": "100m" } });
+    assert_contains(&up_with(lab, &evicted, &[], 2), "ephemeral-storage limit `100m` is in bytes");
     let output = up_with(lab, &[&objects[..3], &added, &[range]].concat(), &["--check"], 7);
     assert!(!warnings.iter().any(|warning| output.contains(warning)), "{output}");
 

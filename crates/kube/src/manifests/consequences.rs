@@ -12,8 +12,8 @@ use super::planning::without_diff;
 use super::pruning::StaleObject;
 use super::references::{Kinds, NextObject, WORKLOADS, backends, next_objects, pod_spec};
 use super::{
-    Desired, ingresses, items, mounts, quotas, readers, sharing, ssh_port, sub_paths, target_ports,
-    text, uid,
+    Desired, ingresses, items, limits, mounts, quotas, readers, sharing, ssh_port, sub_paths,
+    target_ports, text, uid,
 };
 use crate::discovery::{ObjectName, object_path};
 use crate::health::list;
@@ -120,6 +120,8 @@ async fn examine(
     warnings.extend(packaged_object(edit.live));
     if (name.group(), name.kind.as_str()) == ("", "Service") {
         *certain_breakage = ssh_port::taken(client, edit).await?;
+    } else {
+        *certain_breakage = limits::unusable_limit(edit);
     }
     match (name.group(), name.kind.as_str()) {
         ("batch", "Job") => warnings.extend(failed_job(name, edit.live)),
@@ -130,7 +132,7 @@ async fn examine(
         }
         ("apps", "DaemonSet" | "Deployment" | "StatefulSet") => {
             let replacement = Replacement::read(client, edit).await?;
-            *certain_breakage = replacement.cordons();
+            *certain_breakage = certain_breakage.take().or_else(|| replacement.cordons());
             *breakage = replacement.pod_security(client, changes).await;
             let unknown_key = sub_paths::unknown_key(client, edit, changes).await?;
             // A new workload replaces no working pod.
@@ -162,7 +164,7 @@ async fn examine(
             warnings.extend(quotas::rejected_workload(client, edit, changes).await?);
         }
         ("", "LimitRange") if edit.changes("/spec") => {
-            match quotas::unusable_default(client, edit, changes).await? {
+            match limits::unusable_default(client, edit, changes).await? {
                 Some((finding, true)) => *certain_breakage = Some(finding),
                 other => warnings.extend(other.map(|(finding, _)| finding)),
             }

@@ -14,6 +14,7 @@ mod display;
 mod handover;
 mod ingresses;
 mod ledger;
+mod limits;
 mod listing;
 mod mounts;
 mod next_pod;

@@ -72,6 +72,11 @@ pub fn pod_spec(workload: &Json) -> Option<&Json> {
     workload.pointer(template_pointer(workload))
 }
 
+/// Returns the containers in the specification of a pod, including its init containers.
+pub(super) fn containers(pod: &Json) -> impl Iterator<Item = &Json> {
+    items(pod, "/containers").iter().chain(items(pod, "/initContainers"))
+}
+
 /// Returns the path of [`pod_spec`].
 pub(super) fn template_pointer(workload: &Json) -> &'static str {
     match workload.pointer("/spec/jobTemplate") {

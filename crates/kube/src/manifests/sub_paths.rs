@@ -6,7 +6,7 @@ use k3sup_rs_core::__private::Remedy;
 use serde_json::Value as Json;
 
 use super::consequences::{Changes, Consequence, Edit, keys};
-use super::references::pod_spec;
+use super::references::{containers, pod_spec};
 use super::{items, text};
 use crate::Client;
 use crate::discovery::object_path;
@@ -17,8 +17,7 @@ type Mount<'a> = (&'static str, &'a str, &'a str);
 /// Returns the keys that the pods of `workload` mount singly, from volumes that have all keys and are not optional.
 pub(super) fn mounted_keys(workload: &Json) -> Vec<Mount<'_>> {
     let spec = pod_spec(workload).unwrap_or(&Json::Null);
-    let containers = items(spec, "/containers").iter().chain(items(spec, "/initContainers"));
-    let mounts = containers.flat_map(|it| items(it, "/volumeMounts"));
+    let mounts = containers(spec).flat_map(|it| items(it, "/volumeMounts"));
     let mounted = mounts.filter_map(|mount| {
         let key = text(mount, "/subPath").trim_start_matches("./").trim_end_matches('/');
         let volume =
